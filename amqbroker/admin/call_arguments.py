@@ -15,13 +15,16 @@ from typing import Final
 
 from amqbroker.admin.registry import Arguments, ArgumentSpec, Command
 
-# The minor releases after 0.2 that each added an object to the packet.
+# The minor releases (3 means 0.3) that each append their own JSON object to a forwarded command.
 RELEASES: Final = (3, 4)
 COLUMNS: Final = "columns"
 
 
 def essential_in_use(command: Command, arguments: Arguments) -> list[ArgumentSpec]:
-    """Return the parameters whose values an older node must not ignore."""
+    """Return the parameters that are marked `essential` and were given a non-default value.
+
+    An older node that ignored such a value would produce a wrong result.
+    """
     return [
         spec
         for spec in command.parameters.values()
@@ -30,19 +33,24 @@ def essential_in_use(command: Command, arguments: Arguments) -> list[ArgumentSpe
 
 
 def split_by_release(command: Command, arguments: Arguments) -> list[Arguments]:
-    """Return the arguments for release 0.2, followed by the additions of each of RELEASES."""
+    """Return the arguments that release 0.2 knows, then one dict of additions per later release."""
     oldest = dict(arguments)
-    additions = {release: _take_added(command, oldest, release) for release in RELEASES[::-1]}
+    additions = {
+        release: _pop_added_in_release(command, oldest, release) for release in RELEASES[::-1]
+    }
     first = RELEASES[0]
     if any(spec.since.release == first for spec in essential_in_use(command, arguments)):
-        # A 0.2 node would ignore these values. Hide a required argument from it, so that it fails.
+        # A 0.2 node would silently ignore the essential arguments. Hide a required argument from
+        # 0.2 nodes, so that they reject the command instead.
         *_, required = (name for name, spec in command.parameters.items() if spec.is_required)
         additions[first][required] = oldest.pop(required)
     return [oldest, *(additions[release] for release in RELEASES)]
 
 
-def _take_added(command: Command, arguments: Arguments, release: int) -> Arguments:
-    """Remove the arguments and columns that this release introduced, and return them."""
+def _pop_added_in_release(command: Command, arguments: Arguments, release: int) -> Arguments:
+    """Remove from `arguments` everything that `release` introduced, and return the removed
+    items.
+    """
     added = {
         name: arguments.pop(name)
         for name, spec in command.parameters.items()
@@ -52,7 +60,8 @@ def _take_added(command: Command, arguments: Arguments, release: int) -> Argumen
     new_columns = {name for name, column in columns.items() if column.since == release}
     if new_columns:
         added[COLUMNS] = wanted = arguments[COLUMNS]
-        # An empty list would select the default columns.
+        # If only new columns were requested, send ["name"]: an empty list means the default
+        # columns.
         known = [name for name in wanted if name not in new_columns]
         arguments[COLUMNS] = known or (wanted and ["name"])
     return added

@@ -14,7 +14,7 @@ NACKED_TEXT: Final = (
 
 
 async def wait_for_confirms(runner: Runner, session: Session) -> int:
-    """Wait for the session's confirms, and return the number of messages before the first nack.
+    """Wait for the session's confirms, and return how many messages precede the first nacked one.
 
     Raises DiskError if the journal has failed.
     """

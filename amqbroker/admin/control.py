@@ -52,8 +52,8 @@ UNKNOWN_VERSION: Final = "unknown-version"
 
 logger = logging.getLogger("amqbroker")
 
-# Matches possible surrogates. JSON allows lone surrogates, which cannot be encoded as UTF-8. Only
-# those that "surrogateescape" uses for the bytes of non-UTF-8 names are accepted.
+# Matches JSON that may contain surrogates. A request with a lone surrogate is rejected, unless the
+# surrogate is a "surrogateescape" code for a byte of a non-UTF-8 name.
 _POSSIBLE_SURROGATE: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
 
 
@@ -116,7 +116,7 @@ class ControlServer:
         self._clients: dict[asyncio.Task[None], anyio.CancelScope] = {}
 
     async def open(self) -> None:
-        """Start serving. A failure is only logged, since the broker can run without the socket."""
+        """Open the control socket. A failure is only logged: the broker can run without it."""
         if self._server is not None:
             return
         try:
@@ -153,7 +153,8 @@ class ControlServer:
         try:
             with socket_address(self._directory) as address:
                 listening.bind(address)
-                # There is no race: clients cannot connect before listen().
+                # Setting the mode after bind() is safe, because clients cannot connect before
+                # listen().
                 os.chmod(address, 0o600)
         except OSError:
             listening.close()

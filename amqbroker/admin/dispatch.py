@@ -3,9 +3,10 @@
 A forwarded command is a CONTROL_REQUEST packet with a call id, the command's name and its arguments
 as JSON (call_arguments.py). The CONTROL_RESPONSE packet has the same id and the response as JSON.
 
-Rows are sent in several packets, each produced within a millisecond, so that a long list does not
-stall the clients of either node. All but the last end with MORE_FOLLOWS. This requires the flag
-ACCEPTS_PARTS in the request; without it, the caller gets the whole list in one packet.
+If the request has the flag ACCEPTS_PARTS, rows are sent in several packets, and each packet but the
+last ends with MORE_FOLLOWS. Each packet is produced within a millisecond, so that a long list does
+not stall the clients of either node. Without the flag, the caller gets the whole list in one
+packet.
 """
 
 from __future__ import annotations
@@ -40,18 +41,20 @@ from amqbroker.management.listing import QUEUES
 from amqbroker.releases import release_of
 from amqbroker.server.runner import Runner
 
-# Commands and arguments from this release on are checked against the version of the leader.
+# A command or argument added in this minor release or later is forwarded to a queue's leader only
+# after checking that the leader's version supports it.
 LEADER_CHECK_SINCE: Final = 4
 # The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
 # call fails immediately.
 CALL_TIMEOUT_S: Final = 600.0
-# A call id consists of the caller's incarnation and a counter of this many bits.
+# The width of the counter in a call id. The higher bits hold the calling node's incarnation.
 ID_BITS: Final = 32
-# The optional flags that follow the JSON in a request and in a response.
+# The request flag by which the caller accepts a response that is split into several packets.
 ACCEPTS_PARTS: Final = 1
+# The response flag that marks a packet as not the last one of its response.
 MORE_FOLLOWS: Final = 1
-# Rows are held back while more bytes than this are in flight to the caller. The limit for
-# publishers on the same link is several times higher.
+# Sending rows pauses while more than this many bytes are in flight to the calling node. This is
+# well below the level at which publishers on the same link are paused.
 IN_FLIGHT_BYTES_MAX: Final = 128 * 1024
 
 
@@ -75,24 +78,28 @@ class PendingCall:
 
 @final
 class CommandDispatcher:
-    """Forwards this node's commands, and executes those that other nodes forward to it."""
+    """Forwards commands to other nodes, and executes the commands that other nodes forward."""
 
     def __init__(self, runner: Runner, commands: Commands, gateway: ClusterGateway) -> None:
         self._runner = runner
         self._commands = commands
         self._gateway = gateway
-        self._pending: dict[int, PendingCall] = {}
-        # Lets only one list produce rows per event-loop iteration, however many are requested.
+        self._pending_calls: dict[int, PendingCall] = {}
+        # Ensures that only one listing produces rows in each event-loop iteration.
         self._listing_lock = asyncio.Lock()
-        # The incarnation keeps late responses from before a restart from matching new calls.
-        self._next_id = ((gateway.incarnation & INCARNATION_MASK) << ID_BITS) + 1
+        # Call ids include the node's incarnation, so that a late response to a call made before a
+        # restart cannot match a new call.
+        self._next_call_id = ((gateway.incarnation & INCARNATION_MASK) << ID_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
 
     async def forward(
         self, command: Command, arguments: Arguments, node: str
     ) -> Result | Rows | None:
-        """Execute a command on the nodes it is declared for. Return None if it must run locally."""
+        """Execute a command on the nodes that `command.on` selects, and return the response.
+
+        Return None instead if the caller must execute the command on this node.
+        """
         gateway = self._gateway
         for name, spec in command.parameters.items():
             if spec.is_node:
@@ -108,11 +115,11 @@ class CommandDispatcher:
             return queues.merge(response)
         if command.on is On.ALL_NODES:
             return await self._call_all(command, arguments)
-        executor = self._executor(command, arguments, node)
+        executor = self._executing_node(command, arguments, node)
         return await self._call(executor, command, arguments) if executor else None
 
-    def _executor(self, command: Command, arguments: Arguments, node: str) -> str:
-        """Return the id of the other node that must execute a command, or "" for this node."""
+    def _executing_node(self, command: Command, arguments: Arguments, node: str) -> str:
+        """Return the id of the node that must execute a command, or "" if that is this node."""
         gateway = self._gateway
         if command.on is On.CONTROLLER:
             if gateway.is_controller():
@@ -124,7 +131,7 @@ class CommandDispatcher:
                 )
             return controller
         if command.on is On.LEADER:
-            leader = self._leader(arguments["vhost"], arguments["name"])
+            leader = self._leader_id(arguments["vhost"], arguments["name"])
             if leader in ("", gateway.node_id):
                 return ""
             self._check_leader_version(leader, command, arguments)
@@ -138,7 +145,7 @@ class CommandDispatcher:
         return named
 
     def _check_leader_version(self, leader: str, command: Command, arguments: Arguments) -> None:
-        """Raise CommandError if the leader lacks the command or an essential argument."""
+        """Raise CommandError if the leader is too old for the command or an essential argument."""
         features = [(command.name, command.since)] + [
             (f"{command.name} with '{spec.name}'", spec.since.release)
             for spec in essential_in_use(command, arguments)
@@ -171,7 +178,7 @@ class CommandDispatcher:
         found = (self._gateway.nodes.member_named(each, is_running=True) for each in names)
         return next(filter(None, found), "")
 
-    def _leader(self, vhost_name: str, name: str) -> str:
+    def _leader_id(self, vhost_name: str, name: str) -> str:
         """Return the id of the queue's leader, or "" if the queue does not exist."""
         vhost = self._runner.node.broker.vhosts.get(vhost_name)
         queue = None if vhost is None else vhost.queues.get(name)
@@ -193,14 +200,14 @@ class CommandDispatcher:
                 responses.append(response)
         if not responses:
             raise errors[0]
-        return _merge(responses)
+        return _merge_responses(responses)
 
     async def _call(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
         """Execute a command on another node and return its response."""
-        call_id = self._next_id
-        self._next_id += 1
+        call_id = self._next_call_id
+        self._next_call_id += 1
         future: asyncio.Future[Result | Rows] = self._runner.loop.create_future()
-        self._pending[call_id] = PendingCall(node, future)
+        self._pending_calls[call_id] = PendingCall(node, future)
         packer = Packer()
         packer.number(call_id)
         packer.text(command.name)
@@ -221,10 +228,10 @@ class CommandDispatcher:
             )
             raise CommandError(FAILED, text) from None
         finally:
-            del self._pending[call_id]
+            del self._pending_calls[call_id]
 
     def flush(self) -> None:
-        """Process the calls, responses and lost links of the turn that has just ended."""
+        """Handle the requests, responses and link failures that the last turn received."""
         for call in self._gateway.take_control_messages():
             if call.kind == protocol.CONTROL_REQUEST:
                 task = self._runner.loop.create_task(self._execute(call))
@@ -254,9 +261,9 @@ class CommandDispatcher:
         self._send_response(call.node, call_id, payload)
 
     async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:
-        """Produce the rows, streaming them if the caller accepts parts.
+        """Produce a listing's rows, and send them in separate packets if `accepts_parts` is set.
 
-        Return the rows that remain for the final response, as comma-separated JSON arrays.
+        Return the unsent rows for the final response, as comma-separated JSON arrays.
         """
         unsent: list[str] = []
         while True:
@@ -281,7 +288,7 @@ class CommandDispatcher:
         self._runner.end_turn()
 
     def _handle_response(self, unpacker: Unpacker) -> None:
-        found = self._pending.get(unpacker.number())
+        found = self._pending_calls.get(unpacker.number())
         if found is None or found.response.done():
             return
         part = unpacker.blob()
@@ -294,26 +301,26 @@ class CommandDispatcher:
             # 0.2 nodes do not send "plain".
             found.response.set_exception(CommandError(code, text, payload.get("plain", "")))
         elif "rows" in payload:
-            rows = chain(_rows_in(found.parts), payload["rows"])
+            rows = chain(_parse_row_parts(found.parts), payload["rows"])
             found.response.set_result(Rows(payload["columns"], rows))
         else:
             found.response.set_result(payload["result"])
 
     def _fail_calls_to(self, node: str) -> None:
         """Fail all pending calls to a node whose link has been lost."""
-        for call in list(self._pending.values()):
+        for call in list(self._pending_calls.values()):
             if call.node == node and not call.response.done():
                 text = f"node {self._gateway.name_of(node)} disconnected before it responded"
                 call.response.set_exception(NodeUnreachableError(text))
 
 
-def _rows_in(parts: list[bytes]) -> Iterator[list[object]]:
+def _parse_row_parts(parts: list[bytes]) -> Iterator[list[object]]:
     """Yield the rows of a multipart response, parsing each part only when it is reached."""
     for part in parts:
         yield from json.loads(part)
 
 
-def _merge(responses: list[Result | Rows]) -> Result | Rows:
+def _merge_responses(responses: list[Result | Rows]) -> Result | Rows:
     """Merge the responses of several nodes by concatenating rows or summing integers."""
     first = responses[0]
     if isinstance(first, Rows):

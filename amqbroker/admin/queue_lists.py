@@ -1,8 +1,8 @@
 """Merges the queue lists returned by the nodes of a cluster.
 
-Each node lists the queues that it leads. During a leader change, a queue may be listed by no node
-or by two. Every node knows which queues exist, so the node that received the command removes
-duplicates and fills the gaps.
+Each node lists the queues that it leads. During a leader change, a queue may be listed twice or not
+at all. Every node knows which queues exist, so the node that received the command removes
+duplicates and adds the missing queues.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ REQUIRED_COLUMNS: Final = ("vhost", "name", "state")
 
 @final
 class QueueList:
-    """One cluster-wide `list_queues`. Create it first, then send its `arguments` to the nodes."""
+    """The merging of one cluster-wide `list_queues` response.
+
+    Create the instance before querying the nodes, and send its `arguments` in the query.
+    """
 
     def __init__(self, broker: Broker, arguments: Arguments) -> None:
         self._broker = broker
@@ -31,11 +34,11 @@ class QueueList:
         self.arguments = {**arguments, "columns": [*self._columns, *extra_columns]}
         wanted, names = arguments["vhost"], name_filter(arguments["name"], arguments["names"])
         # The queues that no node has listed yet, by virtual host and name.
-        self._unlisted: dict[object, dict[object, Queue]] = {}
+        self._unlisted_queues: dict[object, dict[object, Queue]] = {}
         for vhost in broker.vhosts.values():
             if wanted in ("", vhost.name):
                 queues = vhost.queues
-                self._unlisted[vhost.name] = {
+                self._unlisted_queues[vhost.name] = {
                     name: queues[name]
                     for name in (queues if names is None else names)
                     if name in queues
@@ -48,11 +51,11 @@ class QueueList:
     def _rows(self, response: Rows) -> Iterator[list[object]]:
         vhost, name, state = (response.columns.index(column) for column in REQUIRED_COLUMNS)
         for row in response.rows:
-            unlisted = self._unlisted.get(row[vhost], {})
+            unlisted = self._unlisted_queues.get(row[vhost], {})
             if row[state] != DOWN and unlisted.pop(row[name], None) is not None:
                 yield row[: len(self._columns)]
         broker = self._broker
-        for vhost_name, queues in self._unlisted.items():
+        for vhost_name, queues in self._unlisted_queues.items():
             for queue in queues.values():
                 known = broker.vhosts.get(str(vhost_name))
                 if known is not None and not queue.deleted:

@@ -45,7 +45,10 @@ Arguments = dict[str, Any]
 
 
 class CommandError(Exception):
-    """The error response to a command. If `text` imitates RabbitMQ, `plain` is our own wording."""
+    """The error response to a command.
+
+    `text` may imitate RabbitMQ's wording. `plain` states the same error in clearer words.
+    """
 
     def __init__(self, code: str, text: str, plain: str = "") -> None:
         super().__init__(code, text)
@@ -69,31 +72,32 @@ Handler = Callable[..., Awaitable[Result | Rows]]
 class On(Enum):
     """Where in a cluster a command is executed, regardless of which node received it."""
 
-    # The controller, for commands that change definitions.
+    # Run on the controller node. Used for commands that change definitions.
     CONTROLLER = "controller"
-    # The leader of the queue identified by the `vhost` and `name` arguments.
+    # Run on the leader of the queue that the `vhost` and `name` arguments identify.
     LEADER = "leader"
-    # Every node. Rows are concatenated and integers are summed.
+    # Run on every node. The rows of the responses are concatenated, and integers are summed.
     ALL_NODES = "all_nodes"
-    # The node named in the request; by default, the receiving node.
+    # Run on the node named in the request, or by default on the node that received the request.
     NAMED_NODE = "named_node"
-    # The receiving node only, because a remote node could not respond after such a command.
+    # Never forwarded. Used for commands such as `shutdown`, after which a remote node could not
+    # respond.
     LOCAL_NODE = "local_node"
 
 
 class Since(NamedTuple):
-    """An annotation for a parameter that nodes before `release` do not know and silently ignore.
+    """An annotation for a parameter that was added in the minor release `release`.
 
-    If ignoring a value other than the default would give a wrong result, the parameter is
-    `essential`, and the command fails on such a node instead.
+    Older nodes silently ignore the parameter. Set `essential` if ignoring a non-default value would
+    give a wrong result; the command then fails on an older node instead.
     """
 
     release: int
     essential: bool = False
 
 
-# An annotation for a node name. In a cluster the receiving node replaces the name with the node's
-# id, or with its own id if the name is empty.
+# An annotation for a parameter that names a node. In a cluster, the name is replaced by that node's
+# id before the command runs. An empty name stands for the node that received the command.
 RESOLVE_NODE: Final = object()
 
 
@@ -129,11 +133,11 @@ class ArgumentSpec:
         if get_origin(annotation) is Annotated:
             annotation, *marks = get_args(annotation)
         if default is None and annotation is not object:
-            annotation = get_args(annotation)[0]  # `X | None`
+            annotation = get_args(annotation)[0]  # Unwrap `X | None`.
         self.name = parameter.name
         self.type = JSON_TYPES[annotation]
         self.is_required = default is parameter.empty
-        # A default must pass the type check, which is repeated on the executing node.
+        # Convert a tuple to a list: defaults are type-checked again on the executing node.
         self.default: object = list(default) if isinstance(default, tuple) else default
         self.since = next((mark for mark in marks if isinstance(mark, Since)), Since(0))
         self.is_node = RESOLVE_NODE in marks
@@ -158,7 +162,7 @@ class Command:
 
     @cached_property
     def parameters(self) -> dict[str, ArgumentSpec]:
-        """The schema, derived on first use so that it adds nothing to the start-up time."""
+        """The argument schemas by name. They are derived on first use, to keep start-up fast."""
         signature = inspect.signature(self.handler, eval_str=True)
         return {name: ArgumentSpec(each) for name, each in signature.parameters.items()}
 
@@ -179,19 +183,22 @@ class Command:
         return arguments
 
 
-# A function that executes a command on other nodes, given its arguments and the requested node. It
-# returns None if the command must run locally, and may have modified the arguments.
+# A function that executes a command on other nodes, given the arguments and the requested node. It
+# returns None if the command must run locally. It may modify the arguments in place.
 Forwarder = Callable[[Command, Arguments, str], Awaitable[Result | Rows | None]]
 
 
 @final
 class Commands:
-    """The commands of a broker, by name. `refusal` replaces the error for an unknown command."""
+    """The registry of a broker's commands.
+
+    If `refusal` is given, it is raised for an unregistered command instead of the usual error.
+    """
 
     def __init__(self, refusal: CommandError | None = None) -> None:
-        self._refusal = refusal
+        self._unknown_command_error = refusal
         self._commands: dict[str, Command] = {}
-        # None on a standalone broker.
+        # Forwards commands to other nodes of the cluster. None on a standalone broker.
         self.forwarder: Forwarder | None = None
 
     def add(
@@ -236,8 +243,8 @@ class Commands:
     async def run_here(self, name: str, given: Mapping[str, object]) -> Result | Rows:
         """Execute a command on this node. Raises CommandError."""
         command = self._commands.get(name)
-        if command is None and self._refusal is not None:
-            raise self._refusal
+        if command is None and self._unknown_command_error is not None:
+            raise self._unknown_command_error
         if command is None:
             known = ", ".join(self.names())
             raise CommandError(
@@ -249,7 +256,10 @@ class Commands:
 
 
 def next_rows(listing: Rows) -> list[list[object]]:
-    """Produce rows for up to SLICE_S; an empty list marks the end. Raises CommandError."""
+    """Return the rows that can be produced within SLICE_S, or [] if the listing is exhausted.
+
+    Raises CommandError.
+    """
     rows: list[list[object]] = []
     end = time.monotonic() + SLICE_S
     with _as_command_errors():

@@ -15,18 +15,21 @@ from amqbroker.management.values import to_json
 Item = dict[str, object]
 
 
-def _kind(
+def _make_listing(
     name: str,
     columns: tuple[str, ...],
     items: Callable[[Broker, list[VirtualHost]], Iterator[Item]],
     defaults: tuple[str, ...] = (),
 ) -> Kind[Item]:
     return Kind(
-        name, defaults or columns, [Column(column, _getter(column)) for column in columns], items
+        name,
+        defaults or columns,
+        [Column(column, _column_getter(column)) for column in columns],
+        items,
     )
 
 
-def _getter(column: str) -> Callable[[Item], object]:
+def _column_getter(column: str) -> Callable[[Item], object]:
     return lambda item: to_json(item[column])
 
 
@@ -54,36 +57,38 @@ PERMISSIONS: Final = ("configure", "write", "read")
 POLICY: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 
 ACCESS_KINDS: Final = (
-    _kind("users", ("user", "tags"), _node_wide(users.list_users)),
-    _kind(
+    _make_listing("users", ("user", "tags"), _node_wide(users.list_users)),
+    _make_listing(
         "vhosts",
         ("name", "description", "tags", "default_queue_type", "tracing"),
         _node_wide(vhosts.list_vhosts),
         ("name",),
     ),
-    _kind(
+    _make_listing(
         "permissions",
         ("user", *PERMISSIONS, "vhost"),
         _per_vhost(users.list_permissions),
         ("user", *PERMISSIONS),
     ),
-    _kind(
+    _make_listing(
         "topic_permissions",
         ("user", "exchange", "write", "read", "vhost"),
         _per_vhost(users.list_topic_permissions),
         ("user", "exchange", "write", "read"),
     ),
-    _kind("vhost_limits", ("vhost", "limits"), _vhost_limits),
-    _kind("policies", POLICY, _per_vhost(policies.list_policies)),
-    _kind("operator_policies", POLICY, _per_vhost(policies.list_operator_policies)),
-    _kind(
+    _make_listing("vhost_limits", ("vhost", "limits"), _vhost_limits),
+    _make_listing("policies", POLICY, _per_vhost(policies.list_policies)),
+    _make_listing("operator_policies", POLICY, _per_vhost(policies.list_operator_policies)),
+    _make_listing(
         "parameters",
         ("component", "name", "value", "vhost"),
         _per_vhost(parameters.list_parameters),
         ("component", "name", "value"),
     ),
-    _kind("global_parameters", ("name", "value"), _node_wide(parameters.list_global_parameters)),
-    _kind(
+    _make_listing(
+        "global_parameters", ("name", "value"), _node_wide(parameters.list_global_parameters)
+    ),
+    _make_listing(
         "feature_flags",
         ("name", "state", "stability", "provided_by", "desc", "doc_url"),
         _node_wide(feature_flags.list_feature_flags),

@@ -51,7 +51,7 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
 
 
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
-    """Delete a queue's ready, blocked and delayed messages, and return their number."""
+    """Delete a queue's ready, blocked and delayed messages, and return how many were deleted."""
     return find_queue(broker, vhost, name).purge()
 
 
@@ -72,7 +72,7 @@ def delete_queue(
 
 
 def close_connection(broker: Broker, connection: str, reason: str) -> None:
-    """Close the connection with this pid or name, sending reply code 320 and the reason."""
+    """Close the connection with the given pid or name, sending reply code 320 and `reason`."""
     for client in broker.clients.values():
         if connection in (connection_pid(client), client.name):
             client.force_close(reason)
@@ -85,7 +85,7 @@ def close_connection(broker: Broker, connection: str, reason: str) -> None:
 def close_connections(
     broker: Broker, reason: str, vhost: str = "", user: str = "", limit: int = 0
 ) -> int:
-    """Close connections, optionally filtered by virtual host or user, and return their number.
+    """Close connections, optionally filtered by virtual host or user, and return the count.
 
     A nonzero `limit` is the maximum number to close.
     """
@@ -119,7 +119,10 @@ def make_message(
 ) -> Message:
     """Build a message as if a client had published it. Raise `ManagementError` if it is invalid."""
     address = b"".join(
-        (_short_string("exchange", exchange), _short_string("routing key", routing_key)),
+        (
+            _encode_short_string("exchange", exchange),
+            _encode_short_string("routing key", routing_key),
+        ),
     )
     for name, value in properties.items():
         _check_property(name, value)
@@ -131,7 +134,7 @@ def make_message(
     return Message(1, address, MANDATORY, header, body, persistent)
 
 
-def _short_string(label: str, text: str) -> bytes:
+def _encode_short_string(label: str, text: str) -> bytes:
     raw = text.encode("utf-8", "surrogateescape")
     if len(raw) > SHORT_STRING_MAX:
         raise ManagementError(BAD_ARGUMENT, f"the {label} is longer than {SHORT_STRING_MAX} bytes")

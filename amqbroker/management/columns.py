@@ -17,7 +17,7 @@ QUEUE_COARSE_METRICS: Final = "queue_coarse_metrics"
 
 
 class InApi(Enum):
-    """When the HTTP API includes a column in a queue's JSON object."""
+    """The condition under which the HTTP API includes a column in a queue's JSON object."""
 
     ALWAYS = auto()
     # Included unless the request has `disable_stats=true`.
@@ -35,14 +35,15 @@ class Gauge(NamedTuple):
 
 @final
 class Column(Generic[T]):
-    """A column of a list of T.
+    """A column in a listing of objects of type T.
 
-    `since` is the first release that has the column. Older nodes are not asked for it, and their
-    rows have null there. The other options apply to queues only:
+    `since` is the first minor release that has the column. Older nodes are not asked for the
+    column, and their rows contain null instead. The other options apply to queues only:
 
-    - `leader_only`: only the queue's leader knows the value, so it is hidden while that is down.
-    - `sort_key`: the value of `?sort=` for which the HTTP API sorts by this column alone and
-      computes the other columns for just one page of queues.
+    - `leader_only`: only the queue's leader knows the value, so the value is hidden while the
+      leader is down.
+    - `sort_key`: the value of the HTTP API's `?sort=` parameter that refers to this column. The API
+      then sorts by this column first, and computes the other columns only for the requested page.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Listing of queues whose leader is down.
 
-Another node lists such a queue. That node has none of its messages or consumers, so its counts are
-meaningless. They are still sent between nodes, and are hidden when the listing is displayed.
+Such a queue is listed by another node, which has none of the queue's messages or consumers, so the
+counts in its row are meaningless. The counts are still sent between nodes, but are not displayed.
 """
 
 from __future__ import annotations
@@ -15,6 +15,6 @@ LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column
 
 
 def reason(count: int, node: str) -> str:
-    """Explain why these queues have no statistics."""
+    """Return a notice that `count` queues are down because `node` is not running."""
     queues = "1 queue is" if count == 1 else f"{count} queues are"
     return f"{queues} down: the messages are on node {node}, which is not running"

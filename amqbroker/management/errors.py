@@ -16,7 +16,7 @@ BAD_ARGUMENT: Final = "bad-argument"
 REFUSED: Final = "refused"
 # The user on whose behalf the request was made lacks permission.
 ACCESS_REFUSED: Final = "access-refused"
-# The suffix that marks a REFUSED error as temporary, caused by a failover.
+# The suffix of a REFUSED error's text that marks the error as temporary, as during a failover.
 TRY_AGAIN: Final = ": try again"
 
 
@@ -42,7 +42,7 @@ class ManagementError(Exception):
 
 
 def leader_changed_text(queue: str) -> str:
-    """Return the error text for a request whose queue has changed its leader in the meantime."""
+    """Return the error text for a request during which the queue's leader changed."""
     return f"queue '{queue}' has moved to another node{TRY_AGAIN}"
 
 

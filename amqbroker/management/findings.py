@@ -21,7 +21,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.traffic import SAMPLE_S
 
-# The kinds of findings. The first four are about queues with ready messages.
+# The kinds of findings. UNCONSUMED, IDLE, BLOCKED and GROWING apply only to non-empty queues.
 UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
 IDLE: Final = "idle"  # The queue is paused, or delivered and settled nothing in the last minute.
 BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
@@ -29,10 +29,11 @@ GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
-# The web UI of an older node fails on a kind that it does not know.
+# The minor release that added BLOCKED findings. An older node's web UI fails on unknown kinds.
 BLOCKED_SINCE: Final = 4
 
-# The reason of an UNCONSUMED finding for a dead-letter queue, which normally has no consumers.
+# The `reason` of an UNCONSUMED finding if the queue is a dead-letter queue, for which having no
+# consumers is normal.
 DEAD_LETTERS: Final = "the queue holds dead letters"
 
 CRITICAL: Final = "critical"
@@ -40,25 +41,28 @@ WARNING: Final = "warning"
 INFO: Final = "info"
 SEVERITIES: Final = (CRITICAL, WARNING, INFO)
 
-# `count` is a number of messages, or of queues for BEHIND. `growth` is in messages per second.
-# At most LISTED_MAX queues are listed per kind; a row without a name has the total for its kind.
+# The columns of `list_findings`. `count` is a number of messages, except that for BEHIND it is a
+# number of queues. `growth` is in messages per second. Each kind of queue finding also gets a
+# summary row with an empty name, whose `count` is the number of affected queues.
 COLUMNS: Final = (
     *("kind", "vhost", "name", "count", "growth", "oldest_message_s", "reason", "connection"),
     "client",
 )
+# The maximum number of queues that are listed for each kind of finding.
 LISTED_MAX: Final = 10
-# The window over which growth, idleness and blocking are judged, in seconds and in samples.
+# The period over which a queue's growth, idleness and blocking are measured.
 WINDOW_S: Final = 60
 WINDOW_SAMPLES: Final = WINDOW_S // SAMPLE_S
 # The slowest growth that is reported, in messages per second.
 GROWTH_MIN: Final = 1.0
 HOUR_SAMPLES: Final = 3600 // SAMPLE_S
-# Indexes of counters in a queue's sample history.
+# The index of the dead-letter counter in a queue's sample history.
 DEAD_LETTERED: Final = COUNTER_INDEXES["dead_letter"]
+# The indexes of the delivery and acknowledgement counters in a queue's sample history.
 CONSUMED: Final = tuple(COUNTER_INDEXES[name] for name in (*DELIVERIES, "ack"))
 
 Row = list[object]
-# Values for the columns after `count`, for kinds that do not use them.
+# Placeholders for the columns after `count`, for findings that have no such details.
 NO_DETAILS: Final = (0.0, 0.0, "", "", "")
 
 
@@ -70,13 +74,13 @@ def severity(kind: str, reason: str) -> str:
 
 
 def rank(kind: str, reason: str, count: int) -> tuple[int, int]:
-    """Return a sort key that puts the most severe findings first, then the largest."""
+    """Return a sort key that orders findings by severity, then by descending `count`."""
     return SEVERITIES.index(severity(kind, reason)), -count
 
 
 @final
 class Findings:
-    """The findings for the queues that one node leads."""
+    """Collects the problems found in the queues that this node leads."""
 
     def __init__(
         self, broker: Broker, lacks_replicas: Callable[[Queue], bool] | None = None
@@ -91,7 +95,7 @@ class Findings:
             kind: []
             for kind in (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS, UNREPLICATED, BLOCKED)
         }
-        self._behind: dict[str, int] = {}
+        self._lagging_mirror_counts: dict[str, int] = {}
 
     def inspect(self, queue: Queue) -> None:
         """Inspect one queue and record its findings."""
@@ -101,10 +105,10 @@ class Findings:
         if placement is not None and len(placement.in_sync) < len(placement.replicas):
             for node in placement.replicas:
                 if node not in placement.in_sync:
-                    self._behind[node] = self._behind.get(node, 0) + 1
+                    self._lagging_mirror_counts[node] = self._lagging_mirror_counts.get(node, 0) + 1
         ready = int(queue.ready_count())
         if self._lacks_replicas is not None and self._lacks_replicas(queue):
-            self._rows[UNREPLICATED].append(_row(UNREPLICATED, queue, ready))
+            self._rows[UNREPLICATED].append(_finding_row(UNREPLICATED, queue, ready))
         if ready > 0:
             self._inspect_backlog(queue, ready)
         if queue.traffic.dead_lettered > 0:
@@ -113,7 +117,7 @@ class Findings:
             )
             if dead_lettered > 0:
                 self._rows[RECENT_DEAD_LETTERS].append(
-                    _row(RECENT_DEAD_LETTERS, queue, dead_lettered)
+                    _finding_row(RECENT_DEAD_LETTERS, queue, dead_lettered)
                 )
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
@@ -129,17 +133,19 @@ class Findings:
             history.at(now, index) > history.at(now - WINDOW_SAMPLES, index) for index in CONSUMED
         ):
             kind = IDLE
-            reason, connection, client = _first_reason(queue.consumers.all)
+            reason, connection, client = _first_idle_reason(queue.consumers.all)
         elif self._reports_blocked and states.oldest_age_s(queue, state_names.BLOCKED) >= WINDOW_S:
             count = states.count_in(queue, state_names.BLOCKED)
             age = states.oldest_age_s(queue, state_names.BLOCKED)
-            self._rows[BLOCKED].append(_row(BLOCKED, queue, count, growth, age, "", "", ""))
+            self._rows[BLOCKED].append(_finding_row(BLOCKED, queue, count, growth, age, "", "", ""))
             return
         elif growth >= GROWTH_MIN:
             kind = GROWING
         else:
             return
-        row = _row(kind, queue, ready, growth, oldest_ready_s(queue), reason, connection, client)
+        row = _finding_row(
+            kind, queue, ready, growth, oldest_ready_s(queue), reason, connection, client
+        )
         self._rows[kind].append(row)
 
     def rows(self) -> list[Row]:
@@ -150,7 +156,7 @@ class Findings:
             found.append([kind, "", "", len(rows), *NO_DETAILS])
         cluster = self._broker.cluster
         if cluster is not None:
-            for node, count in self._behind.items():
+            for node, count in self._lagging_mirror_counts.items():
                 found.append([BEHIND, "", cluster.name_of(node), count, *NO_DETAILS])
         return found
 
@@ -169,13 +175,13 @@ def _starts_with_dead_letter(queue: Queue) -> bool:
     return False
 
 
-def _row(kind: str, queue: Queue, count: int, *details: object) -> Row:
+def _finding_row(kind: str, queue: Queue, count: int, *details: object) -> Row:
     vhost = "" if queue.vhost is None else queue.vhost.name
     return [kind, vhost, queue.name, count, *(details or NO_DETAILS)]
 
 
-def _first_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
-    """Return the first idle reason, with that consumer's connection name and client name."""
+def _first_idle_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
+    """Return (idle reason, connection name, client name) for the first consumer that is idle."""
     for consumer in consumers:
         reason = idle_reason(consumer)
         if reason:

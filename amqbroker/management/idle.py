@@ -1,4 +1,4 @@
-"""Explain why a consumer receives no messages although its queue has ready ones."""
+"""Explain why a consumer receives nothing although its queue has ready messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PAUSED: Final = "the queue is paused"
 
 
 def idle_reason(consumer: Consumer) -> str:
-    """Return the reason, or an empty string if nothing prevents the next delivery."""
+    """Return why the consumer gets no deliveries, or "" if nothing prevents the next delivery."""
     queue = consumer.queue
     if queue.ready_count() == 0:
         return ""

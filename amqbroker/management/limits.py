@@ -45,7 +45,7 @@ def check_limits_supported(broker: Broker, limits: Iterable[str]) -> None:
 
 
 def active_limits(limits: Mapping[str, int]) -> dict[str, int]:
-    """Return only the limits that are set."""
+    """Return the limits whose value is not NO_LIMIT."""
     return {name: value for name, value in limits.items() if value != NO_LIMIT}
 
 

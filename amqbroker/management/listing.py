@@ -57,7 +57,7 @@ T = TypeVar("T")
 Row = list[object]
 
 PROTOCOL: Final = "AMQP 0-9-1"
-# The number of samples in a queue listing, which covers five minutes.
+# The number of samples per queue in a listing: five minutes of history.
 SAMPLES_LISTED: Final = 60
 
 HANDSHAKE_STATES: Final = {
@@ -71,7 +71,9 @@ HANDSHAKE_STATES: Final = {
 
 @final
 class Kind(Generic[T]):
-    """A kind of object that can be listed: its columns, default columns and source of objects."""
+    """The definition of a listing, such as queues: its columns and a function that yields
+    objects.
+    """
 
     def __init__(
         self,
@@ -146,7 +148,7 @@ def _consumer_user(consumer: Consumer) -> str:
     return ""
 
 
-def _consumer_channel(consumer: Consumer) -> str:
+def _consumer_channel_name(consumer: Consumer) -> str:
     """Return the name of the consumer's channel, or "" if it has none."""
     if isinstance(consumer, ChannelConsumer):
         return channel_name(consumer.channel)
@@ -181,12 +183,12 @@ class ConsumerName(NamedTuple):
     tag: str
 
 
-def _name_of(consumer: Consumer | None) -> ConsumerName:
+def _consumer_name(consumer: Consumer | None) -> ConsumerName:
     return ConsumerName(_consumer_pid(consumer), "" if consumer is None else consumer.tag)
 
 
 class QueueItem(NamedTuple):
-    """A queue in a listing, with the methods that the getters in queue_columns.py call."""
+    """A queue in a listing, with helper methods for the column getters in queue_columns.py."""
 
     vhost: VirtualHost
     queue: Queue
@@ -215,15 +217,15 @@ class QueueItem(NamedTuple):
         return "paused" if self.queue.consumers.is_paused else "running"
 
     def count_in(self, state: str) -> int:
-        """Return the number of messages in a state."""
+        """Return the number of the queue's messages that are in `state`."""
         return states.count_in(self.queue, state)
 
     def bytes_in(self, state: str) -> int:
-        """Return the body size of the messages in a state."""
+        """Return the total body size of the queue's messages that are in `state`."""
         return states.bytes_in(self.queue, state)
 
     def oldest_s(self, state: str) -> float:
-        """Return the age of the oldest message in a state."""
+        """Return the age, in seconds, of the queue's oldest message in `state`."""
         return states.oldest_age_s(self.queue, state)
 
     def oldest_ready_s(self) -> float:
@@ -235,18 +237,18 @@ class QueueItem(NamedTuple):
         return paged_out_count(self.queue)
 
     def memory(self) -> int:
-        """Return the memory of the queue and its ready messages, in bytes."""
+        """Return the memory used by the queue and its ready messages, in bytes."""
         return memory_of(self.queue)
 
     def exclusive_consumer(self) -> ConsumerName:
-        """Return the exclusive consumer."""
+        """Return the channel pid and tag of the exclusive consumer, if any."""
         consumers = self.queue.consumers
-        return _name_of(consumers.all[0] if consumers.has_exclusive() else None)
+        return _consumer_name(consumers.all[0] if consumers.has_exclusive() else None)
 
     def active_consumer(self) -> ConsumerName:
-        """Return the single active consumer."""
+        """Return the channel pid and tag of the single active consumer, if any."""
         consumers = self.queue.consumers
-        return _name_of(consumers.active if consumers.single_active else None)
+        return _consumer_name(consumers.active if consumers.single_active else None)
 
     def leader(self) -> str:
         """Return the name of the leader's node."""
@@ -261,7 +263,7 @@ class QueueItem(NamedTuple):
         return queue_nodes.members(self.broker, self.queue)
 
     def online(self) -> list[str]:
-        """Return the members that are running."""
+        """Return the running nodes that have a replica of a quorum queue."""
         return queue_nodes.online(self.broker, self.queue)
 
     def mirrors(self) -> list[str]:
@@ -273,7 +275,7 @@ class QueueItem(NamedTuple):
         return queue_nodes.mirrors_in_sync(self.broker, self.queue)
 
     def ready_samples(self) -> list[int]:
-        """Return the recent counts of ready messages, newest first."""
+        """Return the number of ready messages in each recent sample, newest first."""
         return samples(
             self.queue.traffic.history, _sample_number(self.broker), (READY,), SAMPLES_LISTED
         )
@@ -288,7 +290,7 @@ class QueueItem(NamedTuple):
         return self.rate(*DELIVERIES)
 
     def length_rate(self, name: str) -> dict[str, object]:
-        """Return the rate at which a message count changes."""
+        """Return the change per second of the message count `name`, such as `messages_ready`."""
         return length_rate(self.queue.traffic.history, _sample_number(self.broker), name)
 
     def message_stats(self) -> dict[str, object]:
@@ -315,7 +317,7 @@ def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Itera
 
 
 def _is_reported_here(broker: Broker, queue: Queue) -> bool:
-    """Return whether this node reports the queue. In a cluster, normally its leader does."""
+    """Return whether this node lists the queue, which is normally the job of its leader."""
     return queue.role != REMOTE_LEADER or _stands_in_for_leader(broker, queue)
 
 
@@ -327,7 +329,7 @@ def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]
 
 
 def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
-    """Return whether the queue's leader is down and this node, as controller, reports it."""
+    """Return whether this node is the controller and the queue's leader is down."""
     cluster = broker.cluster
     return cluster is not None and cluster.is_controller() and not cluster.is_up(queue.leader)
 
@@ -491,17 +493,20 @@ def connection_state(client: Client) -> str:
 
 
 def parse_address(name: str, end: int) -> tuple[str, int]:
-    """Parse the peer's (`end` = 0) or the broker's (1) host and port from a connection name."""
+    """Return a host and port from a connection name of the form `peer -> broker`.
+
+    `end` is 0 for the peer's address and 1 for the broker's.
+    """
     host, _, port = name.split(" -> ")[end].rpartition(":")
     return host, int(port)
 
 
-def _properties(client: Client) -> dict[str, object]:
+def _client_properties(client: Client) -> dict[str, object]:
     introduction = client.hello
     return {} if introduction is None else table_to_json(dict(introduction.properties))
 
 
-# The indexes of the counters in a connection's history.
+# The indexes of the received and sent byte counters in a connection's sample history.
 RECEIVED: Final = 0
 SENT: Final = 1
 
@@ -538,7 +543,7 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
         Column("timeout", lambda client: client.heartbeat_s),
         Column("frame_max", lambda client: client.frame_size_max()),
         Column("channel_max", lambda client: client.channel_max),
-        Column("client_properties", _properties),
+        Column("client_properties", _client_properties),
         Column("send_pend", lambda client: int(client.output.size())),
         Column("recv_oct", lambda client: int(client.byte_counters.received)),
         Column("recv_cnt", lambda client: int(client.byte_counters.reads)),
@@ -616,7 +621,7 @@ def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerIt
 
 
 def is_active(consumer: Consumer) -> bool:
-    """Return False for a standby consumer of a queue with a single active consumer, else True."""
+    """Return whether the consumer is active, rather than a standby for a single active consumer."""
     consumers = consumer.queue.consumers
     return not consumers.single_active or consumers.active is consumer
 
@@ -649,7 +654,7 @@ CONSUMERS: Final[Kind[ConsumerItem]] = Kind(
         Column("priority", lambda item: item.consumer.priority),
         Column("messages_unacknowledged", lambda item: int(item.consumer.unacked)),
         Column("user", lambda item: _consumer_user(item.consumer)),
-        Column("channel_name", lambda item: _consumer_channel(item.consumer)),
+        Column("channel_name", lambda item: _consumer_channel_name(item.consumer)),
         Column("vhost", lambda item: item.vhost.name),
     ),
     _consumers,

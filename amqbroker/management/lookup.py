@@ -19,7 +19,10 @@ def find_vhost(broker: Broker, name: str) -> VirtualHost:
 
 
 def check_name(kind: str, name: str) -> None:
-    """Reject a name that is empty, too long or invalid Unicode. `kind` is used in the error."""
+    """Reject a name that is empty, too long or invalid Unicode.
+
+    `kind` describes the named object in the error message, for example "a user".
+    """
     if not is_text(name):
         raise ManagementError(BAD_ARGUMENT, f"the name of {kind} is not valid Unicode")
     size = len(name.encode())
@@ -44,7 +47,7 @@ def check_text(label: str, text: str) -> None:
 
 
 def is_text(value: object) -> bool:
-    """Return whether this is a string that UTF-8 can encode. JSON allows lone surrogates."""
+    """Return whether `value` is a string without lone surrogates, which UTF-8 cannot encode."""
     if not isinstance(value, str):
         return False
     try:

@@ -19,7 +19,7 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
 
-# The components of RabbitMQ and its bundled plugins.
+# The parameter components that RabbitMQ's bundled plugins define.
 COMPONENTS: Final = (
     "federation",
     "federation-upstream",

@@ -56,7 +56,10 @@ class Peek:
         ]
 
     def next_piece(self) -> SegmentSlice | None:
-        """Return the next piece to read, or None if finished or if `is_in_flight` is true."""
+        """Return the next byte range to read from disk.
+
+        Return None if the peek is complete, or if the range has not been written yet.
+        """
         found = 0
         for line in self._lines:
             if found >= self._count:
@@ -67,11 +70,11 @@ class Peek:
         return None
 
     def is_in_flight(self) -> bool:
-        """Return whether the next piece is still being written. If so, retry in a later turn."""
+        """Return whether the next range to read is still being written, so the caller must wait."""
         return any(line.in_flight for line in self._lines)
 
     def piece_read(self, data: bytes) -> None:
-        """Accept the data of the piece that `next_piece` returned."""
+        """Process the bytes that were read for the range that `next_piece` returned."""
         next(line for line in self._lines if line.wants_more()).piece_read(data)
 
     def messages(self) -> list[PeekedMessage]:
@@ -87,7 +90,7 @@ class Peek:
 
 @final
 class _LinePeek:
-    """Collects the first messages of one line, merging those in memory with those on disk."""
+    """Collects the first messages of one priority level (`Line`), from memory and from disk."""
 
     def __init__(
         self, line: Line, count: int, shows_ready: bool, extra_entries: list[QueueEntry]
@@ -99,79 +102,88 @@ class _LinePeek:
         self._count = count
         found = ready.first(count) if shows_ready else []
         found += [entry for entry in extra_entries if entry.line is line]
-        self._memory = [
+        self._memory_messages = [
             PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
             for entry in found
         ]
         self._line = line
         self.evicted = EvictedMessages()
-        # Paged-out messages outside the ready list whose bodies must still be read, in reverse
-        # order.
-        self._unread = [peeked for peeked in self._memory if peeked.message.is_evicted()]
-        self._unread.sort(key=lambda peeked: -peeked.index)
-        self._unread_piece: SegmentSlice | None = None
-        self._find_unread()
-        self._disk: list[PeekedMessage] = []
-        before = sum(1 for peeked in self._memory if peeked.index < ready.disk_next)
-        self._wanted = count - before if shows_ready and ready.on_disk > 0 else 0
+        # Messages outside the ready list whose bodies were evicted and must still be read from
+        # disk. The last element is read first.
+        self._pending_evicted = [
+            peeked for peeked in self._memory_messages if peeked.message.is_evicted()
+        ]
+        self._pending_evicted.sort(key=lambda peeked: -peeked.index)
+        self._evicted_piece: SegmentSlice | None = None
+        self._fill_evicted_bodies()
+        self._disk_messages: list[PeekedMessage] = []
+        before = sum(1 for peeked in self._memory_messages if peeked.index < ready.disk_next)
+        self._disk_messages_wanted = count - before if shows_ready and ready.on_disk > 0 else 0
         self._outbox = line.memory.outbox
         self._backlog = line.backlog
         self._segments: list[Segment] = []
         self._offset = 0
-        if self._backlog is not None and self._wanted > 0:
+        if self._backlog is not None and self._disk_messages_wanted > 0:
             self._segments = self._backlog.unread_segments()
             self._offset = self._backlog.unread_offset()
-        self._length = PIECE_BYTES
-        self._searching = False
-        # Skip exhausted segments. The queue itself drops them only at its next read.
+        self._read_length = PIECE_BYTES
+        self._is_searching_for_block = False
+        # Skip segments without unread messages. The queue removes them only at its next read.
         while self._segments and self._segments[0].unread == 0:
             del self._segments[0]
             self._begin_segment()
 
-    def _find_unread(self) -> None:
-        """Fill in the bodies read so far, and choose the next piece to read.
+    def _fill_evicted_bodies(self) -> None:
+        """Fill in the evicted bodies that have been read so far, and choose the next range to read.
 
         A message that has been removed from disk in the meantime is omitted.
         """
-        while self._unread:
-            peeked = self._unread[-1]
+        while self._pending_evicted:
+            peeked = self._pending_evicted[-1]
             message = self.evicted.find(self._line, peeked.index)
             if message is not None:
                 peeked.message = message
             else:
-                self._unread_piece = self.evicted.next_piece(self._line, peeked.index)
-                if self._unread_piece is not None:
+                self._evicted_piece = self.evicted.next_piece(self._line, peeked.index)
+                if self._evicted_piece is not None:
                     return
-            self._unread.pop()
-        self._unread_piece = None
+            self._pending_evicted.pop()
+        self._evicted_piece = None
 
     def wants_more(self) -> bool:
-        """Return whether more data must be read."""
-        return bool(self._unread) or (bool(self._segments) and len(self._disk) < self._wanted)
+        """Return whether more data must be read from disk."""
+        return bool(self._pending_evicted) or (
+            bool(self._segments) and len(self._disk_messages) < self._disk_messages_wanted
+        )
 
     def next_piece(self) -> SegmentSlice | None:
-        """Return the next piece, or None if it is still being written. Requires `wants_more`."""
-        if self._unread:
-            return self._unread_piece
+        """Return the next byte range to read, or None if the range is still being written.
+
+        Call this only if `wants_more` returned True.
+        """
+        if self._pending_evicted:
+            return self._evicted_piece
         segment = self._segments[0]
         available = int(segment.readable) - self._offset
         self.in_flight = available <= 0
         if self.in_flight:
             return None
-        length = min(self._length, available)
+        length = min(self._read_length, available)
         length = self._outbox.read_length(segment.name, self._offset, length)
         return SegmentSlice(segment.name, self._offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
-        """Decode the messages in a piece."""
-        if self._unread:
+        """Decode the messages in the bytes that were read for `next_piece`."""
+        if self._pending_evicted:
             self.evicted.piece_read(data)
-            self._find_unread()
+            self._fill_evicted_bodies()
             return
         assert self._backlog is not None
         segment = self._segments[0]
         redelivered = self._backlog.redelivered
-        reader = SegmentReader(data, self._offset, segment.readable, segment.crc, self._searching)
+        reader = SegmentReader(
+            data, self._offset, segment.readable, segment.crc, self._is_searching_for_block
+        )
         while reader.next_block():
             while (message := reader.next_record()) is not None:
                 if not segment.has_unread(reader.index, reader.flags):
@@ -180,14 +192,16 @@ class _LinePeek:
                     reader.index
                 )
                 requeues = self._requeue_count(reader.index, reader.deliveries)
-                self._disk.append(PeekedMessage(reader.index, message, is_redelivered, requeues))
+                self._disk_messages.append(
+                    PeekedMessage(reader.index, message, is_redelivered, requeues)
+                )
         self.problems += [
             f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
         ]
         stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset
-        self._searching = reader.searching
-        self._length = max(PIECE_BYTES, reader.needed_bytes)
+        self._is_searching_for_block = reader.searching
+        self._read_length = max(PIECE_BYTES, reader.needed_bytes)
         if self._offset >= segment.size or stuck:
             del self._segments[0]
             self._begin_segment()
@@ -200,11 +214,13 @@ class _LinePeek:
 
     def _begin_segment(self) -> None:
         self._offset = FILE_HEADER_BYTES
-        self._length = PIECE_BYTES
-        self._searching = False
+        self._read_length = PIECE_BYTES
+        self._is_searching_for_block = False
 
     def messages(self) -> list[PeekedMessage]:
         """Return the collected messages in queue order."""
-        found = [peeked for peeked in self._memory if not peeked.message.is_evicted()] + self._disk
+        found = [
+            peeked for peeked in self._memory_messages if not peeked.message.is_evicted()
+        ] + self._disk_messages
         found.sort(key=lambda peeked: peeked.index)
         return found[: self._count]

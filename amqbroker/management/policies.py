@@ -36,7 +36,7 @@ def set_policy(
     apply_to: object = ALL,
 ) -> int:
     """Create or replace a policy. It applies to both existing and future objects."""
-    return _set(broker, vhost, name, pattern, definition, priority, apply_to, False)
+    return _validate_and_set(broker, vhost, name, pattern, definition, priority, apply_to, False)
 
 
 def set_operator_policy(
@@ -49,7 +49,7 @@ def set_operator_policy(
     apply_to: object = ALL,
 ) -> int:
     """Create or replace an operator policy, which can only set limits."""
-    return _set(broker, vhost, name, pattern, definition, priority, apply_to, True)
+    return _validate_and_set(broker, vhost, name, pattern, definition, priority, apply_to, True)
 
 
 def clear_policy(broker: Broker, vhost: str, name: str) -> int:
@@ -80,18 +80,18 @@ def list_operator_policies(broker: Broker, vhost: str) -> list[dict[str, object]
 
 def policy_of_queue(queue: Queue) -> dict[str, object]:
     """Return the names of a queue's policies ("" if none) and their merged definition."""
-    return _effective(queue.rules.policy, queue.rules.operator_policy)
+    return _effective_policy_fields(queue.rules.policy, queue.rules.operator_policy)
 
 
 def policy_of_exchange(vhost: VirtualHost, exchange: Exchange) -> dict[str, object]:
     """Return the names of an exchange's policies ("" if none) and their merged definition."""
-    return _effective(
+    return _effective_policy_fields(
         vhost.policies.for_exchange(exchange.name),
         vhost.operator_policies.for_exchange(exchange.name),
     )
 
 
-def _set(
+def _validate_and_set(
     broker: Broker,
     vhost: str,
     name: str,
@@ -166,7 +166,9 @@ def _policy_row(vhost: VirtualHost, policy: Policy) -> dict[str, object]:
     }
 
 
-def _effective(policy: Policy | None, operator_policy: Policy | None) -> dict[str, object]:
+def _effective_policy_fields(
+    policy: Policy | None, operator_policy: Policy | None
+) -> dict[str, object]:
     return {
         "policy": "" if policy is None else policy.name,
         "operator_policy": "" if operator_policy is None else operator_policy.name,

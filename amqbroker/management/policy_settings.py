@@ -27,18 +27,21 @@ from amqbroker.queues.arguments import NO_RETRY
 from amqbroker.spelling import did_you_mean
 
 INTEGER_MAX: Final = 2**63 - 1
-# The keys of RabbitMQ 3's mirrored queues. They are validated together, with their own messages.
+# The policy keys of RabbitMQ 3's mirrored queues, which `_mirroring_error` validates as a group.
 MIRRORING_KEYS: Final = tuple(key for key in POLICY_KEYS if key.startswith("ha-"))
 
 
 def has_effect(key: str, *, in_cluster: bool) -> bool:
-    """Return whether a known policy key has an effect in a cluster, or on a single node."""
+    """Return whether a known policy key has any effect on a clustered or a standalone node."""
     effect = POLICY_KEYS[key].effect
     return effect == ALWAYS or (in_cluster and effect == IN_CLUSTER)
 
 
 def is_only_for_user_policies(key: str) -> bool:
-    """Return whether to report a key in an operator policy as misplaced rather than unknown."""
+    """Return whether the key is valid in a policy, but not allowed in an operator policy.
+
+    The `ha-*` keys are excluded: an operator policy reports them as unknown.
+    """
     return key in POLICY_KEYS and key not in OPERATOR_POLICY_KEYS and key not in MIRRORING_KEYS
 
 
@@ -51,7 +54,9 @@ def definition_error(definition: Mapping[str, object], operator: bool) -> Reason
     for key, value in given.items():
         option = known[key]
         if key not in MIRRORING_KEYS and not _accepts(option.policy_values, value):
-            return _invalid(f"{json_term(value)} is not a valid {option.policy_noun}", key, value)
+            return _invalid_value_reason(
+                f"{json_term(value)} is not a valid {option.policy_noun}", key, value
+            )
     error = _retry_error(given) or _mirroring_error(given)
     if error is not None:
         return error
@@ -82,14 +87,14 @@ def _describe_unknown(key: str, known: Iterable[str]) -> str:
     return f"unknown policy setting '{key}'{did_you_mean(key, known)}"
 
 
-def _invalid(text: str, key: str, value: object, expected: str = "") -> Reason:
+def _invalid_value_reason(text: str, key: str, value: object, expected: str = "") -> Reason:
     """Pair RabbitMQ's message `text` with an explanation of the values that the key accepts."""
     expected = expected or POLICY_KEYS[key].policy_values.description
     return Reason(text, f"{key} must be {expected}, not {json.dumps(value, ensure_ascii=False)}")
 
 
 def _retry_error(given: dict[str, object]) -> Reason | None:
-    """Check the delayed-retry keys against each other."""
+    """Return an error if the delayed-retry keys are inconsistent with each other, else None."""
     shortest, longest = given.get("delayed-retry-min"), given.get("delayed-retry-max")
     if given.get("delayed-retry-type", NO_RETRY) != NO_RETRY and shortest is None:
         text = "delayed-retry-min must be specified to specify delayed-retry-type"
@@ -113,7 +118,9 @@ def _mirroring_error(given: dict[str, object]) -> Reason | None:
         )
     mode = given["ha-mode"]
     if not _accepts(POLICY_KEYS["ha-mode"].values, mode):
-        return _invalid(f"{json_term(mode)} is not a valid ha-mode value", "ha-mode", mode)
+        return _invalid_value_reason(
+            f"{json_term(mode)} is not a valid ha-mode value", "ha-mode", mode
+        )
     error = _ha_params_error(str(mode), given.get("ha-params"), "ha-params" in given)
     if error is not None:
         return error
@@ -126,7 +133,7 @@ def _mirroring_error(given: dict[str, object]) -> Reason | None:
             text = f"{key} must be {choices}, got {json_term(value)}"
         else:
             text = f"{key} takes an integer greater than 0, {json_term(value)} given"
-        return _invalid(text, key, value)
+        return _invalid_value_reason(text, key, value)
     return None
 
 
@@ -153,4 +160,4 @@ def _ha_params_error(mode: str, params: object, given: bool) -> Reason | None:
     expected = "a whole number from 1" if mode == "exactly" else "a list of node names"
     if not given:
         return Reason(text, f"ha-mode {mode} needs ha-params: {expected}")
-    return _invalid(text, "ha-params", params, expected)
+    return _invalid_value_reason(text, "ha-params", params, expected)

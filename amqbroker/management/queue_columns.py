@@ -24,9 +24,9 @@ def _state_columns(
     metric: str = "",
     count_in_api: InApi = InApi.WITH_STATS,
 ) -> tuple[Column[QueueItem], ...]:
-    """Return the columns for the count, size and age of the messages in a state.
+    """Return the columns for the count, size and age of the messages in `state`.
 
-    `metric` is the state's name in the gauges, if that differs.
+    `metric` replaces the name of the state in the names of the Prometheus gauges.
     """
     word = metric or state
     count = Gauge(f"queue_messages_{word}", f"Messages {description}", QUEUE_COARSE_METRICS)

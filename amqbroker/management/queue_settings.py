@@ -61,7 +61,10 @@ def change_queue(
 
 
 def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) -> Table:
-    """Return the changed arguments. Raise ManagementError for an unknown or immutable one."""
+    """Return `before` with the changes applied.
+
+    Raise ManagementError if an argument is unknown or immutable.
+    """
     arguments: Table = dict(before)
     for key, value in changes.items():
         if key not in ARGUMENTS:

@@ -39,7 +39,7 @@ from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 
 NAME: Final = "amqbroker ctl"
-# The ids of real connections start at 1.
+# The connection id of a session. The ids of real connections start at 1.
 NO_CONNECTION: Final = 0
 
 
@@ -53,7 +53,7 @@ def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
 
 
 def queue_full_text(broker: Broker) -> str:
-    """Return the error text for a message that a running queue has rejected."""
+    """Return the error text for a message that was rejected by a queue whose leader is up."""
     text = "a queue rejected the message because it is full"
     if broker.cluster is not None:
         text = f"{text} or too few of its replicas are running"
@@ -83,9 +83,10 @@ class Session:
         broker.internal_channels.append(self._channel)
 
     def execute(self, frame: Frame, client_node: str = "") -> int:
-        """Execute an AMQP method as if a client of `client_node` (default: this node) had sent it.
+        """Execute an AMQP method as if a client connected to `client_node` had sent it.
 
-        Return the journal position to wait for (0 if none), or raise `ManagementError`.
+        `client_node` defaults to this node. Return the journal position to wait for (0 if none), or
+        raise `ManagementError`.
         """
         self._client.proxy_for = client_node
         try:
@@ -102,8 +103,8 @@ class Session:
     def publish(self, message: Message) -> tuple[bool, int]:
         """Publish a mandatory message, or raise `ManagementError`.
 
-        Return whether it was routed to any queue, and the journal position to wait for. Another
-        node may still reject it while its confirm is pending.
+        Return whether the message was routed to any queue, and the journal position to wait for.
+        Another node may still reject the message while its confirm is pending.
         """
         if self._broker.alarm:
             text = f"publishers are blocked: the broker is {self._broker.alarm}"
@@ -122,7 +123,7 @@ class Session:
         return not is_returned, confirms.last_position()
 
     def down_queue_text(self) -> str:
-        """Return an error text if a queue on the last message's route is down, or "" otherwise."""
+        """Return an error text if the last message was routed to a queue that is down, else ""."""
         route = self._channel.last_route
         for queue in [] if route is None else route.queues:
             if why := why_down(self._broker, queue, self._channel.vhost):
@@ -130,7 +131,7 @@ class Session:
         return ""
 
     def has_unconfirmed(self) -> bool:
-        """Return whether publishes are unconfirmed. The session must stay open while they are."""
+        """Return whether any confirm is pending. The session must stay open until none is."""
         return self._confirms.has_pending()
 
     def accepted_count(self) -> int:
@@ -139,7 +140,10 @@ class Session:
         return int(refused - 1 if refused > 0 else self._confirms.publish_seq)
 
     def get(self, queue: str) -> None:
-        """Fetch the next message, if any, or raise `ManagementError`. A page-in may delay it."""
+        """Fetch the queue's next message, if any, or raise `ManagementError`.
+
+        A paged-out message arrives only in a later turn (see `is_waiting`).
+        """
         self._client.output.take()
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))

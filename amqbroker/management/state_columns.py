@@ -11,10 +11,10 @@ from typing import Final
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 
 STATES_WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
-# Column names by message state.
+# The names of the count, size and age columns, each by message state.
 COUNTS: Final = {state: f"messages_{state}" for state in STATES_WITH_COLUMNS}
 BYTES: Final = {state: f"message_bytes_{state}" for state in STATES_WITH_COLUMNS}
 AGES: Final = {state: f"oldest_{state}_s" for state in STATES_WITH_COLUMNS}
 STATE_COLUMNS: Final = (*COUNTS.values(), *BYTES.values(), *AGES.values())
-# The counts that we report in addition to RabbitMQ's queue totals.
+# Maps the name of each total that RabbitMQ does not report to the message state that it counts.
 TOTALS: Final = {COUNTS[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING)}

@@ -20,11 +20,12 @@ QUEUE_COUNTERS: Final = (
     *("publish", "deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "redeliver", "ack"),
 )
 CHANNEL_COUNTERS: Final = (*QUEUE_COUNTERS, "confirm", "return_unroutable", "drop_unroutable")
-# The API uses different counter names for exchanges.
+# Maps traffic counter names to the names that the HTTP API uses for exchanges.
 EXCHANGE_COUNTERS: Final = {"publish": "publish_in", "publish_out": "publish_out"}
 DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 COUNTER_INDEXES: Final = {name: index for index, name in enumerate(TRAFFIC_COUNTERS)}
-# In the history of a queue, virtual host or node, these two values follow the traffic counters.
+# The indexes of the ready and unacknowledged message counts in a sample. They come after the
+# traffic counters in the history of a queue, virtual host or node.
 READY: Final = len(TRAFFIC_COUNTERS)
 UNACKED: Final = READY + 1
 LENGTHS: Final = {
@@ -37,7 +38,7 @@ Stats = dict[str, object]
 
 
 def rate(history: History, sample_number: int, indexes: tuple[int, ...]) -> float:
-    """Return the combined increase per second of the counters at these indexes."""
+    """Return the combined increase per second of the counters at `indexes`."""
     increase = 0
     for index in indexes:
         increase += int(history.change(sample_number, index))
@@ -47,7 +48,7 @@ def rate(history: History, sample_number: int, indexes: tuple[int, ...]) -> floa
 def message_stats(
     traffic: Traffic, sample_number: int, names: tuple[str, ...] = QUEUE_COUNTERS
 ) -> Stats:
-    """Return the counters and rates of a queue, channel or total; empty if there was no traffic."""
+    """Return the counters in `traffic` and their rates, or {} if there was no traffic."""
     counters = traffic.counters()
     if not any(counters):
         return {}
@@ -83,7 +84,10 @@ def length_rate(history: History, sample_number: int, name: str) -> Stats:
 def samples(
     history: History, sample_number: int, indexes: tuple[int, ...], count: int
 ) -> list[int]:
-    """Return the sum of these counters in each of the last `count` samples, newest first."""
+    """Return the sum of the counters at `indexes` in each of the last `count` samples.
+
+    The newest sample comes first.
+    """
     return [
         sum(int(history.at(sample_number - back, index)) for index in indexes)
         for back in range(count)
@@ -91,7 +95,7 @@ def samples(
 
 
 def totals_of(queues: Iterable[Queue]) -> dict[str, int]:
-    """Sum the message counts named in TOTALS over these queues."""
+    """Return the total numbers of blocked, delayed and dead-lettering messages in the queues."""
     totals = dict.fromkeys(TOTALS, 0)
     for queue in queues:
         for name, state in TOTALS.items():

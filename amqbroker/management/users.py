@@ -49,16 +49,16 @@ def config_warning(broker: Broker, name: str) -> str:
 
 
 def find_user(broker: Broker, qualified_name: str) -> User:
-    """Return the user that a command acts for, from any backend, or raise `ManagementError`."""
-    return _require(broker.authenticators.find_user(qualified_name), qualified_name)
+    """Return a user from any authentication backend, or raise `ManagementError`."""
+    return _require_user(broker.authenticators.find_user(qualified_name), qualified_name)
 
 
 def _internal_user(broker: Broker, name: str) -> User:
-    """Return an internal user. External users cannot be administered here."""
-    return _require(broker.users.get(name), name)
+    """Return a user from the broker's own user database, or raise `ManagementError`."""
+    return _require_user(broker.users.get(name), name)
 
 
-def _require(user: User | None, name: str) -> User:
+def _require_user(user: User | None, name: str) -> User:
     if user is None:
         raise ManagementError(NO_SUCH_USER, f'User "{name}" does not exist')
     return user
@@ -86,7 +86,7 @@ def delete_user(broker: Broker, name: str) -> int:
     for client in list(broker.clients.values()):
         if client.user is user:
             client.force_close(f"user '{name}' is deleted")
-    _report(broker, name, "was deleted")
+    _log_change(broker, name, "was deleted")
     broker.events.emit("user.deleted", {"name": name})
     if is_configured_user(broker, name):
         return 0
@@ -224,7 +224,7 @@ def set_topic_permissions(
 def clear_topic_permissions(
     broker: Broker, vhost: str, name: str, exchange: str | None = None
 ) -> int:
-    """Remove a user's topic restrictions for one exchange, or for all in the virtual host."""
+    """Remove a user's topic permissions for one exchange, or for all if `exchange` is None."""
     user = _internal_user(broker, name)
     find_vhost(broker, vhost).permissions_changed()
     exchanges = user.topic_permissions.get(vhost, {})
@@ -300,7 +300,7 @@ def list_user_limits(broker: Broker, name: str | None = None) -> list[dict[str, 
 
 
 def limits_of(user: User) -> dict[str, int]:
-    """Return a user's limits under rabbitmqctl's names."""
+    """Return a user's limits, keyed by the names that rabbitmqctl uses."""
     limits = {MAX_CONNECTIONS: user.max_connections, MAX_CHANNELS: user.max_channels}
     return active_limits(limits | publish_rates(user.publish_limit))
 
@@ -314,12 +314,12 @@ def _sorted_users(broker: Broker) -> list[User]:
 
 def _record_change(broker: Broker, user: User, change: str) -> int:
     """Log and persist a change to a user, and return the journal position to wait for."""
-    _report(broker, user.name, change)
+    _log_change(broker, user.name, change)
     if is_configured_user(broker, user.name):
         return 0
     return int(broker.journal.define(definitions.user_key(user.name), definitions.user_value(user)))
 
 
-def _report(broker: Broker, name: str, change: str) -> None:
+def _log_change(broker: Broker, name: str, change: str) -> None:
     warning = config_warning(broker, name)
     broker.log(log.INFO, f"user '{name}' {change}" + (f"; {warning}" if warning else ""), user=name)

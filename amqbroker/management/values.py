@@ -20,7 +20,7 @@ from amqbroker.wire.properties import SHORT_STRING_MAX
 
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
-# The same nesting limit as for tables that clients send.
+# The maximum nesting depth of a value, the same as for field tables that clients send.
 DEPTH_MAX: Final = 64
 
 

@@ -34,7 +34,7 @@ MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
 TEXT_BYTES_MAX: Final = 4096
-# The kinds of policy and parameter records, which are deleted with their virtual host.
+# The kinds of journal records (policies and parameters) that are deleted with their virtual host.
 RULE_RECORD_KINDS: Final = (
     definitions.POLICY_KIND,
     definitions.OPERATOR_POLICY_KIND,
@@ -116,7 +116,8 @@ def set_vhost_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
 def delete_vhost(broker: Broker, name: str) -> int:
     """Delete a virtual host with its connections, queues, exchanges, policies and permissions.
 
-    If that exceeds the turn's work budget, raise so that the call is repeated in the next turn.
+    Raise TurnExhausted if the turn's work budget runs out. The caller must then repeat the call in
+    the next turn.
     """
     vhost = find_vhost(broker, name)
     turn = broker.turn
@@ -143,9 +144,9 @@ def delete_vhost(broker: Broker, name: str) -> int:
         for key in [key for key in broker.journal.definitions if key.startswith(prefix)]:
             broker.journal.undefine(key)
     del broker.vhosts[name]
-    _report(broker, name, "was deleted")
+    _log_change(broker, name, "was deleted")
     broker.events.emit("vhost.deleted", {"name": name})
-    # Remove this record last, so that a crash leaves a virtual host that can be deleted again.
+    # Remove the virtual host's own record last, so that the deletion can be repeated after a crash.
     return int(broker.journal.undefine(definitions.vhost_key(name)))
 
 
@@ -184,7 +185,7 @@ def clear_vhost_limits(broker: Broker, name: str) -> int:
 
 
 def list_vhost_limits(broker: Broker, name: str | None = None) -> list[dict[str, object]]:
-    """Return the limits of one virtual host, or of all that have any."""
+    """Return the limits of one virtual host, or of all virtual hosts that have limits."""
     vhosts = sorted(broker.vhosts) if name is None else [find_vhost(broker, name).name]
     rows: list[dict[str, object]] = [
         {"vhost": each, "limits": _limits_of(broker.vhosts[each])} for each in vhosts
@@ -199,12 +200,12 @@ def _limits_of(vhost: VirtualHost) -> dict[str, int]:
 
 def _record_change(broker: Broker, vhost: VirtualHost, change: str) -> int:
     """Log and persist a change to a virtual host; return the journal position to wait for."""
-    _report(broker, vhost.name, change)
+    _log_change(broker, vhost.name, change)
     key = definitions.vhost_key(vhost.name)
     return int(broker.journal.define(key, definitions.vhost_value(vhost)))
 
 
-def _report(broker: Broker, name: str, change: str) -> None:
+def _log_change(broker: Broker, name: str, change: str) -> None:
     warning = config_warning(broker, name)
     broker.log(
         log.INFO, f"vhost '{name}' {change}" + (f"; {warning}" if warning else ""), vhost=name

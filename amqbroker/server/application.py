@@ -28,25 +28,25 @@ logger = logging.getLogger("amqbroker")
 
 @final
 class Application:
-    """The life cycle of a process's broker: start-up, shutdown, `stop_app` and `start_app`."""
+    """The life cycle of the broker in this process: start-up, shutdown, `stop_app`, `start_app`."""
 
     def __init__(self, config: Config, reread: ConfigReader | None) -> None:
         self.config = config
-        # Set to stop the broker, or to end the wait for start_app.
+        # An event that stops a running broker, or wakes a stopped one that is waiting for
+        # start_app.
         self.stop = anyio.Event()
         self.reread = reread
         self._reloader: ConfigReloader | None = None
         self._is_first_start = True
         self._has_served = False
         self._must_exit = False
-        # Set by stop_app and start_app, respectively.
         self._pause_requested = False
         self._start_requested = False
         # The error from the last start_app, or "" if it has not failed.
         self.failure = ""
 
     def set_reloader(self, reloader: ConfigReloader) -> None:
-        """Direct SIGHUP to the broker that is starting."""
+        """Set the reloader that handles SIGHUP for the broker that is starting."""
         self._reloader = reloader
 
     def mark_serving(self) -> None:
@@ -54,7 +54,7 @@ class Application:
         self._has_served = True
 
     def handle_sighup(self) -> None:
-        """Handle SIGHUP. A stopped broker ignores it, as it rereads its configuration on start."""
+        """Reload the configuration. A stopped broker ignores SIGHUP: start_app rereads the file."""
         if self._reloader is not None:
             self._reloader.handle_sighup()
 
@@ -78,7 +78,7 @@ class Application:
         return self._start_requested and not self._must_exit
 
     def handle_start_error(self, error: BaseException) -> bool:
-        """Return whether the error is a failed start_app, and if so record it for the command.
+        """Return whether the error means that start_app failed, and if so store it in `failure`.
 
         The process survives such an error and waits for another start_app.
         """
@@ -97,7 +97,7 @@ class Application:
         self._reloader = None
         self._pause_requested = self._start_requested = self._has_served = False
         self.stop = anyio.Event()
-        # Free the previous broker's objects, which were frozen at start-up.
+        # Free the stopped broker's objects, which gc.freeze() had excluded from collection.
         gc.unfreeze()
         gc.collect()
         directory = Path(self.config.data_dir)

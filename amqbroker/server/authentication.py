@@ -1,4 +1,7 @@
-"""Runs the slow step of a login, outside the core. auth/backends.py describes all steps."""
+"""Runs the slow step of a login, a password hash or a backend request, outside the core.
+
+auth/backends.py describes all steps of a login.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +20,17 @@ logger = logging.getLogger("amqbroker")
 
 
 async def run_check(check: PasswordCheck, limiter: anyio.CapacityLimiter | None) -> bool:
-    """Return whether the check passes. `limiter` bounds the number of hashing threads.
+    """Return whether the password is accepted. `limiter` bounds the number of hashing threads.
 
-    A refusal costs one hash with every back end, so that timing does not reveal which names belong
-    to internal users.
+    A refused login always costs one hash, whichever backend is used, so that timing does not reveal
+    which names belong to internal users.
     """
     if check.request is not None:
         try:
             check.user = await check.request()
         except Exception as error:
-            # A broken service must not stop the node. The error's text may contain the password.
+            # A failing backend must not stop the node. Log only the exception's type, because its
+            # text may contain the password.
             logger.error(
                 "authentication back end '%s' raised %s", check.source, type(error).__name__
             )

@@ -40,13 +40,14 @@ from amqbroker.wire.outbox import Piece
 if TYPE_CHECKING:
     from amqbroker.server.runner import Runner
 
-# The most input that one connection may feed into a turn. Smaller slices would make large messages
-# more expensive.
+# The maximum number of bytes that one connection passes to the node per turn. Smaller slices would
+# make large messages more expensive.
 SLICE_BYTES: Final = 65_536
-# The size of one read. It matches libuv's, so that a fast publisher needs few system calls.
+# The size of one socket read. It equals libuv's read size, so that a fast publisher needs few
+# system calls.
 READ_BYTES: Final = 4 * SLICE_BYTES
-# The longest pause after each full slice for a publisher that is outrunning its consumers. A
-# publisher that sends less than a slice at a time is never paused.
+# The longest time for which reading pauses after each full slice of input, if a publisher is faster
+# than its consumers. A publisher that sends less than SLICE_BYTES at a time is never paused.
 YIELD_S: Final = 0.001
 # An upper bound on the reads needed to drain a socket's receive buffer.
 DRAIN_READS_MAX: Final = 128
@@ -75,8 +76,9 @@ class Connection:
         mechanisms: tuple[str, ...] = (),
         tls: Callable[[asyncio.BaseTransport], TlsPeer] | None = None,
     ) -> None:
-        """`mechanisms` are the listener's SASL mechanisms, if it overrides the default. On a TLS
-        listener, `tls` returns the peer's TLS details.
+        """`mechanisms` overrides the default SASL mechanisms, unless it is empty.
+
+        On a TLS listener, `tls` is a function that returns the peer's TLS details.
         """
         self._runner = runner
         self._mechanisms = mechanisms
@@ -86,7 +88,7 @@ class Connection:
         self._linger: Linger | None = None
         self.id = 0
         self._is_writable = True
-        # Input not yet passed to the node, in reverse order.
+        # Slices of input not yet passed to the node. The last element is passed first.
         self._slices: list[bytes] = []
         # Reading is paused until this time, so that consumers can catch up.
         self.yield_until = 0.0
@@ -120,7 +122,8 @@ class Connection:
             step = nbytes
         starts = range(0, nbytes, step)
         self._slices = [bytes(data[at : at + step]) for at in reversed(starts)]
-        # After a large read, libuv would read up to 32 more times before serving another socket.
+        # Also pause after a large read. Otherwise libuv would read this socket up to 32 more times
+        # before serving another one.
         if self._feed_slice() or nbytes > SLICE_BYTES:
             self._runner.paused_connections[self.id] = self
             if self._transport is not None:
@@ -146,8 +149,7 @@ class Connection:
         is_broken = exc is not None or self._runner.node.must_reset(self.id)
         if is_broken and transport is not None and self._tls is None and self._linger is None:
             self._drain_socket(transport)
-        # A client that closes with data still in flight to it causes a reset, which is not an
-        # error.
+        # A reset is not an error: it occurs whenever a client closes its socket with unread data.
         is_normal_close = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
         self._runner.lost(self.id, "" if is_normal_close else str(exc))
 
@@ -182,12 +184,13 @@ class Connection:
         self._is_writable = True
         self.flush()
 
-    # Methods for the runner.
+    # Methods called by the runner.
 
     def continue_reading(self) -> None:
         """Pass the next pending slice to the node, or resume reading if there is none."""
-        # With no slice left, the connection has already yielded after its last one. Yielding again
-        # would let a consumer that never reads block this connection forever.
+        # If no slices are pending, pause only if the node requires it. The connection has already
+        # waited for its consumers after the last slice, and waiting again would let a consumer that
+        # never reads block the connection forever.
         if self._feed_slice() if self._slices else self._runner.node.must_pause(self.id):
             self._runner.paused_connections[self.id] = self
         elif self._transport is not None:
@@ -244,8 +247,9 @@ class Connection:
 def writelines_of(transport: asyncio.Transport) -> Callable[[list[Piece]], None]:
     """Return the transport's `writelines`, or a substitute where asyncio's version is faulty.
 
-    In Python 3.12, 3.13.0 to 3.13.9 and 3.14.0 it fails on a connection that was just lost
-    (python/cpython#136234), and the older of these never call `pause_writing` (CVE-2024-12254).
+    In Python 3.12, 3.13.0 to 3.13.9 and 3.14.0, `writelines` fails on a connection that was just
+    lost (python/cpython#136234). In the older of these releases, it also never calls
+    `pause_writing` (CVE-2024-12254).
     """
     version = sys.version_info[:3]
     is_faulty = (3, 12, 0) <= version < (3, 13, 10) or version == (3, 14, 0)

@@ -15,7 +15,7 @@ from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.node import Node
 from amqbroker.store.journal import Journal
 
-# The maximum number of errors or warnings to list; the rest are only counted.
+# The maximum number of errors or warnings to list. Further ones are only counted.
 LINES_MAX: Final = 100
 
 

@@ -30,11 +30,11 @@ class FileLimit:
         self._unlogged_count = 0
 
     def admit(self, descriptor: int, name: str) -> bool:
-        """Return whether accepting this connection leaves enough descriptors, and log it if not.
+        """Return whether enough file descriptors remain to accept a connection; log a refusal.
 
         The kernel assigns the lowest free number, so `descriptor` shows how many are in use.
         """
-        limit = _files_max()
+        limit = _open_file_limit()
         if limit < 0 or descriptor < limit - min(RESERVED_FILES, limit // 4):
             return True
         if self._is_log_suppressed:
@@ -48,7 +48,7 @@ class FileLimit:
             "%s refused: the broker may open only %d files, and reserves some for the journal. "
             "Raise the limit (ulimit -n, LimitNOFILE=) or set limits.connections_max",
             subject,
-            _files_max(),
+            _open_file_limit(),
         )
         self._is_log_suppressed = True
         self._call_later(LOG_INTERVAL_S, self._resume_logging)
@@ -61,6 +61,6 @@ class FileLimit:
             self._log_refusal(f"{count} more connection{'s' if count > 1 else ''}")
 
 
-def _files_max() -> int:
+def _open_file_limit() -> int:
     """Return the soft limit on open files, or a negative number if there is no limit."""
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Final, final
 if TYPE_CHECKING:
     from amqbroker.server.connection import Connection
 
-# The longest wait for a client that keeps sending.
+# The maximum lingering time for a client that keeps sending.
 LINGER_S_MAX: Final = 30.0
-# The wait for a client that sends nothing.
+# The socket is closed once the client has been idle for this long.
 IDLE_TIMEOUT_S: Final = 5.0
-# asyncio cannot half-close a TLS connection, so the client may be waiting for the broker to close.
+# A shorter idle timeout for TLS. asyncio cannot half-close a TLS connection, so the client may be
+# waiting for the broker to close first.
 TLS_IDLE_TIMEOUT_S: Final = 0.25
 # The time allowed for flushing the last bytes before the socket is aborted.
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -29,7 +30,7 @@ LINGER_ZERO: Final = struct.pack("ii", 1, 0)
 
 @final
 class Linger(asyncio.BufferedProtocol):
-    """The protocol that takes over a socket after its AMQP connection has ended."""
+    """An asyncio protocol that discards a socket's input after its AMQP connection has ended."""
 
     def __init__(
         self,
@@ -94,7 +95,7 @@ class Linger(asyncio.BufferedProtocol):
 def reset(transport: asyncio.Transport) -> None:
     """Close the socket with a TCP reset, so that the client's next write fails.
 
-    After a normal close, that write would appear to succeed.
+    After a normal close, the client's next write would appear to succeed.
     """
     transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
     transport.abort()

@@ -36,16 +36,17 @@ class Listeners:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        # Pairs of a configured listener and an address that it resolved to.
-        self._resolved: list[tuple[Listener, Listener]] = []
+        # Pairs of (configured listener, resolved address), for detecting overlapping listeners.
+        self._resolved_addresses: list[tuple[Listener, Listener]] = []
         self._servers: list[tuple[asyncio.Server, socket.socket]] = []
         # The TLS sockets and the SASL mechanisms that each offers.
         self._tls_sockets: list[tuple[socket.socket, tuple[Mechanism, ...]]] = []
         self._certificates: Certificates | None = None
         self._handshakes: TlsHandshakes | None = None
-        # The bound addresses. They are kept while suspended, so that `resume` can bind them again.
-        self._plain: list[Listener] = []
-        self._tls: list[Listener] = []
+        # The bound addresses, without and with TLS. They are kept while the listeners are
+        # suspended, so that `resume` can bind them again.
+        self._plain_listeners: list[Listener] = []
+        self._tls_listeners: list[Listener] = []
         self.are_suspended = False
         # The listeners of the HTTP API and the metrics endpoint, as rows for status reports.
         self.http: list[dict[str, object]] = []
@@ -53,12 +54,12 @@ class Listeners:
     @property
     def addresses(self) -> list[Address]:
         """The addresses of the listeners without TLS."""
-        return [(each.host, each.port) for each in self._plain]
+        return [(each.host, each.port) for each in self._plain_listeners]
 
     @property
     def tls_addresses(self) -> list[Address]:
         """The addresses of the TLS listeners."""
-        return [(each.host, each.port) for each in self._tls]
+        return [(each.host, each.port) for each in self._tls_listeners]
 
     async def open(self, config: Config) -> None:
         """Bind every address, but do not accept connections yet.
@@ -68,7 +69,7 @@ class Listeners:
         for listener in config.listeners:
             for bound in await self._bind(listener):
                 await self._add_server(bound, listener.mechanisms)
-                self._plain.append(_listener_of(bound, listener.mechanisms))
+                self._plain_listeners.append(_listener_of(bound, listener.mechanisms))
         if not config.tls_listeners:
             return
         try:
@@ -82,7 +83,7 @@ class Listeners:
             mechanisms = listener.mechanisms or config.tls.mechanisms
             for bound in await self._bind(listener):
                 self._tls_sockets.append((bound, mechanisms))
-                self._tls.append(_listener_of(bound, mechanisms))
+                self._tls_listeners.append(_listener_of(bound, mechanisms))
 
     async def _bind(self, listener: Listener) -> list[socket.socket]:
         """Bind one socket for each address that the listener resolves to. Raises StartError."""
@@ -110,18 +111,19 @@ class Listeners:
 
     def _check_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
         """Raise StartConfigError if two listeners overlap, which bind() alone would not detect."""
-        for other, taken in self._resolved:
+        for other, taken in self._resolved_addresses:
             if any(overlap(address, taken) for address in addresses):
                 raise StartConfigError(
                     f"the listeners {other} and {listener} overlap: remove one of them"
                 )
-        self._resolved += [(listener, address) for address in addresses]
+        self._resolved_addresses += [(listener, address) for address in addresses]
 
     async def _add_server(self, bound: socket.socket, mechanisms: tuple[str, ...]) -> None:
         server = await asyncio.get_running_loop().create_server(
             lambda: ClientProtocol(self._runner, mechanisms),
             sock=bound,
-            # asyncio accepts `backlog` connections in a row, even if file descriptors run out.
+            # asyncio accepts up to `backlog` connections in a row, even after file descriptors run
+            # out. The real backlog is set by `_listen`.
             backlog=1,
             start_serving=False,
         )
@@ -131,7 +133,7 @@ class Listeners:
         """Start accepting connections. Raises StartError if another process took an address."""
         for server, bound in self._servers:
             _listen(bound)
-            # start_serving() resets the backlog to 1, so listen() is called again afterwards.
+            # start_serving() resets the backlog to 1, so call listen() again afterwards.
             await server.start_serving()
             _listen(bound)
         for bound, mechanisms in self._tls_sockets:
@@ -164,19 +166,19 @@ class Listeners:
         self.close()
         self._servers.clear()
         self._tls_sockets.clear()
-        self._resolved.clear()
+        self._resolved_addresses.clear()
         self.are_suspended = True
 
     async def resume(self) -> None:
-        """Listen on the same addresses again.
+        """Listen again on the addresses that were bound before `suspend`.
 
-        Raises StartError, and stays suspended, if another process has taken one of them.
+        Raises StartError, and stays suspended, if another process has taken one of the addresses.
         """
         try:
-            for listener in self._plain:
+            for listener in self._plain_listeners:
                 for bound in await self._bind(listener):
                     await self._add_server(bound, listener.mechanisms)
-            for listener in self._tls:
+            for listener in self._tls_listeners:
                 for bound in await self._bind(listener):
                     self._tls_sockets.append((bound, listener.mechanisms))
             await self.accept()

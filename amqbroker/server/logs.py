@@ -75,15 +75,15 @@ class TextFormatter(logging.Formatter):
             _timestamp(record.created),
             record.levelname,
             record.name,
-            _escaped(message),
+            _escape(message),
         ]
         words += [
-            f"{key}={_quoted(value)}"
+            f"{key}={_quote_if_needed(value)}"
             for key, value in record.__dict__.items()
             if key not in _STANDARD_ATTRIBUTES and not _is_in_message(key, str(value), message)
         ]
         if record.exc_info:
-            words.append(f"error={_quoted(self.formatException(record.exc_info))}")
+            words.append(f"error={_quote_if_needed(self.formatException(record.exc_info))}")
         return " ".join(words)
 
 
@@ -102,25 +102,25 @@ def _timestamp(created: float) -> str:
 
 @lru_cache(maxsize=1)
 def _format_seconds(seconds: int) -> str:
-    """Format a timestamp in whole seconds. Cached, because consecutive lines often share it."""
+    """Format a timestamp in whole seconds. Cached, because many lines share the same second."""
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
 
 
-def _escaped(text: str) -> str:
+def _escape(text: str) -> str:
     # Fast path: a printable string contains nothing to escape.
     return text if text.isprintable() else text.translate(_ESCAPES)
 
 
-def _quoted(value: object) -> str:
+def _quote_if_needed(value: object) -> str:
     text = str(value)
     if text and _NEEDS_QUOTES.search(text) is None:
-        return _escaped(text)
-    text = _escaped(text.replace("\\", "\\\\").replace('"', '\\"'))
+        return _escape(text)
+    text = _escape(text.replace("\\", "\\\\").replace('"', '\\"'))
     return f'"{text}"'
 
 
 def _json_formatter() -> logging.Formatter:
-    # Imported lazily, so that the text format does not pay for the import.
+    # Imported lazily, so that a broker that logs as text starts faster.
     from pythonjsonlogger.json import JsonFormatter
 
     class Formatter(JsonFormatter):

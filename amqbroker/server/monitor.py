@@ -1,9 +1,9 @@
-"""Measures memory use and free disk space, and has the node check the system clock.
+"""Measures memory use and free disk space, and triggers the node's check of the system clock.
 
 Measurements are taken once per second, and more often for a disk that is filling quickly. The node
 decides whether to raise an alarm (core/alarms.py).
 
-If a cgroup limit is lower than the physical memory, it counts as the total memory. Sources:
+A cgroup limit that is lower than the physical memory is used as the total memory. Sources:
 RabbitMQ's `vm_memory_monitor` and `rabbit_disk_monitor`; cgroups(7).
 """
 
@@ -26,15 +26,15 @@ from amqbroker.server.runner import Runner
 from amqbroker.store.files import DataDirectory
 
 INTERVAL_S: Final = 1.0
-# The heap is trimmed at most once every TRIM_INTERVALS measurements. Unaccounted memory must also
-# have grown since the last trim by TRIM_BYTES and by 1/TRIM_DIVISOR of the accounted memory,
-# because trimming a large heap is slow.
+# The minimum number of memory measurements between two heap trims.
 TRIM_INTERVALS: Final = 10
+# Trimming a large heap is slow. It happens only after unaccounted memory has grown by at least
+# TRIM_BYTES, and by at least 1/TRIM_DIVISOR of the accounted memory.
 TRIM_BYTES: Final = 4 * 1024 * 1024
 TRIM_DIVISOR: Final = 16
-# Queues may use at most 1/QUEUES_DIVISOR of the high watermark before they page out, but this cap
-# is never below QUEUES_BYTES_MIN.
+# Queues page out at no more than 1/QUEUES_DIVISOR of the high watermark.
 QUEUES_DIVISOR: Final = 2
+# A low watermark never reduces the page-out threshold below this size.
 QUEUES_BYTES_MIN: Final = 1024 * 1024
 
 STATM: Final = Path("/proc/self/statm")
@@ -80,15 +80,15 @@ def cgroup_limits(cgroup: Path, root: Path) -> Iterator[int]:
     for line in lines:
         _, controllers, path = [*line.split(":", 2), "", ""][:3]
         if not controllers:
-            yield from _limits(root, path, "memory.max")
+            yield from _limits_up_to_root(root, path, "memory.max")
         elif "memory" in controllers.split(","):
-            yield from _limits(root / "memory", path, "memory.limit_in_bytes")
+            yield from _limits_up_to_root(root / "memory", path, "memory.limit_in_bytes")
 
 
-def _limits(root: Path, path: str, name: str) -> Iterator[int]:
-    """Yield the limits of a cgroup and its ancestors.
+def _limits_up_to_root(root: Path, path: str, name: str) -> Iterator[int]:
+    """Yield the memory limits of a cgroup and its ancestors, up to and including `root`.
 
-    In a container, the process's own cgroup may be mounted as the root.
+    The root is included because a container may mount the process's own cgroup there.
     """
     directory = root / path.lstrip("/")
     while True:
@@ -142,19 +142,22 @@ class TrimPolicy:
     """Decides when to return free heap memory to the operating system."""
 
     def __init__(self) -> None:
-        # The unaccounted bytes left by the last trim, and the measurements until the next is
-        # allowed.
+        # The resident bytes that the broker's memory accounting did not explain after the last
+        # trim.
         self._retained_bytes = 0
-        self._cooldown = 0
+        self._measurements_until_trim = 0
 
     def is_due(self, unaccounted_bytes: int, accounted_bytes: int) -> bool:
         """Return whether to trim now. Call this once per measurement."""
         self._retained_bytes = min(self._retained_bytes, max(0, unaccounted_bytes))
-        self._cooldown -= 1
+        self._measurements_until_trim -= 1
         threshold = max(TRIM_BYTES, accounted_bytes // TRIM_DIVISOR)
-        if self._cooldown > 0 or unaccounted_bytes < self._retained_bytes + threshold:
+        if (
+            self._measurements_until_trim > 0
+            or unaccounted_bytes < self._retained_bytes + threshold
+        ):
             return False
-        self._cooldown = TRIM_INTERVALS
+        self._measurements_until_trim = TRIM_INTERVALS
         return True
 
     def record_trim(self, unaccounted_bytes: int) -> None:
@@ -184,7 +187,7 @@ class ResourceMonitor:
         self._runner = runner
         self._directory = directory
         self._disk_error = ""
-        self._trim = find_malloc_trim()
+        self._malloc_trim = find_malloc_trim()
         self._trim_policy = TrimPolicy()
 
     async def run(self) -> None:
@@ -211,15 +214,17 @@ class ResourceMonitor:
         """
         node = self._runner.node
         accounted = node.memory_usage().used()
-        if self._trim is None or not self._trim_policy.is_due(resident - accounted, accounted):
+        if self._malloc_trim is None or not self._trim_policy.is_due(
+            resident - accounted, accounted
+        ):
             return
-        await anyio.to_thread.run_sync(self._trim, 0)
+        await anyio.to_thread.run_sync(self._malloc_trim, 0)
         remaining = resident_bytes()
         if remaining is not None:
             self._trim_policy.record_trim(remaining - node.memory_usage().used())
 
     async def measure(self) -> None:
-        """Measure memory and disk space once, and have the node check the clock."""
+        """Measure memory and free disk space once, and trigger the node's check of the clock."""
         runner = self._runner
         resident = resident_bytes()
         if resident is not None:
@@ -232,8 +237,8 @@ class ResourceMonitor:
     async def measure_disk(self) -> None:
         """Report the free disk space to the node.
 
-        This is also called before the first turn, which may have messages to move and must know how
-        many will fit.
+        This is also called once before the first turn, because that turn may write messages to disk
+        and must know how much space is free.
         """
         try:
             free = await self._directory.free_bytes()

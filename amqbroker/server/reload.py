@@ -42,15 +42,16 @@ class ConfigReloader:
         self._reread = reread
 
     def handle_sighup(self) -> None:
-        """Handle SIGHUP. The outcome is reported only in the log."""
+        """Reload the configuration on SIGHUP. Success or failure is reported only in the log."""
         with suppress(ManagementError):
             self.reload()
 
     def reload(self) -> tuple[list[str], list[str], int]:
-        """Reload, and return the applied settings, those needing a restart, and a journal position.
+        """Reload the configuration. Return (applied settings, settings that need a restart,
+        position).
 
-        The changes are durable once the journal reaches that position. If the reload is rejected,
-        the reason is logged and ManagementError is raised.
+        The changes are durable once the journal reaches `position`. If the reload is rejected, the
+        reason is logged and ManagementError is raised.
         """
         try:
             return self._reload()

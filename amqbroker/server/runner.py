@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
 # The number of concurrent segment reads: enough to keep a disk busy.
 READ_THREADS: Final = 4
-# The most segment reads per turn that are tried from the page cache, without a thread.
+# The maximum number of segment reads per turn that try the page cache before using a thread.
 CACHED_READS_PER_TURN: Final = 8
 
 T = TypeVar("T")
@@ -58,7 +58,7 @@ logger = logging.getLogger("amqbroker")
 
 
 def check_journal(node: Node) -> None:
-    """Raise DiskError if the journal has failed, so that a change cannot become durable."""
+    """Raise DiskError if the journal has failed, because changes can no longer become durable."""
     failure = node.journal_failure()
     if failure:
         raise DiskError(f"the change was made, but will not survive a restart: {failure}")
@@ -67,7 +67,10 @@ def check_journal(node: Node) -> None:
 async def until_durable(
     node: Node, wait_turn: Callable[[], Awaitable[None]], position: int
 ) -> None:
-    """Implement `Runner.wait_durable` for any driver of a node, given its `wait_turn`."""
+    """Wait until a journal position is durable, calling `wait_turn` between checks.
+
+    Raises DiskError or ChangeAbandonedError if the position may never become durable.
+    """
     while not node.broker.is_durable(position):
         check_journal(node)
         await wait_turn()
@@ -78,7 +81,7 @@ async def until_durable(
 
 @final
 class Runner:
-    """Connects a node to the event loop: its input, timers, journal and output."""
+    """Runs a node on the event loop, handling its input, timers, journal writes and output."""
 
     def __init__(
         self,
@@ -95,8 +98,8 @@ class Runner:
         self._read_cached = read_cached
         self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
         self.loop = asyncio.get_running_loop()
-        # Turns start tasks, which anyio allows only in an async context. A turn may be requested
-        # from a worker thread's context, so every turn runs in this one instead.
+        # The context in which every turn runs. A turn may be requested from a worker thread's
+        # context, in which anyio would not allow the turn to start tasks.
         self._context = copy_context()
         self.file_limit = FileLimit(self.loop.call_later)
         self.connections: dict[int, Connection] = {}
@@ -105,21 +108,22 @@ class Runner:
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         # Connections whose reading is paused.
         self.paused_connections: dict[int, Connection] = {}
-        self._next_id = 1
-        # Cluster only: a callback for the end of each turn, and whether to refuse new clients.
+        self._next_connection_id = 1
+        # A callback that a cluster node runs at the end of each turn.
         self.after_turn: Callable[[], None] | None = None
+        # True while the node is cut off from its cluster.
         self.refuses_clients = False
-        # Set to request a disk measurement ahead of schedule.
+        # An event that requests an immediate measurement of the free disk space.
         self.disk_check_requested = anyio.Event()
-        # Set when the journal is about to write its last batch.
+        # True once shutdown has begun to write the last journal records.
         self.is_stopping = False
-        self._turn_due = False
+        self._is_turn_scheduled = False
         self._yield_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline = 0.0
         self._batch: Batch | None = None
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
-        self._password_checks = 0
+        self._running_password_checks = 0
         self._tasks: TaskGroup | None = None
         self._connection_lost = anyio.Event()
         self._failed = anyio.Event()
@@ -153,14 +157,14 @@ class Runner:
 
     def set_next_connection_id(self, first: int) -> None:
         """Set the next connection id, so that each cluster node uses its own range."""
-        self._next_id = first
+        self._next_connection_id = first
 
-    # Methods for connections.
+    # Methods called by Connection.
 
     def connected(self, connection: Connection, peer: PeerInfo) -> int:
         """Register an accepted socket and return its connection id."""
-        connection_id = self._next_id
-        self._next_id += 1
+        connection_id = self._next_connection_id
+        self._next_connection_id += 1
         self.connections[connection_id] = connection
         self.node.client_connected(connection_id, peer, self.now)
         self.end_turn()
@@ -176,7 +180,7 @@ class Runner:
         self.end_turn()
 
     def eof_received(self, connection_id: int) -> bool:
-        """Report the peer's EOF, and return whether the node still has output for it."""
+        """Report the peer's EOF to the node, and return whether output for the peer remains."""
         self.end_turn()
         return self.node.client_ended(connection_id, self.now)
 
@@ -202,8 +206,8 @@ class Runner:
     def must_pause_reading(self, connection: Connection, is_fast: bool) -> bool:
         """Return whether to pause reading from a connection.
 
-        Reading pauses if the node requests it, or if the connection sends full slices (`is_fast`)
-        and its consumers need to catch up.
+        Reading pauses if the node requests it. It also pauses briefly if the client publishes at
+        full speed (`is_fast`) and the consumers of its messages need to catch up.
         """
         if self.node.must_pause(connection.id):
             return True
@@ -228,7 +232,7 @@ class Runner:
             self.end_turn()
         return pieces
 
-    # Methods for administrative commands.
+    # Methods called by administrative commands.
 
     def administer(self, action: Callable[[Broker], T]) -> T:
         """Run an action on the broker between turns, and schedule a turn to process its effects."""
@@ -239,7 +243,10 @@ class Runner:
             self.end_turn()
 
     async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
-        """Run an action between turns, retrying after each turn while it raises TurnExhausted."""
+        """Run an action on the broker, repeating it in each turn until it finishes.
+
+        The action raises TurnExhausted to indicate that it has more work to do.
+        """
         while True:
             try:
                 return self.administer(action)
@@ -247,7 +254,10 @@ class Runner:
                 await self.wait_turn()
 
     def start(self, work: Callable[[Work], Coroutine[object, object, None]], subject: Work) -> None:
-        """Run `work(subject)` in a task that ends with the node. It must handle its own errors."""
+        """Run `work(subject)` as a background task, which must handle its own errors.
+
+        The task is cancelled when the node stops.
+        """
         assert self._tasks is not None
         start(self._tasks, work, subject)
 
@@ -258,9 +268,9 @@ class Runner:
         await event.wait()
 
     async def wait_durable(self, position: int) -> None:
-        """Wait until this journal position is durable, on all nodes in the case of a cluster.
+        """Wait until a journal position is durable. In a cluster, it must be durable on all nodes.
 
-        Raises DiskError or ChangeAbandonedError if it may never become durable.
+        Raises DiskError or ChangeAbandonedError if the position may never become durable.
         """
         await until_durable(self.node, self.wait_turn, position)
 
@@ -275,13 +285,13 @@ class Runner:
     # Turns.
 
     def end_turn(self) -> None:
-        """Schedule the end of the turn for after all currently readable sockets have been read."""
-        if not self._turn_due:
-            self._turn_due = True
+        """Schedule the end of the turn, which runs once all readable sockets have been read."""
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
             self.loop.call_soon(self._run_turn, context=self._context)
 
     def _run_turn(self) -> None:
-        self._turn_due = False
+        self._is_turn_scheduled = False
         if self._failure is not None:
             return
         try:
@@ -310,9 +320,9 @@ class Runner:
             if index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
                 assert self._tasks is not None
                 start(self._tasks, self._read, request)
-        for check in node.take_password_checks(PASSWORD_THREADS - self._password_checks):
+        for check in node.take_password_checks(PASSWORD_THREADS - self._running_password_checks):
             assert self._tasks is not None
-            self._password_checks += 1
+            self._running_password_checks += 1
             start(self._tasks, self._check_password, check)
         for line in node.take_log_lines():
             logger.log(line.level, line.text, extra=line.fields)
@@ -370,13 +380,13 @@ class Runner:
         Return when they are on disk or the write has failed.
         """
         self.is_stopping = True
-        await self._wait_written()
+        await self._wait_for_batch_write()
         if self.node.stop(self.now):
             self.end_turn()
             await self.wait_turn()
-            await self._wait_written()
+            await self._wait_for_batch_write()
 
-    async def _wait_written(self) -> None:
+    async def _wait_for_batch_write(self) -> None:
         while self._batch is not None:
             await self.wait_turn()
 
@@ -385,7 +395,8 @@ class Runner:
     def _set_timer(self, deadline: float) -> None:
         """Set the timer for the node's next deadline.
 
-        Only an earlier deadline replaces a running timer. A later one is picked up when it fires.
+        The caller replaces a running timer only for an earlier deadline. A later deadline is
+        scheduled after the timer has fired.
         """
         if self._timer is not None:
             self._timer.cancel()
@@ -427,6 +438,6 @@ class Runner:
 
     async def _check_password(self, check: PasswordCheck) -> None:
         is_valid = await run_check(check, self._password_limiter)
-        self._password_checks -= 1
+        self._running_password_checks -= 1
         self.node.password_checked(check, is_valid, self.now)
         self.end_turn()

@@ -10,7 +10,7 @@ logger = logging.getLogger("amqbroker")
 
 
 def notify_ready() -> None:
-    """Send READY=1 to the socket that NOTIFY_SOCKET names, if it is set. A failure is logged."""
+    """Send READY=1 to systemd if NOTIFY_SOCKET is set. A failure is only logged."""
     name = os.environ.get("NOTIFY_SOCKET")
     if not name:
         return

@@ -23,12 +23,12 @@ class StallDetector:
 
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
-        # By id of a connection with unsent output: the bytes its peer has acknowledged, and the
-        # time at which that count last changed.
-        self._progress: dict[int, tuple[int, float]] = {}
+        # For each connection with unsent output, by id: the number of bytes that the peer's TCP
+        # stack has acknowledged, and the time at which that number last changed.
+        self._send_progress: dict[int, tuple[int, float]] = {}
 
     async def run(self) -> None:
-        """Check periodically until cancelled."""
+        """Check for stalled connections periodically, until cancelled."""
         while True:
             timeout_s = self._runner.node.broker.config.limits.send_timeout_s
             await anyio.sleep((timeout_s or 30) / CHECKS_PER_TIMEOUT)
@@ -43,9 +43,9 @@ class StallDetector:
             if transport is None or not has_unsent(transport):
                 continue
             acknowledged = bytes_acknowledged(transport)
-            before = self._progress.get(connection_id)
+            before = self._send_progress.get(connection_id)
             since = before[1] if before is not None and before[0] == acknowledged > 0 else now
             progress[connection_id] = (acknowledged, since)
             if now - since >= timeout_s:
                 self._runner.stalled(connection_id, now - since)
-        self._progress = progress
+        self._send_progress = progress

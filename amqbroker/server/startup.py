@@ -71,19 +71,19 @@ CLOSE_TIMEOUT_S: Final = 3.0
 DRAIN_TIMEOUT_S: Final = 10.0
 # The file descriptors that a broker needs without any connections, plus a margin.
 FILES_MIN: Final = 32
-# OPEN_MAX on macOS, which accepts this as the soft limit even when it rejects the hard limit.
+# OPEN_MAX on macOS. It is the fallback soft limit, because macOS may reject the hard limit's value.
 MACOS_OPEN_MAX: Final = 10_240
 
 DEFAULT_ENVIRONMENT: Final = Environment()
 
 logger = logging.getLogger("amqbroker")
 
-# From malloc.h.
+# Parameters of mallopt(), from malloc.h.
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
-# The amount of free heap that glibc may keep. Without it, every 64 KiB body costs a system call and
-# sixteen page faults: a third of the CPU time for such messages, and half for 16 MiB bodies.
-# monitor.py returns unused memory within seconds.
+# The amount of free heap that glibc may keep for reuse. With glibc's default, every 64 KiB body
+# costs a system call and sixteen page faults. That is a third of the CPU time for 64 KiB messages,
+# and half for 16 MiB messages. monitor.py still returns unused memory within seconds.
 TRIM_THRESHOLD_BYTES: Final = 64 * 1024 * 1024
 # The largest mmap threshold that glibc accepts.
 MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
@@ -120,7 +120,7 @@ def first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 
 async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> None:
-    """Serve with process-wide tuning and signal handling. In-process test brokers skip this."""
+    """Serve with process-wide tuning and signal handling, which in-process test brokers omit."""
     gc.set_threshold(*GC_THRESHOLDS)
     keep_freed_memory()
     logs.disable_caller_info()
@@ -129,7 +129,7 @@ async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> No
     def ready(_listeners: Listeners) -> None:
         application.mark_serving()
         notify_ready()
-        # Exclude the recovered objects from all future collections.
+        # Exclude the objects created during recovery from all future garbage collections.
         gc.freeze()
         gc.enable()
         if reason := interpreted_warning():
@@ -138,7 +138,8 @@ async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> No
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_handle_signals, application)
         while await application.wait_until_startable():
-            # Recovery creates millions of long-lived objects, so collecting would only waste time.
+            # Recovery creates millions of long-lived objects, so garbage collection would waste
+            # time.
             gc.disable()
             try:
                 await serve(
@@ -246,7 +247,7 @@ def _make_runner(
 async def _start_serving(
     node: Node, listeners: Listeners, http: HttpListeners, started_at: float, data_dir: str
 ) -> None:
-    """Log that the broker is ready, and tell the node."""
+    """Log that the broker is ready, and notify the node that it is now serving clients."""
     # Let the signal handler task start before readiness is reported.
     await anyio.lowlevel.checkpoint()
     report_ready(listeners, time.monotonic() - started_at, data_dir)
@@ -276,7 +277,8 @@ def add_commands(
         add_application_commands(admin.commands, application)
 
 
-# A monotonic clock that keeps running while this machine is suspended, as the other nodes do.
+# A monotonic clock that keeps running while this machine is suspended, because time passes on the
+# other nodes meanwhile.
 cluster_clock: Callable[[], float] = (
     partial(time.clock_gettime, time.CLOCK_BOOTTIME)
     if hasattr(time, "CLOCK_BOOTTIME")
@@ -295,7 +297,7 @@ def make_node(
     identity = None if local_node is None else local_node.identity
     node = Node(config, directory.journal, directory.recovered, Random(), now, wall, identity)
     report_recovery(directory)
-    # The default matches the name that `amqbroker rabbitmqctl` uses for a standalone node.
+    # The default node name is the one that `amqbroker rabbitmqctl` assumes for a standalone node.
     node.broker.name = config.cluster.node or f"rabbit@{gethostname().partition('.')[0]}"
     set_limits(node, config)
     if identity is None:
@@ -369,7 +371,7 @@ def keep_freed_memory() -> None:
 
 
 def raise_file_limit() -> None:
-    """Raise the soft limit on open files as far as possible, since each connection needs one.
+    """Raise the soft limit on open files as far as possible, as each connection needs a descriptor.
 
     Raises StartError if the hard limit is too low even for an idle broker.
     """

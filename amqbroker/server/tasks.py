@@ -1,7 +1,7 @@
 """Starts compiled coroutine functions as tasks.
 
-Before version 4.14, anyio accepts only functions that return a native coroutine, which functions
-compiled by mypyc do not. This module wraps them, and must itself stay interpreted.
+Before version 4.14, anyio accepts only functions that return a native coroutine. Functions compiled
+by mypyc do not, so this module wraps them in a native coroutine. It must itself stay interpreted.
 """
 
 from __future__ import annotations

@@ -16,18 +16,19 @@ import termios
 from typing import Final
 
 INFO_SIZE: Final = 128
-# The offset of tcpi_last_data_recv and tcpi_last_ack_recv, both in milliseconds.
+# The offset of tcpi_last_data_recv, which is followed by tcpi_last_ack_recv. Both are in ms.
 LAST_RECEIVED_OFFSET: Final = 52
 # The offset of tcpi_bytes_acked.
 BYTES_ACKED_OFFSET: Final = 120
-# With this many bytes unread, the receive buffer may be too full for the client's heartbeats.
+# From this many unread bytes on, the receive buffer may have no space for the client's heartbeats.
 UNREAD_MAX: Final = 4096
 
 
 def seconds_since_activity(transport: asyncio.Transport) -> float:
     """Return the seconds since data last arrived from the client, whether or not it was read.
 
-    If the receive buffer may be full, TCP acknowledgements also count as activity.
+    If the receive buffer may be full, the client cannot send data, so the arrival of a TCP
+    acknowledgement is treated as activity too.
     """
     info = _tcp_info(transport)
     if not info:
@@ -50,7 +51,8 @@ def has_unsent(transport: asyncio.Transport) -> bool:
         return True
     if transport.get_extra_info("ssl_object") is None:
         return False
-    # The buffer below the TLS layer is not exposed. It has data if the socket is not writable.
+    # asyncio does not expose the write buffer below the TLS layer. Assume that the buffer has data
+    # if the socket is not writable.
     poll = select.poll()
     poll.register(transport.get_extra_info("socket").fileno(), select.POLLOUT)
     return not poll.poll(0)

@@ -59,8 +59,8 @@ class Certificates:
         """Load the certificate files. Raises TlsError."""
         self.tls = tls
         self.context = make_context(tls)
-        self._digests = _digests(tls)
-        # The settings whose files had changed at the last `reload`.
+        self._file_digests = _file_digests(tls)
+        # The names of the TLS settings whose files the last `reload` found changed.
         self.renewed: list[str] = []
         report_validity(tls)
 
@@ -76,14 +76,16 @@ class Certificates:
             logger.error("TLS certificates not reloaded, the old ones stay in use: %s", error)
             return str(error)
         self.tls = tls
-        before, self._digests = self._digests, _digests(tls)
-        self.renewed = [path for path, found in self._digests.items() if found != before.get(path)]
+        before, self._file_digests = self._file_digests, _file_digests(tls)
+        self.renewed = [
+            path for path, found in self._file_digests.items() if found != before.get(path)
+        ]
         logger.info("TLS certificates reloaded; new connections use them")
         report_validity(self.tls)
         return ""
 
 
-def _digests(tls: Tls) -> dict[str, str]:
+def _file_digests(tls: Tls) -> dict[str, str]:
     """Return the SHA-256 digest of each certificate or key file, by setting name."""
     files = {"tls.certificate": tls.certificate, "tls.key": tls.key}
     if tls.client_certificates != "none":
@@ -100,7 +102,8 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     """Create the server-side TLS context. Raises TlsError listing all problems found."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = VERSIONS[tls.version_min]
-    # Java's NIO clients mistake a session ticket for the end of the stream. RabbitMQ sends none.
+    # Disable session tickets, as RabbitMQ does: Java's NIO clients mistake one for the end of the
+    # stream.
     context.num_tickets = 0
     context.verify_flags = VERIFY_FLAGS
     problems = _load_certificate(context, tls)
@@ -125,10 +128,10 @@ def make_node_contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:
 
 
 def make_client_context(tls: Tls) -> ssl.SSLContext:
-    """Create a node's client-side context, with a certificate if one is configured.
+    """Create a node's client-side TLS context, with a certificate if one is configured.
 
-    Only the configured CAs are trusted. They belong to the cluster, so host names are not checked.
-    Raises TlsError.
+    Only the configured CAs are trusted. Host names are not checked, because these CAs are private
+    to the cluster. Raises TlsError.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -198,7 +201,7 @@ def _read(file: str) -> str:
 
 
 def report_validity(tls: Tls) -> None:
-    """Log when the certificate expires, and warn about any that are expired or not yet valid."""
+    """Log the broker certificate's expiry date, and warn about expired or future-dated ones."""
     now = datetime.now(UTC)
     files = [tls.certificate]
     if tls.client_certificates != "none":

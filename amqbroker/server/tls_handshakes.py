@@ -60,19 +60,19 @@ class TlsHandshakes:
 
     def accept(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
         """Start accepting connections on this socket."""
-        self._start(self._accept(listening, mechanisms))
+        self._start_task(self._accept_loop(listening, mechanisms))
 
     def close(self) -> None:
         """Stop accepting connections and cancel the handshakes in progress."""
         for task in self._tasks:
             task.cancel()
 
-    def _start(self, coroutine: Coroutine[None, None, None]) -> None:
+    def _start_task(self, coroutine: Coroutine[None, None, None]) -> None:
         task = self._runner.loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _accept(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
+    async def _accept_loop(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
         while True:
             try:
                 accepted, _ = await self._runner.loop.sock_accept(listening)
@@ -84,7 +84,7 @@ class TlsHandshakes:
                 if not limit.admit(accepted.fileno(), connection_name(accepted)):
                     accepted.close()
                     continue
-                self._start(self._handshake(accepted, mechanisms))
+                self._start_task(self._handshake(accepted, mechanisms))
 
     async def _handshake(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
         started_at = self._runner.now
@@ -92,7 +92,9 @@ class TlsHandshakes:
         try:
             await self._runner.loop.connect_accepted_socket(
                 lambda: ClientProtocol(
-                    self._runner, mechanisms, lambda transport: self._peer(transport, started_at)
+                    self._runner,
+                    mechanisms,
+                    lambda transport: self._describe_peer(transport, started_at),
                 ),
                 accepted,
                 ssl=self._certificates.context,
@@ -102,10 +104,10 @@ class TlsHandshakes:
         except OSError as error:
             self._log_failure(name, error)
 
-    def _peer(self, transport: asyncio.BaseTransport, started_at: float) -> TlsPeer:
+    def _describe_peer(self, transport: asyncio.BaseTransport, started_at: float) -> TlsPeer:
         tls = cast("ssl.SSLObject", transport.get_extra_info("ssl_object"))
         cipher = tls.cipher()
-        # Empty for a certificate that was not verified.
+        # getpeercert() returns an empty dict for a certificate that was not verified.
         certificate = tls.getpeercert() or {}
         return TlsPeer(
             tls.version() or "",
@@ -155,7 +157,7 @@ class TlsHandshakes:
 
 
 def connection_name(accepted: socket.socket) -> str:
-    """Return the connection's name, in the form that later log lines use."""
+    """Return the connection's name for log lines, made of the peer's and the local address."""
     try:
         host, port = address_of(accepted.getpeername())
     except OSError:

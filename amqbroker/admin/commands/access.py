@@ -64,60 +64,62 @@ class AccessCommands:
         commands.add(On.CONTROLLER, self.change_password)
         commands.add(On.CONTROLLER, self.set_policy)
         commands.add(On.CONTROLLER, self.set_operator_policy)
-        self._add_change(On.CONTROLLER, users.delete_user, users.config_warning)
-        self._add_change(On.CONTROLLER, users.clear_password, users.config_warning)
-        self._add_change(On.CONTROLLER, users.set_user_tags, users.config_warning)
-        self._add_change(On.CONTROLLER, users.set_user_limits, users.config_warning)
-        self._add_change(On.CONTROLLER, users.clear_user_limits, users.config_warning)
-        self._add_change(On.CONTROLLER, users.set_permissions, users.config_warning)
-        self._add_change(On.CONTROLLER, users.clear_permissions, users.config_warning)
-        self._add_change(On.CONTROLLER, users.set_topic_permissions, users.config_warning)
-        self._add_change(On.CONTROLLER, users.clear_topic_permissions, users.config_warning)
-        self._add_change(On.CONTROLLER, vhosts.add_vhost, vhosts.config_warning)
-        self._add_change(
+        self._add_change_command(On.CONTROLLER, users.delete_user, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.clear_password, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.set_user_tags, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.set_user_limits, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.clear_user_limits, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.set_permissions, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.clear_permissions, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.set_topic_permissions, users.config_warning)
+        self._add_change_command(On.CONTROLLER, users.clear_topic_permissions, users.config_warning)
+        self._add_change_command(On.CONTROLLER, vhosts.add_vhost, vhosts.config_warning)
+        self._add_change_command(
             On.CONTROLLER, vhosts.update_vhost, vhosts.config_warning, name="update_vhost_metadata"
         )
-        self._add_change(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.config_warning)
-        self._add_change(On.CONTROLLER, vhosts.delete_vhost, vhosts.config_warning)
-        self._add_change(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.config_warning)
-        self._add_change(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
-        self._add_change(On.CONTROLLER, policies.clear_policy)
-        self._add_change(On.CONTROLLER, policies.clear_operator_policy)
-        self._add_change(On.CONTROLLER, parameters.set_parameter, _no_effect_note)
-        self._add_change(On.CONTROLLER, parameters.clear_parameter)
-        self._add_change(On.CONTROLLER, parameters.set_global_parameter)
-        self._add_change(On.CONTROLLER, parameters.clear_global_parameter)
+        self._add_change_command(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.config_warning)
+        self._add_change_command(On.CONTROLLER, vhosts.delete_vhost, vhosts.config_warning)
+        self._add_change_command(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.config_warning)
+        self._add_change_command(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
+        self._add_change_command(On.CONTROLLER, policies.clear_policy)
+        self._add_change_command(On.CONTROLLER, policies.clear_operator_policy)
+        self._add_change_command(On.CONTROLLER, parameters.set_parameter, _no_effect_note)
+        self._add_change_command(On.CONTROLLER, parameters.clear_parameter)
+        self._add_change_command(On.CONTROLLER, parameters.set_global_parameter)
+        self._add_change_command(On.CONTROLLER, parameters.clear_global_parameter)
 
     async def list_user_permissions(self, name: str) -> Rows:
         """List the permissions of one user in all virtual hosts."""
         found = users.list_user_permissions(self._runner.node.broker, name)
-        return _rows(("vhost", *PERMISSIONS), found)
+        return _rows_from_items(("vhost", *PERMISSIONS), found)
 
     async def list_user_topic_permissions(self, name: str) -> Rows:
         """List the topic permissions of one user in all virtual hosts."""
         found = users.list_user_topic_permissions(self._runner.node.broker, name)
-        return _rows(("vhost", "exchange", "write", "read"), found)
+        return _rows_from_items(("vhost", "exchange", "write", "read"), found)
 
     async def list_user_limits(self, user: str = "") -> Rows:
         """List the limits of one user, or of all users who have any."""
         found = users.list_user_limits(self._runner.node.broker, user or None)
-        return _rows(("user", "limits"), found)
+        return _rows_from_items(("user", "limits"), found)
 
     async def enable_feature_flag(self, name: str) -> Result:
         """Check that the feature flag exists. All flags are always enabled."""
         feature_flags.check_feature_flag(name)
         return {}
 
-    def _add_change(self, on: On, change: Change, note: Note = _no_note, name: str = "") -> None:
-        """Register a management function as a command that takes all its arguments but `broker`."""
+    def _add_change_command(
+        self, on: On, change: Change, note: Note = _no_note, name: str = ""
+    ) -> None:
+        """Register a management function as a command with the same parameters, except `broker`."""
 
         @wraps(partial(change, None))
         async def command(**arguments: Any) -> Result:
-            return await self._apply(partial(change, **arguments), arguments["name"], note)
+            return await self._apply_change(partial(change, **arguments), arguments["name"], note)
 
         self._commands.add(on, command, name=name or change.__name__)
 
-    async def _apply(
+    async def _apply_change(
         self, change: Callable[[Broker], int], name: str, note: Note = _no_note
     ) -> Result:
         """Apply a change to the named object and wait until it is durable."""
@@ -134,8 +136,8 @@ class AccessCommands:
         tags: Sequence[str] = (),
     ) -> Result:
         """Create a user with a password, a password hash, or no password."""
-        stored = None if no_password else await self._hash(password, password_hash)
-        return await self._apply(
+        stored = None if no_password else await self._hash_to_store(password, password_hash)
+        return await self._apply_change(
             lambda broker: users.add_user(broker, name, stored, tags), name, users.config_warning
         )
 
@@ -143,13 +145,13 @@ class AccessCommands:
         self, name: str, password: str = "", password_hash: str = ""
     ) -> Result:
         """Replace a user's password, given as plaintext or as a hash."""
-        stored = await self._hash(password, password_hash)
-        return await self._apply(
+        stored = await self._hash_to_store(password, password_hash)
+        return await self._apply_change(
             lambda broker: users.change_password(broker, name, stored), name, users.config_warning
         )
 
-    async def _hash(self, password: str, stored: str) -> str:
-        """Return the hash to store, given either a password or a hash."""
+    async def _hash_to_store(self, password: str, stored: str) -> str:
+        """Return the hash to store: `stored` if it is given, otherwise a new hash of `password`."""
         if bool(password) == bool(stored):
             text = "either a non-empty password or a password hash is required"
             raise CommandError(BAD_ARGUMENT, text)
@@ -177,7 +179,7 @@ class AccessCommands:
         apply_to: str = "all",
     ) -> Result:
         """Create or replace a policy."""
-        return await self._apply(
+        return await self._apply_change(
             lambda broker: policies.set_policy(
                 broker, vhost, name, pattern, definition, priority, apply_to
             ),
@@ -194,7 +196,7 @@ class AccessCommands:
         apply_to: str = "all",
     ) -> Result:
         """Create or replace an operator policy."""
-        return await self._apply(
+        return await self._apply_change(
             lambda broker: policies.set_operator_policy(
                 broker, vhost, name, pattern, definition, priority, apply_to
             ),
@@ -202,5 +204,5 @@ class AccessCommands:
         )
 
 
-def _rows(columns: tuple[str, ...], found: list[Item]) -> Rows:
+def _rows_from_items(columns: tuple[str, ...], found: list[Item]) -> Rows:
     return Rows(list(columns), iter([[item[column] for column in columns] for item in found]))

@@ -44,7 +44,7 @@ class AlarmCommands:
         return self._set_limit("disk", "free_limit", limit)
 
     async def set_alarm(self, resource: str, on: bool) -> Result:
-        """Force an alarm on, or stop forcing it. An alarm caused by a real shortage stays on."""
+        """Force the memory or disk alarm on, or undo that. A real shortage keeps the alarm on."""
         if resource not in (alarms.MEMORY, alarms.DISK):
             raise CommandError(BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk")
         state = self._runner.node.broker.alarms

@@ -123,10 +123,10 @@ class ClusterCommands:
         return self._coordination.is_available() and not self._cluster.election.is_stuck
 
     async def endangered_queues(self) -> Result:
-        """List the durable queues that would become unavailable without this node.
+        """List the durable queues that would become unavailable if this node stopped.
 
-        While ZooKeeper is unreachable, no other node can become leader, so this includes all of the
-        node's durable queues.
+        While ZooKeeper is unreachable, no other node can become leader, so the list includes all of
+        this node's durable queues.
         """
         is_available = self._is_coordinator_available()
         queues = endangered_queues(
@@ -217,7 +217,7 @@ class ClusterCommands:
     async def _require_durable_definitions(self) -> None:
         """Wait until this node has the cluster's definitions on disk. Raises CommandError.
 
-        A node whose definitions become authoritative must not lose them in a crash.
+        The node's definitions are about to become authoritative, so they must survive a crash.
         """
         if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
             text = "this node never received the cluster's definitions and would delete all queues"
@@ -231,7 +231,10 @@ class ClusterCommands:
         )
 
     async def take_over(self, force: bool = False) -> Result:
-        """Make this node the controller and the leader of its replicas, even if it is behind."""
+        """Make this node the controller and the leader of each queue that it has a replica of.
+
+        This works even if the node's data is out of date, and therefore requires `force`.
+        """
         gateway, election = self._gateway, self._cluster.election
         register = election.register
         if register is None:
@@ -263,7 +266,8 @@ class ClusterCommands:
             raise CommandError(FAILED, "this node could not write the member list to ZooKeeper")
 
         def lead(_broker: Broker) -> None:
-            # Queues that this node knows to be in sync need no `let_lead` from the operator.
+            # Take over the queues whose local replica is known to be in sync, so that the operator
+            # need not run `let_lead` for them.
             gateway.placements.force_lead_all(gateway.node_id)
 
         self._runner.administer(lead)
@@ -281,7 +285,10 @@ def _is_mirrored_here(queue: Queue, gateway: ClusterGateway) -> bool:
 
 
 def refusal_warning(broker: Broker, node: str) -> str:
-    """Return a warning about the queues that refuse publishes while this node is alone, or ""."""
+    """Return a warning about queues that refuse publishes until another node is running.
+
+    Return "" if there are no such queues.
+    """
     refusing = queues_needing_peers(broker, node)
     queues = [queue for queue in refusing if not queue.is_delay_queue]
     exchanges = {

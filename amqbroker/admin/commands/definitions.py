@@ -1,8 +1,9 @@
 """The commands that export and import definitions.
 
-Both work in short slices, so that clients are served meanwhile. An import that a crash interrupts
-keeps its changes and can be repeated. Only the request's JSON is parsed in one piece, in 0.1 s for
-50,000 queues. A thread would not help, because the parser holds the GIL.
+Both commands work in short time slices, so that clients are still served. If a crash interrupts an
+import, the changes made so far remain and the import can be repeated. Only the parsing of the
+request's JSON is not sliced; it takes 0.1 s for 50,000 queues. A thread would not help, because the
+parser holds the GIL.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class DefinitionsCommands:
             raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
         if importer.losses and strict:
             raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
-        steps = _Steps(importer.apply())
+        steps = _ImportSteps(importer.apply())
         while self._runner.administer(lambda _broker: _run_slice(steps)):
             await anyio.lowlevel.checkpoint()
         self._runner.administer(lambda broker: log_import(broker, importer))
@@ -81,14 +82,14 @@ class DefinitionsCommands:
 
 
 @final
-class _Steps:
-    """An iterator over the steps of an import that tracks the highest journal position."""
+class _ImportSteps:
+    """An iterator over import steps. `position` is the highest journal position produced so far."""
 
     def __init__(self, positions: Iterator[int]) -> None:
         self.position = 0
         self._positions = positions
 
-    def __iter__(self) -> _Steps:
+    def __iter__(self) -> _ImportSteps:
         return self
 
     def __next__(self) -> None:

@@ -58,8 +58,8 @@ class DiagnosticCommands:
     async def _should_report_unreplicated(self) -> bool:
         """Return whether to report unreplicated queues.
 
-        This requires several nodes, all upgraded: an older node's web UI cannot display the
-        finding.
+        They are reported only if the cluster has several nodes and all nodes are upgraded, because
+        the web UI of an older node cannot display this kind of finding.
         """
         gateway = self._runner.node.broker.cluster
         if gateway is None or gateway.why_unsupported(UNREPLICATED_SINCE):
@@ -70,7 +70,7 @@ class DiagnosticCommands:
         return isinstance(members, list) and len(members) > 1
 
     async def list_blocked_groups(self, vhost: str, name: str, count: int = 100) -> Rows:
-        """List the groups of a queue that have blocked messages, the largest first."""
+        """List a queue's message groups that have blocked messages, those with the most first."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
         groups = states.blocked_groups(queue, checked_count(count))
@@ -88,7 +88,7 @@ class DiagnosticCommands:
             if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
         entries.sort(key=_index_of)
-        rows = [_row(broker, entry) for entry in entries[:count]]
+        rows = [_unacknowledged_row(broker, entry) for entry in entries[:count]]
         return Rows(list(UNACKNOWLEDGED_COLUMNS), iter(rows))
 
 
@@ -96,7 +96,7 @@ def _index_of(entry: QueueEntry) -> int:
     return int(entry.index)
 
 
-def _row(broker: Broker, entry: QueueEntry) -> list[object]:
+def _unacknowledged_row(broker: Broker, entry: QueueEntry) -> list[object]:
     """Return the row that describes an unacknowledged message."""
     consumer, message = entry.consumer, entry.message
     row: list[object] = [consumer.tag if consumer else "", "", None, entry.redelivered]

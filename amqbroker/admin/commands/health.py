@@ -1,8 +1,8 @@
 """Liveness and readiness of a node, for orchestrators and load balancers.
 
-A node is live unless it needs a restart, and ready when it should receive clients. After a start it
-is not ready until its replicas have caught up. This keeps a rolling upgrade from stopping the only
-node that has a queue's messages.
+A node is live unless it needs a restart. It is ready when it should receive clients. A node that
+has just started is not ready until its replicas have caught up, which keeps a rolling upgrade from
+stopping the only node that has a queue's messages.
 """
 
 from __future__ import annotations
@@ -27,17 +27,18 @@ class Health:
         self._node = node
         self._listeners = listeners
         self._admin = admin
-        # A replica that falls behind later does not take a serving node out of the load balancer.
+        # Stays True once the replicas have caught up, so that a replica that falls behind later
+        # does not take the node out of the load balancer.
         self._has_caught_up = False
         admin.commands.add(On.NAMED_NODE, self.health)
 
     async def health(self) -> Result:
         """Report whether the node is live and ready, with the reason if it is not."""
         failure = self._admin.failure()
-        reason = failure or self._why_not_serving() or self._why_behind()
+        reason = failure or self._not_serving_reason() or self._catching_up_reason()
         return {"live": not failure, "ready": not reason, "reason": reason}
 
-    def _why_not_serving(self) -> str:
+    def _not_serving_reason(self) -> str:
         gateway = self._node.broker.cluster
         if not self._node.is_serving:
             return STARTING if gateway is None else f"{STARTING}: it has not joined its cluster yet"
@@ -49,7 +50,7 @@ class Health:
             return "the node is cut off from its cluster"
         return ""
 
-    def _why_behind(self) -> str:
+    def _catching_up_reason(self) -> str:
         broker = self._node.broker
         if self._has_caught_up or not isinstance(broker.cluster, ClusterGateway):
             return ""

@@ -34,12 +34,13 @@ from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import Lease, LeasedMessage, Leases
 
 COUNT_MAX: Final = 1000
-# This must be shorter than the timeout for commands forwarded between nodes.
+# The longest `wait_s`. It must be below the timeout for commands forwarded between nodes.
 WAIT_S_MAX: Final = 300
 LEASE_DURATION_S_MAX: Final = 86_400
 NAME_LENGTH_MAX: Final = 64
-# Per-node limits on waiting requests and on unsettled leased messages.
+# The maximum number of `lease_messages` requests that may be waiting on one node.
 WAITING_MAX: Final = 1024
+# The maximum number of unsettled leased messages on one node.
 LEASED_MAX: Final = 100_000
 
 OUTCOMES: Final = {"ack": ACK, "requeue": REQUEUE, "reject": REJECT}
@@ -81,7 +82,7 @@ class LeaseCommands:
             raise CommandError(BAD_ARGUMENT, text)
         self._check_limits(wait_s)
         arrived = anyio.Event()
-        opened = self._open(vhost, name, lease, count, arrived)
+        opened = self._open_lease(vhost, name, lease, count, arrived)
         is_started = False
         try:
             with anyio.move_on_after(wait_s):
@@ -98,7 +99,7 @@ class LeaseCommands:
                 self._runner.administer(lambda _: opened.end(REQUEUE))
         if not messages and opened.queue.deleted:
             actions.find_queue(self._runner.node.broker, vhost, name)
-        return _rows(lease, messages, max(0, body_bytes_max))
+        return _leased_message_rows(lease, messages, max(0, body_bytes_max))
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting >= WAITING_MAX:
@@ -109,7 +110,9 @@ class LeaseCommands:
             text = f"{LEASED_MAX:,} leased messages are not settled yet: settle some first"
             raise CommandError(REFUSED, text)
 
-    def _open(self, vhost: str, name: str, lease: str, count: int, arrived: anyio.Event) -> Lease:
+    def _open_lease(
+        self, vhost: str, name: str, lease: str, count: int, arrived: anyio.Event
+    ) -> Lease:
         def begin(broker: Broker) -> Lease:
             queue = actions.find_queue(broker, vhost, name)
             try:
@@ -132,12 +135,14 @@ class LeaseCommands:
 
         def settle(broker: Broker) -> list[str]:
             queue = actions.find_queue(broker, vhost, name)
-            return [token for token in tokens if not self._settle(queue, token, OUTCOMES[outcome])]
+            return [
+                token for token in tokens if not self._settle_token(queue, token, OUTCOMES[outcome])
+            ]
 
         unknown = self._runner.administer(settle)
         return {"settled": len(tokens) - len(unknown), "unknown": unknown}
 
-    def _settle(self, queue: Queue, token: str, outcome: int) -> bool:
+    def _settle_token(self, queue: Queue, token: str, outcome: int) -> bool:
         name, dot, digits = token.partition(TOKEN_SEPARATOR)
         if not dot:
             return self._leases.settle(queue, name, 0, outcome)
@@ -153,7 +158,7 @@ def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
         )
 
 
-def _rows(name: str, messages: list[LeasedMessage], body_bytes_max: int) -> Rows:
+def _leased_message_rows(name: str, messages: list[LeasedMessage], body_bytes_max: int) -> Rows:
     def rows() -> Iterator[list[object]]:
         for leased in messages:
             shown = actions.message_row(

@@ -28,10 +28,10 @@ from amqbroker.sessions.read_ahead import flush_all
 # The close reason sent to clients, as worded by RabbitMQ.
 CLOSE_REASON: Final = "Node was put into maintenance mode"
 
-# The timeout and poll interval for handing queue leadership over to other nodes.
+# The time allowed for handing queue leadership over to other nodes.
 HANDOVER_TIMEOUT_S: Final = 30.0
 HANDOVER_POLL_S: Final = 0.1
-# The timeout and poll interval for replicas to catch up before the handover.
+# The time allowed for replicas on other nodes to catch up before leadership is handed over.
 CATCH_UP_TIMEOUT_S: Final = 240.0
 CATCH_UP_POLL_S: Final = 0.25
 
@@ -88,14 +88,14 @@ class MaintenanceCommands:
         return {"connections": closed}
 
     async def _wait_for_replicas(self) -> None:
-        """Wait while a queue needs this node only because another replica is still behind."""
-        if not self._count_catching_up():
+        """Wait for lagging replicas on other nodes to catch up, so that they can take over."""
+        if not self._count_queues_catching_up():
             return
         logger.info("the drain is waiting for replicas on other nodes to catch up")
         with anyio.move_on_after(CATCH_UP_TIMEOUT_S):
             while self._admin.under_maintenance:
                 await anyio.sleep(CATCH_UP_POLL_S)
-                if not self._count_catching_up():
+                if not self._count_queues_catching_up():
                     break
             return
         logger.warning(
@@ -103,11 +103,13 @@ class MaintenanceCommands:
             "`amqbroker ctl check_if_node_is_quorum_critical` and "
             "check_if_node_is_mirror_sync_critical list them",
             CATCH_UP_TIMEOUT_S,
-            self._count_catching_up(),
+            self._count_queues_catching_up(),
         )
 
-    def _count_catching_up(self) -> int:
-        """Count the queues that need this node and have a running replica that is not in sync."""
+    def _count_queues_catching_up(self) -> int:
+        """Count the queues that depend on this node while a running replica is still catching
+        up.
+        """
         broker = self._runner.node.broker
         if not isinstance(broker.cluster, ClusterGateway):
             return 0

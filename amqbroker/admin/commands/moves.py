@@ -35,8 +35,9 @@ from amqbroker.sessions.access import locked_error
 from amqbroker.transfer.moves import SKIPPED_MAX, InFlightMessage, Move
 from amqbroker.transfer.selection import Selection
 
-# The most messages that a move has in flight, and the most that it scans per turn.
+# The maximum number of messages that a move has in flight.
 BATCH_SIZE: Final = 100
+# The maximum number of messages that a move examines per turn.
 SCANNED_PER_TURN: Final = 1000
 # The number of batches per second in a rate-limited move.
 BATCHES_PER_SECOND: Final = 10
@@ -83,7 +84,7 @@ class Progress:
         # The maximum number of messages to move.
         self.count = request.limit or sys.maxsize
         self.state = RUNNING
-        # The reason why the move is waiting or has failed.
+        # The reason why the move is waiting or has failed, or "".
         self.reason = ""
         self.cancel_requested = asyncio.Event()
         self.finished = asyncio.Event()
@@ -119,7 +120,7 @@ class MoveCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        # The moves by source queue, oldest first.
+        # The running and recently finished moves, oldest first, by (virtual host, source queue).
         self._moves: dict[tuple[str, str], Progress] = {}
         commands.add(On.LEADER, self.move_messages)
         commands.add(On.ALL_NODES, self.list_moves)
@@ -138,7 +139,7 @@ class MoveCommands:
     ) -> Result:
         """Move messages to another queue, or return dead letters to their original queues."""
         request = MoveRequest(vhost, name, destination, rate, count, where, user)
-        progress = self._runner.administer(lambda broker: self._begin(broker, request))
+        progress = self._runner.administer(lambda broker: self._register_move(broker, request))
         if wait:
             await self._run(progress, may_wait=False)
         else:
@@ -160,9 +161,7 @@ class MoveCommands:
         await progress.finished.wait()
         return progress.result()
 
-    # Running a move.
-
-    def _begin(self, broker: Broker, request: MoveRequest) -> Progress:
+    def _register_move(self, broker: Broker, request: MoveRequest) -> Progress:
         """Validate a request and register its move. Raises ManagementError."""
         vhost = find_vhost(broker, request.vhost)
         name, destination = request.name, request.destination
@@ -181,7 +180,7 @@ class MoveCommands:
             )
             raise ManagementError(REFUSED, text)
         user = find_user(broker, request.user) if request.user else None
-        selection = _selection(dict(request.where))
+        selection = _parse_selection(dict(request.where))
         if queue.owner != 0:
             raise refused_error(locked_error(name, vhost.name))
         if queue.role == REMOTE_LEADER:
@@ -194,7 +193,7 @@ class MoveCommands:
         return progress
 
     async def _run_in_background(self, progress: Progress) -> None:
-        """Run a move in the background, and log it if it fails."""
+        """Run a move in the background, and log a warning if the move fails."""
         try:
             await self._run(progress, may_wait=True)
         except (ManagementError, DiskError):
@@ -208,9 +207,10 @@ class MoveCommands:
             )
 
     async def _run(self, progress: Progress, *, may_wait: bool) -> None:
-        """Run a move to its end. Raises ManagementError or DiskError.
+        """Run a move to completion. Raises ManagementError or DiskError.
 
-        With `may_wait`, a refusal or an alarm causes a retry instead of a failure.
+        If the destination refuses messages or an alarm is on, retry if `may_wait` is set, and fail
+        otherwise.
         """
         state = CANCELLED
         try:
@@ -265,7 +265,7 @@ class MoveCommands:
             await self._runner.wait_turn()
 
     async def _back_off(self, progress: Progress, reason: str, *, may_wait: bool) -> None:
-        """Pause before the next attempt, or raise ManagementError unless `may_wait` is set."""
+        """Pause before the next attempt if `may_wait` is set; otherwise raise ManagementError."""
         if not may_wait:
             moved = progress.move.moved
             raise ManagementError(REFUSED, f"{reason} (moved so far: {moved})" if moved else reason)
@@ -279,7 +279,7 @@ def _send_batch(move: Move, count: int, _broker: Broker) -> int:
     return move.send_batch(count, SCANNED_PER_TURN)
 
 
-def _selection(where: dict[str, object]) -> Selection:
+def _parse_selection(where: dict[str, object]) -> Selection:
     """Parse the `where` filter. Raises ManagementError."""
     problem = field_value_error(where, "where")
     if problem is not None:

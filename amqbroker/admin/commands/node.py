@@ -1,6 +1,6 @@
 """The basic commands: `ping`, `status`, `environment`, `shutdown`, `backup` and `cancel-backup`.
 
-They run on the node's thread and read its state directly, but contain no broker logic.
+These commands run on the node's thread and read its state directly, but contain no broker logic.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ class NodeCommands:
     ) -> None:
         """`listening` returns the broker's listeners; `stop` initiates shutdown."""
         self._node = node
-        self._listening = listening
+        self._describe_listeners = listening
         # True between `drain` and `revive` (see maintenance.py).
         self.under_maintenance = False
-        self._stop = stop
+        self._request_stop = stop
         self._directory = directory
         self._data_dir = data_dir.absolute()
         self._started_at = time.monotonic()
-        self._backup: anyio.CancelScope | None = None
+        self._backup_scope: anyio.CancelScope | None = None
         self.commands = Commands()
         self.commands.add(On.NAMED_NODE, self.ping)
         self.commands.add(On.NAMED_NODE, self.status)
@@ -87,14 +87,14 @@ class NodeCommands:
         }
 
     def failure(self) -> str:
-        """Return why the node needs a restart, or "". A reason makes every health check fail."""
+        """Return why the node needs a restart, or "". All health checks fail while it needs one."""
         failure = self._node.journal_failure()
         return failure and f"the journal has failed ({failure}): fix the cause and restart the node"
 
     async def status(self) -> Result:
         """Report the broker's object counts, resource usage and alarms."""
         counts = self._node.counts()
-        # Yield between the steps: each takes a millisecond or two with 10,000 queues.
+        # Yield to the event loop between the counts: each takes 1-2 ms with 10,000 queues.
         await anyio.lowlevel.checkpoint()
         vhosts = self._node.broker.vhosts.values()
         totals = totals_of(queue for vhost in vhosts for queue in vhost.queues.values())
@@ -108,7 +108,7 @@ class NodeCommands:
             "pid": os.getpid(),
             "uptime_s": round(time.monotonic() - self._started_at, 3),
             "data_dir": str(self._data_dir),
-            "listeners": self._listening(),
+            "listeners": self._describe_listeners(),
             "connections": counts.connections,
             "vhosts": counts.vhosts,
             "queues": counts.queues,
@@ -125,7 +125,7 @@ class NodeCommands:
             "alarm_advice": alarms.advice().removeprefix(". "),
             "fault": self.failure(),
             "under_maintenance": self.under_maintenance,
-            "backup_running": self._backup is not None,
+            "backup_running": self._backup_scope is not None,
         }
 
     async def environment(self) -> Result:
@@ -135,7 +135,7 @@ class NodeCommands:
     async def shutdown(self) -> Result:
         """Stop the broker as SIGTERM does. The response is sent before shutdown begins."""
         logger.info("shutting down on the shutdown command")
-        self._stop()
+        self._request_stop()
         return {}
 
     async def backup(self, destination: str) -> Result:
@@ -145,20 +145,20 @@ class NodeCommands:
             raise CommandError(
                 REFUSED, f"the journal has failed, so a backup would be incomplete: {failure}"
             )
-        if self._backup is not None:
+        if self._backup_scope is not None:
             raise CommandError(REFUSED, "another backup is in progress")
         started_at = time.monotonic()
         path = Path(destination)
         if not path.name or "\0" in str(path):
             raise CommandError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
         with anyio.CancelScope() as scope:
-            self._backup = scope
+            self._backup_scope = scope
             try:
                 backup = await self._directory.backup(path, self._growing_files)
             except DiskError as error:
                 raise CommandError(FAILED, str(error)) from error
             finally:
-                self._backup = None
+                self._backup_scope = None
             return {
                 "destination": str(backup.destination),
                 "files": backup.files,
@@ -170,9 +170,9 @@ class NodeCommands:
 
     async def cancel_backup(self) -> Result:
         """Cancel the running backup, if any."""
-        if self._backup is not None:
-            self._backup.cancel()
-        return {"cancelled": self._backup is not None}
+        if self._backup_scope is not None:
+            self._backup_scope.cancel()
+        return {"cancelled": self._backup_scope is not None}
 
     def _growing_files(self) -> GrowingFiles:
         return GrowingFiles(set(self._node.growing_segments()), set(self._node.transient_queues()))

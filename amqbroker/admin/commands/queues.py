@@ -36,14 +36,15 @@ from amqbroker.queues import states
 from amqbroker.queues.state_names import STATES
 from amqbroker.server.runner import Runner
 
-# The default size to which returned bodies are truncated, and the most messages per request.
+# The default length at which returned message bodies are truncated.
 BODY_BYTES: Final = 1024 * 1024
+# The maximum number of messages that one request may ask for.
 MESSAGES_MAX: Final = 10_000
 # The number of connections closed per turn.
 CLOSES_PER_TURN: Final = 200
 # The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
-# A peek is retried because consumers may cause its segments to be deleted while it reads them.
+# The number of attempts for a peek, which fails if a segment is consumed and deleted during a read.
 PEEK_ATTEMPTS: Final = 5
 
 
@@ -149,7 +150,7 @@ class QueueCommands:
     async def close_all_connections(
         self, reason: str, vhost: str = "", user: str = "", limit: int = 0
     ) -> Result:
-        """Close the matching connections, a batch per turn."""
+        """Close the connections that match `vhost` and `user`, in batches to keep turns short."""
         closed = 0
 
         def close(broker: Broker) -> int:
@@ -255,7 +256,11 @@ class QueueCommands:
         body_bytes_max: int = BODY_BYTES,
         state: Annotated[str, Since(4, essential=True)] = "",
     ) -> Rows:
-        """Return the first messages in `state` (default: ready or blocked), leaving them queued."""
+        """Return a queue's first messages without removing them.
+
+        `state` selects the messages in one state. By default, ready and blocked messages are
+        returned.
+        """
         if state and state not in STATES:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
             raise CommandError(BAD_ARGUMENT, text)
@@ -266,7 +271,7 @@ class QueueCommands:
             )
             try:
                 with anyio.fail_after(DISK_TIMEOUT_S):
-                    await self._read_all(peek)
+                    await self._read_peeked_messages(peek)
             except TimeoutError:
                 raise CommandError(FAILED, "timed out reading the messages from disk") from None
             except DiskError:
@@ -277,7 +282,7 @@ class QueueCommands:
             return _message_rows(peek.messages(), body_bytes_max)
         raise CommandError(FAILED, "the messages on disk cannot be read; see the log for details")
 
-    async def _read_all(self, peek: Peek) -> None:
+    async def _read_peeked_messages(self, peek: Peek) -> None:
         while True:
             piece = peek.next_piece()
             if piece is not None:

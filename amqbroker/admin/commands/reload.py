@@ -25,7 +25,7 @@ LEVELS: Final = ("debug", "info", "warning", "error")
 
 @final
 class ConfigCommands:
-    """`reload`, and commands that override one setting until the next reload."""
+    """The `reload` command, and commands that override one setting until the next reload."""
 
     def __init__(self, runner: Runner, commands: Commands, reloader: ConfigReloader) -> None:
         self._runner = runner
@@ -36,7 +36,7 @@ class ConfigCommands:
         commands.add(On.NAMED_NODE, self.set_channel_max)
 
     async def reload(self) -> Result:
-        """Reload the configuration file, and apply its users and virtual hosts to the cluster."""
+        """Reload the configuration file and apply its users and virtual hosts cluster-wide."""
         changed, restart, position = self._reloader.reload()
         await self._runner.wait_durable(position)
         if self._runner.node.cluster is not None:

@@ -27,14 +27,14 @@ from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, History
 # The columns of `list_nodes`, which returns one row per node.
 NODE_COLUMNS: Final = ("name", "facts")
 SERIES: Final = {**{name: (index,) for name, index in COUNTER_INDEXES.items()}, **LENGTHS}
-# Series that only the node's history has. They follow the traffic counters and the two queue
-# lengths.
+# Time series that are recorded for the node, but not for queues or virtual hosts. In each sample
+# they come after the traffic counters and the counts of ready and unacknowledged messages.
 NODE_ONLY_SERIES: Final = (*CHURN_COUNTERS, *[f"dead_letter_{reason}" for reason in REASONS])
 NODE_SERIES: Final = {
     **SERIES,
     **{name: (index,) for index, name in enumerate(NODE_ONLY_SERIES, UNACKED + 1)},
 }
-# Wake slightly late. A timer that fired early would take a second sample for the same interval.
+# Added to each sleep, because a timer that fired early would sample the same interval twice.
 TIMER_MARGIN_S: Final = 0.01
 # The number of queues to count before yielding to the event loop.
 QUEUES_PER_SLICE: Final = 1000
@@ -70,7 +70,7 @@ class Statistics:
         await anyio.lowlevel.checkpoint()
         objects = await _count_objects(broker)
         await anyio.lowlevel.checkpoint()
-        files = _open_files()
+        files = _count_open_files()
         sampled = set(vhosts)
         facts: Result = {
             "version": __version__,
@@ -98,10 +98,12 @@ class Statistics:
             },
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
             "churn": dict(zip(CHURN_COUNTERS, broker.churn.counters(), strict=True)),
-            "series": _series(broker.history, broker, samples, NODE_SERIES),
-            "minutes": _minutes(broker, minutes) if minutes else {},
+            "series": _recent_series(broker.history, broker, samples, NODE_SERIES),
+            "minutes": _per_minute_series(broker, minutes) if minutes else {},
             "vhosts": {
-                name: _series(vhost.traffic.history, broker, samples if name in sampled else 0)
+                name: _recent_series(
+                    vhost.traffic.history, broker, samples if name in sampled else 0
+                )
                 for name, vhost in broker.vhosts.items()
             },
         }
@@ -119,13 +121,13 @@ class Statistics:
         }
 
     async def queue_samples(self, vhost: str, name: str, samples: int = 0) -> Result:
-        """Return the most recent samples of a queue's statistics."""
+        """Return the most recent samples of a queue's counters and message counts."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
-        return _series(queue.traffic.history, broker, samples)
+        return _recent_series(queue.traffic.history, broker, samples)
 
 
-def _series(
+def _recent_series(
     history: History, broker: Broker, count: int, known: dict[str, tuple[int, ...]] = SERIES
 ) -> Result:
     """Return the last `count` + 1 samples of each series, newest first.
@@ -140,8 +142,8 @@ def _series(
     return found
 
 
-def _minutes(broker: Broker, count: int) -> Result:
-    """Return the node's last `count` + 1 per-minute samples, in the format of `_series`."""
+def _per_minute_series(broker: Broker, count: int) -> Result:
+    """Return the node's last `count` + 1 per-minute samples of each series, newest first."""
     minute = int(broker.turn.minute)
     found: Result = {"at_ms": minute * 60_000}
     for name, indexes in SERIES.items():
@@ -181,7 +183,7 @@ async def _count_objects(broker: Broker) -> Result:
     }
 
 
-def _open_files() -> int:
+def _count_open_files() -> int:
     """Return the number of open file descriptors, or 0 if it is unavailable."""
     try:
         return len(os.listdir("/dev/fd"))

@@ -46,12 +46,12 @@ class TopologyCommands:
         user: str = "",
         node: Annotated[str, Since(3), RESOLVE_NODE] = "",
     ) -> Result:
-        """Declare a queue. In a cluster, act as if the client were connected to `node`."""
+        """Declare a queue. In a cluster, place it as if a client of `node` had declared it."""
         frame = m.QueueDeclare(
             queue=name,
             durable=durable,
             auto_delete=auto_delete,
-            arguments=_table(arguments),
+            arguments=_checked_field_table(arguments),
         )
         return await self._execute(frame, vhost, user, node)
 
@@ -73,7 +73,7 @@ class TopologyCommands:
             durable=durable,
             auto_delete=auto_delete,
             internal=internal,
-            arguments=_table(arguments),
+            arguments=_checked_field_table(arguments),
         )
         return await self._execute(frame, vhost, user)
 
@@ -95,7 +95,7 @@ class TopologyCommands:
         user: str = "",
     ) -> Result:
         """Bind a queue or an exchange to the source exchange."""
-        table = _table(arguments)
+        table = _checked_field_table(arguments)
         frame: Frame
         if _is_queue(destination_kind):
             frame = m.QueueBind(
@@ -118,7 +118,7 @@ class TopologyCommands:
         user: str = "",
     ) -> Result:
         """Remove a binding if it exists."""
-        table = _table(arguments)
+        table = _checked_field_table(arguments)
         frame: Frame
         if _is_queue(destination_kind):
             frame = m.QueueUnbind(
@@ -143,7 +143,7 @@ class TopologyCommands:
         return {}
 
 
-def _table(arguments: Mapping[str, object]) -> FieldTable:
+def _checked_field_table(arguments: Mapping[str, object]) -> FieldTable:
     table = dict(arguments)
     problem = field_value_error(table, "arguments")
     if problem is not None:

@@ -45,16 +45,16 @@ SALT_SIZE: Final = 4
 
 @final
 class AccessChecker:
-    """Validates every section except exchanges, queues and bindings, and plans its import."""
+    """Validates and plans the import of all sections except exchanges, queues and bindings."""
 
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._broker = plan.broker
-        # The virtual hosts whose limits the document sets.
+        # The virtual hosts for which the document sets limits.
         self.limited: dict[str, bool] = {}
-        # The unsupported retention settings of each policy, by (virtual host, is operator policy)
-        # and then by policy name.
-        self._unsupported: dict[tuple[str, bool], dict[str, str]] = {}
+        # For each policy, its unsupported keys that affect message retention. Indexed by (virtual
+        # host, is operator policy), then by policy name.
+        self._unsupported_policy_keys: dict[tuple[str, bool], dict[str, str]] = {}
 
     def check_vhost(self, reader: Reader) -> None:
         """Validate a virtual host and plan its import."""
@@ -69,10 +69,10 @@ class AccessChecker:
             plan.note(reader, f"default queue type '{kind}' is not supported; using classic")
             kind = CLASSIC
         limits = reader.pairs("limits")
-        _check(reader, "description", vhosts.check_description, description)
-        _check(reader, "tags", check_tags, tags)
-        _check(reader, "limits", checked_limits, "limits", limits, vhosts.LIMITS)
-        _check(reader, "limits", check_limits_supported, self._broker, limits)
+        _run_validator(reader, "description", vhosts.check_description, description)
+        _run_validator(reader, "tags", check_tags, tags)
+        _run_validator(reader, "limits", checked_limits, "limits", limits, vhosts.LIMITS)
+        _run_validator(reader, "limits", check_limits_supported, self._broker, limits)
         note = vhosts.config_warning(self._broker, name)
         if note:
             plan.note(reader, note)
@@ -95,9 +95,9 @@ class AccessChecker:
         stored = self._password_hash(reader, name)
         tags = reader.string_list("tags")
         limits = reader.pairs("limits")
-        _check(reader, "tags", check_tags, tags)
-        _check(reader, "limits", checked_limits, "limits", limits, users.LIMITS)
-        _check(reader, "limits", check_limits_supported, self._broker, limits)
+        _run_validator(reader, "tags", check_tags, tags)
+        _run_validator(reader, "limits", checked_limits, "limits", limits, users.LIMITS)
+        _run_validator(reader, "limits", check_limits_supported, self._broker, limits)
         self._plan.users[name] = True
         note = users.config_warning(self._broker, name)
         if note:
@@ -116,8 +116,9 @@ class AccessChecker:
         if password and reader.item.get("password_hash"):
             reader.add_error("password", "cannot be combined with password_hash")
         if password:
-            # Reuse a matching hash, since a new salt would look like a password change. Argon2 is
-            # too slow to verify here.
+            # Keep the current hash if it matches the password, because a new salt would look like a
+            # password change. Argon2 hashes are too slow to verify here, so they are always
+            # replaced.
             current = self._broker.users.password_hash(name)
             if current and not is_argon2(current) and verify(current, password.encode()):
                 return current
@@ -144,9 +145,9 @@ class AccessChecker:
 
     def check_permissions(self, reader: Reader) -> None:
         """Validate a user's permissions in a virtual host and plan their import."""
-        user, vhost = self._user(reader), self._plan.vhost_of(reader)
+        user, vhost = self._read_user_name(reader), self._plan.vhost_of(reader)
         patterns = [
-            self._pattern(reader, key, user, vhost) for key in ("configure", "write", "read")
+            self._read_pattern(reader, key, user, vhost) for key in ("configure", "write", "read")
         ]
         self._plan.add_step(
             reader, partial(users.set_permissions, self._broker, vhost, user, *patterns)
@@ -154,22 +155,22 @@ class AccessChecker:
 
     def check_topic_permissions(self, reader: Reader) -> None:
         """Validate a user's topic permissions for an exchange and plan their import."""
-        user, vhost = self._user(reader), self._plan.vhost_of(reader)
+        user, vhost = self._read_user_name(reader), self._plan.vhost_of(reader)
         exchange = reader.text("exchange")
-        patterns = [self._pattern(reader, key, user, vhost) for key in ("write", "read")]
+        patterns = [self._read_pattern(reader, key, user, vhost) for key in ("write", "read")]
         self._plan.add_step(
             reader,
             partial(users.set_topic_permissions, self._broker, vhost, user, exchange, *patterns),
         )
 
-    def _user(self, reader: Reader) -> str:
+    def _read_user_name(self, reader: Reader) -> str:
         name = reader.text("user")
         if name not in self._plan.users and (name or reader.item.get("user") == ""):
             reader.add_error("user", f"there is no user '{name}'")
         return name
 
-    def _pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
-        """Read a permission pattern. An invalid one becomes "", which allows nothing."""
+    def _read_pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
+        """Read a permission pattern. An invalid pattern is replaced by "", which allows nothing."""
         text = reader.text(key)
         try:
             Pattern(text)
@@ -198,12 +199,12 @@ class AccessChecker:
         elif component == parameters.VHOST_LIMITS:
             limits = reader.pairs("value")
             self.limited[vhost] = True
-            _check(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
-            _check(reader, "value", check_limits_supported, self._broker, limits)
+            _run_validator(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
+            _run_validator(reader, "value", check_limits_supported, self._broker, limits)
             plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
-            _check(reader, "value", parameters.encode_value, value)
+            _run_validator(reader, "value", parameters.encode_value, value)
             plan.note(reader, f"{component} '{name}' is stored but has no effect")
             setter = parameters.set_parameter
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
@@ -213,7 +214,7 @@ class AccessChecker:
     def check_global_parameter(self, reader: Reader) -> None:
         """Validate a global parameter and plan its import."""
         name, value = reader.text("name"), reader.value("value")
-        _check(reader, "value", parameters.encode_value, value)
+        _run_validator(reader, "value", parameters.encode_value, value)
         setter = parameters.set_global_parameter
         self._plan.add_step(reader, partial(setter, self._broker, name, value))
 
@@ -245,15 +246,18 @@ class AccessChecker:
         planned = self._plan.vhost(vhost)
         if planned is not None:
             (planned.operator_policies if operator else planned.policies).put(policy)
-        self._unsupported.setdefault((vhost, operator), {})[name] = ", ".join(unsupported)
+        self._unsupported_policy_keys.setdefault((vhost, operator), {})[name] = ", ".join(
+            unsupported
+        )
         self._plan.add_step(entry, partial(_put_policy, self._broker, vhost, policy, operator))
 
     def _check_definition(
         self, reader: Reader, name: str, definition: Item, operator: bool
     ) -> list[str]:
-        """Add notes for policy keys that have no effect, and return those that affect retention.
+        """Add a note for each policy key that has no effect.
 
-        Unknown keys stay in the definition. Dropping them could let another policy apply instead.
+        Return the unsupported keys that affect message retention. Unknown keys stay in the
+        definition, because dropping them could let another policy apply instead.
         """
         unsupported: list[str] = []
         known: Item = {}
@@ -283,8 +287,8 @@ class AccessChecker:
         return unsupported
 
     def find_losses(self) -> Iterator[None]:
-        """Record the queues whose policy has an unsupported setting that affects retention."""
-        for (vhost, operator), policies in self._unsupported.items():
+        """Warn about queues whose policy has an unsupported key that affects message retention."""
+        for (vhost, operator), policies in self._unsupported_policy_keys.items():
             planned = self._plan.vhost(vhost)
             if planned is None or not any(policies.values()):
                 continue
@@ -303,8 +307,8 @@ class AccessChecker:
                 self._plan.losses.add(resource, f"{unsupported} has no effect")
 
 
-def _check(reader: Reader, key: str, check: Callable[..., object], *values: object) -> None:
-    """Run a validator, and record its `ManagementError` as an error in the document."""
+def _run_validator(reader: Reader, key: str, check: Callable[..., object], *values: object) -> None:
+    """Call `check(*values)`, and record any `ManagementError` as an error at the entry's `key`."""
     try:
         check(*values)
     except ManagementError as error:

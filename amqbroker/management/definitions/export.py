@@ -50,11 +50,12 @@ OPERATOR_POLICY: Final = "operator_policy"
 LIMITS_NAME: Final = "limits"
 
 PRODUCT: Final = "amqbroker"
-# The arguments that a queue had before `change_queue`. RabbitMQ ignores this field.
+# The export field for the arguments that a queue had before `change_queue`. RabbitMQ ignores it.
 EARLIER_ARGUMENTS: Final = "amqbroker_earlier_arguments"
 
-# The field for a hash that RabbitMQ does not support, and the algorithm that is reported instead.
+# The export field for a password hash whose algorithm RabbitMQ does not support.
 NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
+# The algorithm that is exported for a user without a hash that RabbitMQ supports.
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
 
 PREDECLARED_NAMES: Final = (*(name for name, _ in PREDECLARED), EVENT_EXCHANGE)
@@ -68,7 +69,7 @@ def read_document(data: bytes) -> Item:
     if not text.strip():
         raise ValueError("the file is empty")
     try:
-        document = json.loads(text, object_pairs_hook=_table)
+        document = json.loads(text, object_pairs_hook=_dict_without_duplicates)
     except (ValueError, RecursionError) as error:
         raise ValueError(f"invalid JSON: {error}") from None
     if not isinstance(document, dict):
@@ -76,7 +77,7 @@ def read_document(data: bytes) -> Item:
     return document
 
 
-def _table(pairs: list[tuple[str, object]]) -> Item:
+def _dict_without_duplicates(pairs: list[tuple[str, object]]) -> Item:
     table = dict(pairs)
     if len(table) < len(pairs):
         names = [name for name, _ in pairs]
@@ -106,20 +107,20 @@ def version_fields(broker: Broker, version: str) -> Item:
 
 
 def items(broker: Broker) -> Iterator[tuple[str, Item]]:
-    """Yield every entry of the export with the name of its section."""
+    """Yield a (section name, entry) pair for every definition to export."""
     for row in vhosts.list_vhosts(broker):
-        yield "vhosts", _vhost(row)
+        yield "vhosts", _vhost_item(row)
     for _, user in sorted(broker.users.users.items()):
         yield "users", user_item(user)
-        yield from _permissions(user)
+        yield from _permission_items(user)
     for name, vhost in sorted(broker.vhosts.items()):
         yield from _policies_and_parameters(broker, name)
-        yield from _topology(vhost)
+        yield from _topology_items(vhost)
     for row in parameters.list_global_parameters(broker):
         yield "global_parameters", row
 
 
-def _vhost(row: Item) -> Item:
+def _vhost_item(row: Item) -> Item:
     metadata = {key: row[key] for key in ("description", "tags", "default_queue_type")}
     return {"name": row["name"], **metadata, "metadata": metadata}
 
@@ -138,7 +139,7 @@ def user_item(user: User) -> Item:
     return item
 
 
-def _permissions(user: User) -> Iterator[tuple[str, Item]]:
+def _permission_items(user: User) -> Iterator[tuple[str, Item]]:
     for vhost, allowed in sorted(user.permissions.items()):
         yield (
             "permissions",
@@ -167,22 +168,22 @@ def _permissions(user: User) -> Iterator[tuple[str, Item]]:
 def _policies_and_parameters(broker: Broker, vhost: str) -> Iterator[tuple[str, Item]]:
     for row in vhosts.list_vhost_limits(broker, vhost):
         if row["limits"]:
-            yield "parameters", _parameter(vhost, VHOST_LIMITS, LIMITS_NAME, row["limits"])
+            yield "parameters", _parameter_item(vhost, VHOST_LIMITS, LIMITS_NAME, row["limits"])
     for row in policies.list_operator_policies(broker, vhost):
         keys = ("pattern", "definition", "priority", "apply-to")
         value = {key: row[key] for key in keys}
-        yield "parameters", _parameter(vhost, OPERATOR_POLICY, str(row["name"]), value)
+        yield "parameters", _parameter_item(vhost, OPERATOR_POLICY, str(row["name"]), value)
     for row in parameters.list_parameters(broker, vhost):
         yield "parameters", row
     for row in policies.list_policies(broker, vhost):
         yield "policies", row
 
 
-def _parameter(vhost: str, component: str, name: str, value: object) -> Item:
+def _parameter_item(vhost: str, component: str, name: str, value: object) -> Item:
     return {"vhost": vhost, "component": component, "name": name, "value": value}
 
 
-def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
+def _topology_items(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
     for exchange in list(vhost.exchanges.values()):
         if exchange.name not in PREDECLARED_NAMES:
             yield (
@@ -199,7 +200,7 @@ def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
             )
     for queue in list(vhost.queues.values()):
         if _is_exportable(queue):
-            yield "queues", _queue(vhost, queue)
+            yield "queues", _queue_item(vhost, queue)
     for exchange in list(vhost.exchanges.values()):
         for binding in exchange.bindings():
             destination = binding.destination
@@ -218,7 +219,7 @@ def _topology(vhost: VirtualHost) -> Iterator[tuple[str, Item]]:
                 )
 
 
-def _queue(vhost: VirtualHost, queue: Queue) -> Item:
+def _queue_item(vhost: VirtualHost, queue: Queue) -> Item:
     item: Item = {
         "name": queue.name,
         "vhost": vhost.name,

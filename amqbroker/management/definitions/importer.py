@@ -44,7 +44,7 @@ IGNORED_FIELDS: Final = (
     "explanation",
     "metadata",
 )
-# The keys that identify an entry of each section. OTHER_KEYS has its remaining valid keys.
+# The keys that identify an entry, by section. OTHER_KEYS lists the other valid keys.
 IDENTITY_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "vhosts": ("name",),
     "users": ("name",),
@@ -76,16 +76,17 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS),
     "bindings": (),
 }
-# Sections in which an existing object, or the first of several duplicates, is never overwritten.
+# Sections whose entries never overwrite an existing object or an earlier entry for that object.
 FIRST_WINS_SECTIONS: Final = ("exchanges", "queues", "bindings")
 
 
 @final
 class DefinitionsImport:
-    """The validation and import of one document.
+    """The validation and import of one definitions document.
 
-    `problems` lists errors with their paths, and `notes` lists unsupported features. `losses` lists
-    the queues that will retain or reject messages differently as a result.
+    `problems` lists errors with their JSON paths. `notes` lists unsupported features. `losses`
+    lists the queues that will retain or reject messages differently because a feature is
+    unsupported.
     """
 
     def __init__(self, broker: Broker, document: object, vhost: str = "") -> None:
@@ -98,7 +99,7 @@ class DefinitionsImport:
         self.failures: list[str] = []
         self._document = document
         # The path and content of each entry seen so far, by section and identifying keys.
-        self._entries: dict[tuple[str, ...], tuple[str, Item]] = {}
+        self._seen_entries: dict[tuple[str, ...], tuple[str, Item]] = {}
         self._access = access = AccessChecker(plan)
         self._topology = topology = TopologyChecker(plan)
         self._checks: dict[str, Callable[[Reader], None]] = {
@@ -133,8 +134,8 @@ class DefinitionsImport:
             for index, entry in enumerate(entries):
                 reader = Reader(entry, f"{section}[{index}]", self.problems)
                 if reader.is_table:
-                    self._note_unknown(section, reader)
-                    if not self._skips_duplicate(section, reader):
+                    self._note_unknown_keys(section, reader)
+                    if not self._should_skip_duplicate(section, reader):
                         self._checks[section](reader)
                 yield None
         self._topology.add_partitions()
@@ -142,17 +143,17 @@ class DefinitionsImport:
         yield from self._access.find_losses()
         self.losses = self._plan.losses.lines()
 
-    def _note_unknown(self, section: str, reader: Reader) -> None:
-        """Add a note for each unknown key, since it may be a misspelling."""
+    def _note_unknown_keys(self, section: str, reader: Reader) -> None:
+        """Add a note for each unknown key of an entry, since the key may be misspelled."""
         known = IDENTITY_KEYS[section] + OTHER_KEYS[section]
         for key in reader.item:
             if key not in known:
                 self._plan.note(reader, f"{key} is unknown; skipped")
 
-    def _skips_duplicate(self, section: str, reader: Reader) -> bool:
+    def _should_skip_duplicate(self, section: str, reader: Reader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""
         values = [reader.item.get(key, self._plan.default_vhost) for key in IDENTITY_KEYS[section]]
-        path, first = self._entries.setdefault(
+        path, first = self._seen_entries.setdefault(
             (section, *map(repr, values)), (reader.path, reader.item)
         )
         if path == reader.path:
@@ -166,8 +167,8 @@ class DefinitionsImport:
     def apply(self) -> Iterator[int]:
         """Apply the planned changes, yielding the journal position of each.
 
-        A step can still fail if the broker has changed since validation. It is then added to
-        `failures`.
+        A change can still fail if the broker's state has changed since validation. Its error is
+        then added to `failures`.
         """
         assert not self.problems, self.problems
         for path, step in self._plan.steps:

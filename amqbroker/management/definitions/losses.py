@@ -16,7 +16,8 @@ from amqbroker.queues.arguments import format_value
 RETENTION_OPTIONS: Final = tuple(
     sorted(name for name, option in OPTIONS.items() if option.affects_retention)
 )
-# Durability counts too, because a transient object is lost at a restart.
+# The properties and arguments that affect message retention. `durable` is included because a
+# transient object is lost at a restart.
 _RETENTION_KEYS: Final = (
     "type",
     "durable",
@@ -27,13 +28,15 @@ _RETENTION_KEYS: Final = (
 
 @final
 class Losses:
-    """The resources whose message retention differs from the document, with the reasons."""
+    """Warnings about resources that will retain messages differently than the document
+    specifies.
+    """
 
     def __init__(self) -> None:
         self._reasons: dict[str, list[str]] = {}
 
     def add(self, resource: str, reason: str) -> None:
-        """Record a reason for a resource."""
+        """Record a reason why the resource will retain messages differently."""
         self._reasons.setdefault(resource, []).append(reason)
 
     def lines(self) -> list[str]:
@@ -45,7 +48,7 @@ class Losses:
 
 
 def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
-    """Describe the differences between two objects that affect message retention."""
+    """Describe each setting that affects message retention and differs from its wanted value."""
     return [
         f"{key} remains {format_value(existing.get(key, 'unset'))} "
         f"instead of {format_value(wanted.get(key, 'unset'))}"
@@ -55,7 +58,7 @@ def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) ->
 
 
 def deduplication_warning(arguments: Mapping[str, object]) -> str:
-    """Explain how deduplication here differs from that of RabbitMQ's plugin."""
+    """Return a warning that this broker deduplicates differently from RabbitMQ's plugin."""
     ttl_ms = arguments.get("x-cache-ttl", DEFAULT_CACHE_TTL_MS)
     return (
         "RabbitMQ's deduplication plugin forgets an id when its message leaves the queue, but "

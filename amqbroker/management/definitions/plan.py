@@ -16,33 +16,33 @@ from amqbroker.management.definitions.reader import Reader
 # The reserved name prefix. Clients cannot declare such names, and RabbitMQ does not import them.
 RESERVED: Final = "amq."
 
-# One change of an import. It returns the journal position to wait for.
+# A function that applies one change of an import and returns the journal position to wait for.
 Step = Callable[[], int]
 
 
 @final
 class Plan:
-    """The objects that will exist after an import, the steps to create them, errors and notes."""
+    """The outcome of validating an import: the planned objects, the steps, errors and notes."""
 
     def __init__(self, broker: Broker, default_vhost: str) -> None:
         """`default_vhost` applies to entries that do not name a virtual host."""
         self.broker = broker
         self.default_vhost = default_vhost
-        # Whether RabbitMQ exported the document, since some settings have another meaning there.
+        # Whether RabbitMQ exported the document. Some settings mean something else in RabbitMQ.
         self.is_from_rabbitmq = False
         self.problems: list[str] = []
         self.notes: list[str] = []
         self.losses = Losses()
         self.steps: list[tuple[str, Step]] = []
         self.users = dict.fromkeys(broker.users.users, True)
-        # The types of the document's queues, by virtual host and name.
+        # The type of each queue in the document, by (virtual host, queue name).
         self.queues: dict[tuple[str, str], str] = {}
         # Skipped exchanges and queues, whose bindings must be skipped too.
         self.skipped: dict[tuple[int, str, str], bool] = {}
-        self._vhosts: dict[str, VirtualHost] = {}
+        self._planned_vhosts: dict[str, VirtualHost] = {}
 
     def add_step(self, reader: Reader, step: Step) -> None:
-        """Add a step for the entry that `reader` reads."""
+        """Add an import step, labelled with the JSON path of the reader's entry."""
         self.steps.append((reader.path, step))
 
     def note(self, reader: Reader, text: str) -> None:
@@ -50,16 +50,19 @@ class Plan:
         self.notes.append(f"{reader.path}: {text}")
 
     def vhost_of(self, reader: Reader) -> str:
-        """Return the name of an entry's virtual host, recording an error if it will not exist."""
+        """Return the name of an entry's virtual host.
+
+        Record an error if that virtual host will not exist after the import.
+        """
         name = reader.text("vhost", self.default_vhost or None)
         if self.vhost(name) is None and (name or reader.item.get("vhost") == ""):
             reader.add_error("vhost", f"there is no virtual host '{name}': add it to vhosts")
         return name
 
     def vhost(self, name: str) -> VirtualHost | None:
-        """Return a virtual host's planned state, with exchanges and policies but without queues."""
+        """Return the virtual host as it will be after the import, without its queues, or None."""
         existing = self.broker.vhosts.get(name)
-        if name not in self._vhosts and existing is not None:
+        if name not in self._planned_vhosts and existing is not None:
             planned = self.add_vhost(name)
             planned.default_queue_type = existing.default_queue_type
             planned.exchanges.update(existing.exchanges)
@@ -67,12 +70,12 @@ class Plan:
                 planned.policies.put(policy)
             for policy in existing.operator_policies.ranked():
                 planned.operator_policies.put(policy)
-        return self._vhosts.get(name)
+        return self._planned_vhosts.get(name)
 
     def add_vhost(self, name: str) -> VirtualHost:
         """Add an empty virtual host to the plan."""
         planned = VirtualHost(name, None)
-        self._vhosts[name] = planned
+        self._planned_vhosts[name] = planned
         return planned
 
     def has_queue(self, vhost: str, name: str) -> bool:

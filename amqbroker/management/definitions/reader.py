@@ -29,7 +29,7 @@ SHORT_STRING_FIELDS: Final = (
 
 @final
 class Reader:
-    """Reads the entry `item` at `path`, and appends errors to `problems`."""
+    """Reads typed fields from one entry of a JSON document, and appends errors to `problems`."""
 
     def __init__(self, value: object, path: str, problems: list[str]) -> None:
         self.path = path
@@ -44,7 +44,7 @@ class Reader:
         self.problems.append(f"{self.path}.{key}: {problem}" if key else f"{self.path}: {problem}")
 
     def text(self, key: str, default: str | None = None) -> str:
-        """Read a string. It is required unless `default` is given, which also replaces null."""
+        """Read a string. A missing or null value yields `default`, or is an error without one."""
         value = self.item.get(key, default)
         if value is None and default is not None:
             return default
@@ -103,7 +103,7 @@ class Reader:
     def string_list(self, key: str) -> list[str]:
         """Read a list of strings, or a comma-separated string as in old files. Null means empty.
 
-        Empty strings are dropped. RabbitMQ exports one after `set_user_tags ann ""`.
+        Empty strings are dropped, because RabbitMQ exports the tag "" after `set_user_tags ann ""`.
         """
         value = self.item.get(key, [])
         if value is None:

@@ -50,9 +50,9 @@ class TopologyChecker:
     def __init__(self, plan: Plan) -> None:
         self._plan = plan
         self._broker = plan.broker
-        self._partitioned: list[tuple[str, Exchange]] = []
+        self._partitioned_exchanges: list[tuple[str, Exchange]] = []
         # The number of new queues per virtual host.
-        self._added: dict[str, int] = {}
+        self._new_queue_counts: dict[str, int] = {}
 
     def check_exchange(self, reader: Reader) -> None:
         """Validate an exchange and plan its import."""
@@ -61,7 +61,7 @@ class TopologyChecker:
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
         internal, arguments = reader.flag("internal", False), reader.field_table("arguments")
         resource = exchange_resource(name, vhost)
-        if name in PREDECLARED_NAMES or self._is_reserved(reader, EXCHANGE, vhost, name):
+        if name in PREDECLARED_NAMES or self._skip_if_reserved(reader, EXCHANGE, vhost, name):
             return
         if kind not in EXCHANGE_TYPES:
             plan.skipped[(EXCHANGE, vhost, name)] = True
@@ -84,14 +84,14 @@ class TopologyChecker:
         if existing is exchange:
             plan.add_step(reader, partial(_add_exchange, self._broker, vhost, exchange))
             if exchange.partitions:
-                self._partitioned.append((vhost, exchange))
+                self._partitioned_exchanges.append((vhost, exchange))
         elif _properties(existing) != _properties(exchange):
             plan.note(reader, f"{resource} already exists with different settings; left unchanged")
             for difference in differences(_properties(existing), _properties(exchange)):
                 plan.losses.add(resource, difference)
 
-    def _is_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
-        """Return whether the name is reserved for the broker, and if so, skip the entry."""
+    def _skip_if_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
+        """Return whether the name is reserved for the broker; if so, mark the entry as skipped."""
         if not name.startswith(RESERVED):
             return False
         self._plan.skipped[(kind, vhost, name)] = True
@@ -111,7 +111,7 @@ class TopologyChecker:
         elif planned is not None:
             add_queue_type(planned, arguments, durable, False, auto_delete)
         resource = queue_resource(name, vhost)
-        if self._is_reserved(reader, QUEUE, vhost, name):
+        if self._skip_if_reserved(reader, QUEUE, vhost, name):
             return
         kind = queue_type(arguments)
         if not is_registered(kind):
@@ -128,7 +128,7 @@ class TopologyChecker:
         found = self._broker.vhosts.get(vhost)
         existing = None if found is None else found.queues.get(name)
         if existing is None:
-            self._added[vhost] = self._added.get(vhost, 0) + 1
+            self._new_queue_counts[vhost] = self._new_queue_counts.get(vhost, 0) + 1
             settings = Settings(arguments, history=tuple(earlier))
             step = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
             plan.add_step(reader, step)
@@ -141,7 +141,10 @@ class TopologyChecker:
                 plan.losses.add(resource, difference)
 
     def _earlier_arguments(self, reader: Reader) -> list[Table]:
-        """Read the queue's earlier arguments, with which applications may still declare it."""
+        """Read the argument tables that the queue had before `change_queue` was used.
+
+        Applications may still declare the queue with any of these tables.
+        """
         earlier = reader.field_tables(EARLIER_ARGUMENTS)
         for index, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
@@ -213,18 +216,21 @@ class TopologyChecker:
         plan.add_step(reader, partial(_bind, self._broker, vhost, source, binding))
 
     def add_partitions(self) -> None:
-        """Plan the creation of the partitions that the document does not list as queues."""
-        for index, (vhost, exchange) in enumerate(self._partitioned):
+        """Plan to create the partition queues of new exchanges that the document does not list."""
+        for index, (vhost, exchange) in enumerate(self._partitioned_exchanges):
             names = partition_names(exchange)
             missing = [name for name in names if not self._plan.has_queue(vhost, name)]
             if missing:
-                self._added[vhost] = self._added.get(vhost, 0) + len(missing)
+                self._new_queue_counts[vhost] = self._new_queue_counts.get(vhost, 0) + len(missing)
                 step = partial(_make_partitions, self._broker, vhost, exchange.name)
                 self._plan.steps.append((f"partitions[{index}]", step))
 
     def check_queue_limits(self, limited: dict[str, bool]) -> None:
-        """Check the queue limit of each virtual host whose limits the document leaves unchanged."""
-        for name, count in self._added.items():
+        """Record an error for each virtual host in which the new queues would exceed `max-queues`.
+
+        Virtual hosts in `limited` are not checked, because the document replaces their limits.
+        """
+        for name, count in self._new_queue_counts.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None or name in limited or vhost.max_queues == NO_LIMIT:
                 continue

@@ -1,8 +1,8 @@
 """Keeps a node's copy of the register (the cluster's membership record) in sync with ZooKeeper.
 
-The core signals when it needs a read or has a register to write, and never waits for the result. An
-untrustworthy register is not passed to the core: one from another cluster, or one older than the
-node has already seen, as after ZooKeeper has lost data. The node then behaves as if ZooKeeper were
+The core signals when it needs a read or has a register to write, and never waits for the result. A
+register is not passed to the core if it belongs to another cluster, or is older than one that the
+node has already seen (as after ZooKeeper has lost data). The node then behaves as if ZooKeeper were
 unreachable until an operator runs `renew_cluster`.
 
 Each failure is logged once, and so is the recovery from it.
@@ -32,7 +32,7 @@ CLOSE_TIMEOUT_S: Final = 2.0
 
 @final
 class Coordination:
-    """Reads and writes the register on behalf of one node, and tracks coordinator errors."""
+    """Reads and writes the cluster's membership record (the register), and tracks failures."""
 
     def __init__(
         self,
@@ -42,21 +42,24 @@ class Coordination:
         name: str,
         on_read: Callable[[Register, float], None],
     ) -> None:
-        """`name` is the cluster name, for log messages. `on_read` is called with each register and
-        a time at which it was known to be current.
+        """`name` is the cluster name, for log messages.
+
+        `on_read` is called with each register that is read, and a time at which that register was
+        known to be current.
         """
         self._runner = runner
         self._cluster = cluster
         self._coordinator = coordinator
-        self._name = name
+        self._cluster_name = name
         self._on_read = on_read
         self._wakeup = anyio.Event()
         self._last_response_at = runner.now
         self._error = ""
         # The reason why this data directory cannot join the cluster, or "".
         self.join_error = ""
-        # The version found in ZooKeeper while the register is missing or untrusted, else None.
-        self._lost_version: int | None = None
+        # While the register in ZooKeeper is missing or untrusted, its version there; otherwise
+        # None.
+        self._lost_register_version: int | None = None
         # True after an operator has told this node to rewrite the register.
         self._is_renewing = False
 
@@ -75,7 +78,7 @@ class Coordination:
                 await self._coordinator.close()
 
     def wake_if_needed(self) -> None:
-        """Wake the task if the core needs a read or a write. Called at the end of each turn."""
+        """Wake `run` if the register must be read or written. Called at the end of each turn."""
         if self._has_work():
             self._wakeup.set()
 
@@ -88,16 +91,16 @@ class Coordination:
         return self._error
 
     def renew(self) -> bool:
-        """Rewrite a lost register with this node as the controller.
+        """Propose a new register, with this node as the controller, after ZooKeeper lost data.
 
         Return False, and do nothing, if the existing register is usable.
         """
-        if self._lost_version is None:
+        if self._lost_register_version is None:
             return False
         election = self._cluster.election
         election.restore(self._runner.now)
         assert election.proposal is not None
-        election.proposal.version = self._lost_version + 1
+        election.proposal.version = self._lost_register_version + 1
         self._is_renewing = True
         return True
 
@@ -120,10 +123,10 @@ class Coordination:
         return is_usable
 
     async def _sync(self) -> bool:
-        # The response reflects the state at this time or later.
+        # The register that ZooKeeper returns is at least as recent as this timestamp.
         requested_at = self._runner.now
         election = self._cluster.election
-        # Peers may report a newer register while the read is in flight.
+        # Remember the known register now, because peers may report a newer one during the read.
         seen = election.register or election.saved_register
         if not self._process_read(await self._coordinator.read(), requested_at, seen):
             return False
@@ -149,7 +152,9 @@ class Coordination:
         if found is None:
             election.on_register_missing(requested_at)
             if election.cluster_id:
-                return self._mark_lost(0, f"the cluster '{self._name}' does not exist in ZooKeeper")
+                return self._mark_register_lost(
+                    0, f"the cluster '{self._cluster_name}' does not exist in ZooKeeper"
+                )
             if election.proposal is None:
                 # Create the cluster. If two nodes race, the loser will read the winner's register.
                 election.propose_new_cluster(uuid4().hex)
@@ -158,31 +163,32 @@ class Coordination:
             register = decode(found.data, found.version)
         except RegisterError as error:
             self._report_error(
-                f"the register of the cluster '{self._name}' in ZooKeeper is unusable: {error}"
+                f"the register of the cluster '{self._cluster_name}' "
+                f"in ZooKeeper is unusable: {error}"
             )
             return False
         problem = self._check_register(register, seen)
         if problem:
-            return self._mark_lost(found.version, problem)
+            return self._mark_register_lost(found.version, problem)
         if self.join_error:
             return False
-        self._lost_version = None
+        self._lost_register_version = None
         self._runner.administer(lambda _: self._on_read(register, requested_at))
         return True
 
     def _check_register(self, register: Register, seen: Register | None) -> str:
         """Return a reason to suspect that the coordinator has lost data, or "".
 
-        If the fault lies with this node's data directory, record it as the reason for not joining.
+        If this node's data directory cannot join the cluster, store the reason in `join_error`.
         """
         election = self._cluster.election
         if election.cluster_id not in ("", register.cluster_id):
             if self._cluster.nodes.is_ready:
-                return f"the cluster '{self._name}' in ZooKeeper is not this node's cluster"
+                return f"the cluster '{self._cluster_name}' in ZooKeeper is not this node's cluster"
             self.join_error = (
                 "the data directory belongs to a different cluster than the current "
-                f"'{self._name}': is cluster.zookeeper.hosts correct? A joining node must start "
-                "with an empty data directory"
+                f"'{self._cluster_name}': is cluster.zookeeper.hosts correct? A joining node "
+                "must start with an empty data directory"
             )
         elif (
             not election.cluster_id
@@ -191,20 +197,21 @@ class Coordination:
         ):
             self.join_error = (
                 "the data directory has its own definitions, so it cannot join the cluster "
-                f"'{self._name}'. A joining node must start with an empty data directory; use "
-                "`amqbroker ctl export_definitions` and import_definitions to transfer "
-                "definitions"
+                f"'{self._cluster_name}'. A joining node must start with an empty data "
+                "directory; use `amqbroker ctl export_definitions` and import_definitions to "
+                "transfer definitions"
             )
         is_same = seen is not None and seen.cluster_id == register.cluster_id
         if seen is not None and is_same and register.count < seen.count:
             return (
-                f"the register of the cluster '{self._name}' in ZooKeeper is older than this node's"
+                f"the register of the cluster '{self._cluster_name}' "
+                "in ZooKeeper is older than this node's"
             )
         return ""
 
-    def _mark_lost(self, version: int, reason: str) -> bool:
+    def _mark_register_lost(self, version: int, reason: str) -> bool:
         """Record that the register is missing or untrusted. Return whether a renewal is pending."""
-        self._lost_version = version
+        self._lost_register_version = version
         if not self._is_renewing:
             self._report_error(
                 f"{reason}. Was ZooKeeper emptied or restored, or is cluster.zookeeper.hosts "

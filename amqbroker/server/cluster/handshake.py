@@ -36,7 +36,7 @@ class PeerHandshake:
         self._cluster = cluster
         self._own_id = own_id
         self._secret = secret
-        self._connects = connects
+        self._is_initiator = connects
         self._nonce = secrets.token_hex(16)
         self._peer_nonce = ""
         self._buffer = b""
@@ -64,7 +64,7 @@ class PeerHandshake:
         message = _parse_message(line[len(PROTOCOL_PREFIX) :])
         if not self._peer_nonce:
             self._accept_introduction(message)
-            if not self._connects:
+            if not self._is_initiator:
                 self._send({**self._introduction(), "proof": self._proof(ACCEPTS)})
                 return self.receive(b"") if self._buffer else False
             self._verify_proof(message, ACCEPTS)
@@ -117,9 +117,9 @@ class PeerHandshake:
             raise PeerHandshakeError("its cluster.secret differs from this node's")
 
     def _proof(self, role: str) -> str:
-        """Return the HMAC that proves knowledge of the secret for this role and connection."""
+        """Return the HMAC by which the side in `role` proves that it knows the cluster secret."""
         own, peer = (self._own_id, self._nonce), (self.peer_id, self._peer_nonce)
-        first, second = (own, peer) if self._connects else (peer, own)
+        first, second = (own, peer) if self._is_initiator else (peer, own)
         payload = json.dumps([role, self._cluster, *first, *second]).encode()
         return hmac.new(self._secret, payload, hashlib.sha256).hexdigest()
 

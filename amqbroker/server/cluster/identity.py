@@ -20,9 +20,9 @@ NEW_SUFFIX: Final = ".new"
 
 
 def node_id(directory: Path, *, is_damaged: bool) -> str:
-    """Return the directory's node id, creating a new one if it is missing or the data is damaged.
+    """Return the node id stored in the data directory. Raises DiskError.
 
-    Raises DiskError.
+    A new id is created if there is none, or if the directory's data is damaged.
     """
     path = directory / ID_NAME
     if not is_damaged:

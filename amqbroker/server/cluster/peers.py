@@ -32,12 +32,14 @@ RETRY_S: Final = 0.25
 CHECK_INTERVAL_S: Final = 0.05
 # The high-water mark of a socket's write buffer.
 WRITE_BUFFER_BYTES: Final = 1 << 20
-# The number of hosts whose last refusal is remembered, to avoid repeated log lines.
+# The number of hosts for which the last refusal reason is kept, to avoid repeated log lines.
 REFUSED_MAX: Final = 1_000
 
 
 class PeerAccess:
-    """The name, the secret and the TLS contexts for connections between the nodes of a cluster."""
+    """The cluster name, shared secret and TLS contexts that a node needs to connect to its
+    peers.
+    """
 
     def __init__(
         self,
@@ -136,18 +138,19 @@ class PeerConnection(asyncio.Protocol):
 
 
 class Peers:
-    """All connections between this node and others."""
+    """The manager of all connections between this node and its peers."""
 
     def __init__(self, runner: Runner, access: PeerAccess) -> None:
         assert runner.node.cluster is not None
         self.runner = runner
         self.cluster = runner.node.cluster
         self.access = access
-        # The authenticated connections by peer id, and all open connections.
+        # The authenticated connections, by peer id.
         self.connections: dict[str, PeerConnection] = {}
+        # All open connections, including those that are still in the handshake.
         self.open: set[PeerConnection] = set()
         self._server: asyncio.Server | None = None
-        self._connecting: dict[str, asyncio.Task[None]] = {}
+        self._connect_tasks: dict[str, asyncio.Task[None]] = {}
         self._last_refusals: dict[str, str] = {}
         self._next_check_at = 0.0
         self._is_closed = False
@@ -163,7 +166,7 @@ class Peers:
         self._is_closed = True
         if self._server is not None:
             self._server.close()
-        for task in self._connecting.values():
+        for task in self._connect_tasks.values():
             task.cancel()
         for connection in list(self.open):
             connection.drop()
@@ -178,18 +181,18 @@ class Peers:
             self._check_connections(now)
 
     def _check_connections(self, now: float) -> None:
-        """Drop silent connections and connect to missing peers."""
+        """Drop connections that have timed out, and connect to peers that have no connection."""
         for connection in list(self.connections.values()):
             if now - connection.last_received_at > FAILURE_TIMEOUT_S:
                 # A fresh connection may succeed where this one is stuck.
                 connection.drop()
         for peer_id, address in self.cluster.addresses().items():
-            if peer_id not in self.connections and peer_id not in self._connecting:
+            if peer_id not in self.connections and peer_id not in self._connect_tasks:
                 task = self.runner.loop.create_task(self._try_connect(peer_id, address))
-                self._connecting[peer_id] = task
+                self._connect_tasks[peer_id] = task
 
     async def _try_connect(self, peer_id: str, address: str) -> None:
-        """Make one connection attempt, then wait before allowing the next."""
+        """Try once to connect to a peer, then wait RETRY_S before another attempt is allowed."""
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await self.connect(peer_id, address)
@@ -198,10 +201,10 @@ class Peers:
                 lambda _: self.cluster.connection_refused(peer_id, self.runner.now)
             )
         except (OSError, ValueError):
-            # No response, or an unresolvable address. The failure detector's timeout handles this.
+            # No response, or an unresolvable address. The failure detector will time the peer out.
             pass
         await asyncio.sleep(RETRY_S)
-        del self._connecting[peer_id]
+        del self._connect_tasks[peer_id]
 
     async def connect(self, peer_id: str, address: str) -> None:
         """Connect to a node. Raises OSError."""
@@ -213,10 +216,10 @@ class Peers:
             ssl=self.access.client_tls,
         )
 
-    # Methods for connections.
+    # Methods called by PeerConnection.
 
     def handshake_completed(self, connection: PeerConnection, peer_id: str) -> None:
-        """Register a connection whose handshake has succeeded, resolving any duplicate."""
+        """Register an authenticated connection. If the peer has two connections, drop one."""
         existing = self.connections.get(peer_id)
         if existing is not None:
             is_preferred = (self.cluster.own_id < peer_id) == existing.is_outgoing
@@ -246,7 +249,8 @@ class Peers:
             )
             connection.drop()
         if connection.peer_id not in self.cluster.links:
-            # The core has timed out this link. Dropping it triggers an immediate reconnect.
+            # The core has timed out the link to this peer. Drop the connection to reconnect at
+            # once.
             connection.drop()
         self.runner.end_turn()
 
@@ -267,7 +271,9 @@ class Peers:
             self.runner.administer(lambda _: self.cluster.link_closed(peer_id, self.runner.now))
 
     def log_refusal(self, connection: PeerConnection, reason: str) -> None:
-        """Log a refused connection, unless the host was last refused for the same reason."""
+        """Log a refused connection, unless that would repeat the last reason logged for its
+        host.
+        """
         host = _host_of(connection)
         if self._last_refusals.get(host) != reason:
             if len(self._last_refusals) > REFUSED_MAX:

@@ -44,14 +44,15 @@ logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
-# A connection id consists of the node number, the low 12 bits of its incarnation, and a counter.
+# From high to low bits, a connection id holds the node number, the low 12 bits of the node's
+# incarnation, and a counter.
 NODE_NUMBER_SHIFT: Final = 44
 INCARNATION_SHIFT: Final = 32
 INCARNATION_MASK: Final = 0xFFF
 
 
 class Environment:
-    """A node's clocks, coordinator and peer connections. Tests override them in a subclass."""
+    """The source of a node's clocks, coordinator and peer connections. Tests use a subclass."""
 
     # The monotonic clock of a standalone broker, in seconds.
     clock: Callable[[], float] = staticmethod(time.monotonic)
@@ -65,7 +66,7 @@ class Environment:
 
     def coordinator(self, cluster: Cluster) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
-        # Imported lazily, because a standalone node does not need it.
+        # Imported lazily, because a standalone node does not need the ZooKeeper client.
         from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 
         zookeeper = cluster.zookeeper
@@ -185,9 +186,9 @@ class ClusterService:
         self._dispatcher = CommandDispatcher(runner, commands, gateway)
         ClusterCommands(runner, commands, cluster, gateway, self._coordination)
         self._joined = anyio.Event()
-        self._refusal = ""
+        self._join_refusal = ""
         self._logged_members = ""
-        runner.after_turn = self._turn_ended
+        runner.after_turn = self._on_turn_end
 
     async def run(self) -> None:
         """Accept peers and synchronize the register until cancelled."""
@@ -212,8 +213,8 @@ class ClusterService:
             tasks.start_soon(wait_for_stop)
             await self._joined.wait()
             tasks.cancel_scope.cancel()
-        if self._refusal:
-            raise StartError(self._refusal)
+        if self._join_refusal:
+            raise StartError(self._join_refusal)
         return not stop.is_set()
 
     def apply_register(self, register: Register, now: float) -> None:
@@ -223,8 +224,8 @@ class ClusterService:
         if cluster.has_founded:
             cluster.has_founded = False
             if self._config.definitions.file:
-                # Import in the journal batch that founds the cluster, so that a crash keeps both or
-                # neither.
+                # Import the definitions in the same journal batch that creates the cluster, so that
+                # a crash cannot leave a cluster without them.
                 import_file(self._runner.node.broker, self._config.definitions.file)
         register = cluster.election.register or register
         names = sorted(member.name for member in register.members.values())
@@ -235,15 +236,15 @@ class ClusterService:
             self._logged_members = summary
             logger.info("nodes of the cluster: %s", summary)
 
-    def _turn_ended(self) -> None:
+    def _on_turn_end(self) -> None:
         self._dispatcher.flush()
         self._peers.flush()
         self._coordination.wake_if_needed()
         if self._joined.is_set():
             self._check_isolation()
             return
-        self._refusal = self._cluster.refusal or self._coordination.join_error
-        if self._refusal:
+        self._join_refusal = self._cluster.refusal or self._coordination.join_error
+        if self._join_refusal:
             self._joined.set()
         elif self._cluster.nodes.is_ready and self._cluster.election.is_member():
             member, incarnation = self._cluster.election.me, self._local_node.identity.incarnation
@@ -265,11 +266,14 @@ class ClusterService:
             )
 
     def _check_isolation(self) -> None:
-        """Disconnect and refuse clients while the node is cut off, so that they use other nodes."""
+        """Close and refuse client connections while this node is cut off from the cluster.
+
+        The clients then fail over to other nodes.
+        """
         runner = self._runner
-        if self._cluster.refusal and self._cluster.refusal != self._refusal:
-            self._refusal = self._cluster.refusal
-            logger.error("the other nodes of the cluster refuse this node: %s", self._refusal)
+        if self._cluster.refusal and self._cluster.refusal != self._join_refusal:
+            self._join_refusal = self._cluster.refusal
+            logger.error("the other nodes of the cluster refuse this node: %s", self._join_refusal)
         must_close = self._cluster.election.must_close_clients(runner.now)
         if must_close == runner.refuses_clients:
             return

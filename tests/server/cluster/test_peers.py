@@ -219,7 +219,7 @@ def test_an_address_that_nobody_can_look_up_is_tried_until_there_is_another():
     async def test():
         async with running("a") as (first,), running("b") as (second,):
             first.cluster.known = {"b": "a..b:1"}
-            await until(lambda: first.peers._connecting)
+            await until(lambda: first.peers._connect_tasks)
             first.cluster.known = {"b": second.address}
             await until(lambda: are_linked(first, second))
             assert not first.cluster.refusing
