@@ -2,7 +2,7 @@
 
 from typing import Final
 
-# setup.py writes this file, with the reason, when it cannot compile the package.
+# If setup.py cannot compile the package, it writes the reason to this file.
 REASON_FILE: Final = "interpreted.txt"
 __version__: Final = "0.4.0"
 

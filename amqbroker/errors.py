@@ -60,8 +60,9 @@ REPLY_TEXT_BYTES_MAX: Final = 255
 class AmqpError(Exception):
     """A protocol error to report to the client.
 
-    `class_id` and `method_id` are 0 if no method caused it. `explanation` is RabbitMQ's wording,
-    and `plain` is a clearer version for administrators.
+    `class_id` and `method_id` identify the method that caused the error, and are 0 if no method
+    did. The error has two explanations: RabbitMQ's wording for clients, and a clearer one for
+    administrators.
     """
 
     def __init__(
@@ -103,7 +104,9 @@ def reply_text(code: int, explanation: str) -> str:
 
 
 def access_refused(explanation: str) -> ChannelException:
-    """Return a 403 error: no permission, reserved name, exclusive consumer or internal exchange."""
+    """Return a 403 error, used for a missing permission, a reserved name, a conflict with an
+    exclusive consumer, or a publish to an internal exchange.
+    """
     return ChannelException(ACCESS_REFUSED, explanation)
 
 
@@ -118,12 +121,14 @@ def resource_locked(explanation: str) -> ChannelException:
 
 
 def precondition_failed(explanation: str, plain: str = "") -> ChannelException:
-    """Return a 406 error: bad or inequivalent argument, unknown delivery tag, in use, not empty."""
+    """Return a 406 error, used for an invalid or inequivalent argument, an unknown delivery tag, or
+    a queue or exchange that is in use or not empty.
+    """
     return ChannelException(PRECONDITION_FAILED, explanation, plain=plain)
 
 
 def partial_commit_error() -> ChannelException:
-    """Return RabbitMQ's error for a commit in which a queue rejects a message."""
+    """Return RabbitMQ's error for a `tx.commit` during which a queue rejects a message."""
     return precondition_failed("partial tx completion")
 
 
@@ -160,7 +165,9 @@ def unexpected_frame(explanation: str) -> ConnectionException:
 
 
 def not_allowed(explanation: str) -> ConnectionException:
-    """Return a 530 error: refused vhost, limit reached, bad tune value, duplicate consumer tag."""
+    """Return a 530 error, used for a refused virtual host, an exceeded limit, an invalid
+    `connection.tune-ok` value, or a duplicate consumer tag.
+    """
     return ConnectionException(NOT_ALLOWED, explanation)
 
 

@@ -13,15 +13,15 @@ from mypy_extensions import i64, mypyc_attr
 # Flags in Message.bits.
 MANDATORY: Final = 1
 IMMEDIATE: Final = 2
-# An administrator moved the message from another queue.
+# Set if an administrator moved the message from another queue.
 MOVED: Final = 4
 
 # Values of Entry.state, which tracks the entry's progress through the journal.
 VOLATILE: Final = 0  # never journaled: a transient message, or a queue that is not durable
 PENDING: Final = 1  # waiting for the next batch
-WRITTEN: Final = 2  # in a batch taken for writing, so settling it needs a record
-SETTLED: Final = 3  # settled or moved to a segment before its batch was taken, so never journaled
-REPLACED: Final = 4  # settled, but kept on disk until its replacement messages are stored
+WRITTEN: Final = 2  # taken for writing, so its settlement must be journaled too
+SETTLED: Final = 3  # never journaled, because it was settled or paged out before the write
+REPLACED: Final = 4  # settled, but kept on disk until the messages that replace it are stored
 
 # The Entry.file of an entry that is stored in a queue segment instead of a journal file.
 IN_SEGMENT: Final = -1

@@ -48,10 +48,11 @@ from amqbroker.store.recovery import Recovered
 from amqbroker.wire.handshake import Offer, server_properties
 from amqbroker.wire.outbox import Piece
 
-# How long publishers yield after outrunning the consumers, whose acks may still be in transit.
+# How long publishers pause after outpacing the consumers, so that the consumers' acks can arrive.
 PUBLISHER_YIELD_S: Final = 0.001
 
-# If the wall clock moves this far relative to the monotonic clock, it was set or the machine slept.
+# A larger jump of the wall clock relative to the monotonic clock means that the wall clock was set
+# or the machine was suspended.
 CLOCK_STEP_S: Final = 0.1
 
 
@@ -92,7 +93,6 @@ class Counts:
         self.connections = 0
         self.vhosts = 0
         self.queues = 0
-        # Ready and unacknowledged messages.
         self.ready = 0
         self.unacked = 0
         # The reason why publishers are blocked; empty if they are not.
@@ -121,7 +121,7 @@ class Node:
         self._clock_offset = 0.0 if clock is None else clock() - now
         self._journal = journal
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
-        self._base_bytes = 0
+        self._baseline_memory_bytes = 0
         # Whether clients can connect. False while the node is joining a cluster.
         self.is_serving = False
         self._batch_bytes: i64 = 0
@@ -168,8 +168,8 @@ class Node:
         return client.state == DONE or read_ahead.on_input_closed(client, has_socket=True)
 
     def report_client_idle_time(self, connection_id: int, seconds: float, now: float) -> None:
-        """Report how many seconds ago a paused connection last sent data, for the heartbeat
-        check.
+        """Record how many seconds ago a paused connection last sent data. The heartbeat check uses
+        this value.
         """
         self._broker.now = now
         self._broker.clients[connection_id].report_idle_time(seconds)
@@ -197,7 +197,8 @@ class Node:
             )
 
     def client_lost(self, connection_id: int, reason: str, now: float) -> None:
-        """Handle a socket that either side has closed. Buffered input is still processed later.
+        """Handle a socket that either side has closed. Input that is already buffered will still be
+        processed.
 
         `reason` is the I/O error, or empty for a normal end of stream.
         """
@@ -227,15 +228,16 @@ class Node:
     def messages_read(
         self, request: ReadRequest, data: bytes | None, reason: str, now: float
     ) -> None:
-        """Deliver the result of a `ReadRequest`. If it failed, `data` is None and `reason` is
-        set.
+        """Handle a completed segment read. If the read failed, `data` is None and `reason`
+        describes the error.
         """
         self._broker.now = now
         messages_read(self._broker.turn, request, data, reason)
 
     def journal_refused(self, reason: str, now: float) -> None:
-        """Handle a full disk: keep the batch for a retry and block publishers, but not
-        consumers.
+        """Handle a journal write that failed because the disk is full.
+
+        The batch is kept for a retry. Publishers are blocked, but consumers keep running.
         """
         self._broker.now = now
         full_disk.on_disk_full(self._broker, reason)
@@ -303,11 +305,13 @@ class Node:
         return apply_changes(broker, before)
 
     def start_serving(self, resident_bytes: int) -> None:
-        """Mark the node as serving, and record its resident memory as the baseline for
-        accounting.
+        """Mark the node as serving, and record the process's current memory use as the baseline for
+        memory accounting.
         """
         self.is_serving = True
-        self._base_bytes = max(0, resident_bytes - measure_usage(self._broker, 0).total())
+        self._baseline_memory_bytes = max(
+            0, resident_bytes - measure_usage(self._broker, 0).total()
+        )
 
     def memory_measured(self, resident_bytes: int, now: float) -> None:
         """Update the memory alarm from the resident memory of the process."""
@@ -371,11 +375,11 @@ class Node:
         if broker.memory.needs_paging():
             reduce_memory(broker)
         if broker.channels_to_confirm:
-            self._confirm()
+            self._send_confirms()
         if self._gateway is not None:
             self._gateway.end_turn()
 
-    def _confirm(self) -> None:
+    def _send_confirms(self) -> None:
         """Send the publisher confirms that are due."""
         broker = self._broker
         channels = broker.channels_to_confirm
@@ -420,8 +424,8 @@ class Node:
         memory = broker.memory
         queues = turn.queues
         turn.queues = []
-        # Queues can share a prefetch limit and an output buffer, so serve the longest-waiting
-        # first.
+        # Queues can compete for one prefetch limit or output buffer, so start with the queue that
+        # was served least recently.
         if len(queues) > 1:
             queues.sort(key=last_served)
         turn.work = 0
@@ -444,7 +448,7 @@ class Node:
         if done < len(queues):
             turn.queues.extend(queues[done:])
         if memory.backlogged_lines:
-            memory.write_backlogged_tails(self._can_write())
+            memory.write_backlogged_tails(self._can_write_to_disk())
 
     def _after_sync(self) -> None:
         """Update state and wake waiters after a batch has become durable."""
@@ -453,7 +457,9 @@ class Node:
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
-        """Recheck everything that is waiting for the journal or for other nodes."""
+        """Resume the deliveries, confirms and commands that were waiting for a journal write or for
+        replication.
+        """
         broker = self._broker
         if broker.turn.uncommitted:
             advance_watermarks(broker.turn)
@@ -480,7 +486,9 @@ class Node:
                     broker.awaiting_journal.append(channel)
 
     def _retry_closes(self) -> None:
-        """Retry the connection closes that were waiting for exclusive queues to be deleted."""
+        """Retry closing the connections that were waiting for their exclusive queues to be
+        deleted.
+        """
         closing = self._broker.closing_clients
         self._broker.closing_clients = []
         for client in closing:
@@ -545,7 +553,9 @@ class Node:
     # Outputs.
 
     def outputs(self) -> list[int]:
-        """Return the connections that have had new output or must be closed since the last call."""
+        """Return the ids of the connections that have new output, or must be closed, since the last
+        call.
+        """
         clients = self._broker.outputs
         # Output for clients of other nodes is forwarded in the next turn.
         self._broker.outputs = [client for client in clients if client.proxy_for]
@@ -566,7 +576,9 @@ class Node:
         return silent
 
     def awaits_large_frame(self, connection_id: int) -> bool:
-        """Return whether the connection is in the middle of a frame too large for a small read."""
+        """Return whether the connection has received part of a large frame, and so needs a larger
+        socket read.
+        """
         client = self._broker.clients.get(connection_id)
         return client is not None and client.parser.awaits_large_frame()
 
@@ -586,14 +598,16 @@ class Node:
         return self._is_cut_off() or (client is not None and client.must_pause())
 
     def _is_cut_off(self) -> bool:
-        """Return whether clients must wait because the cluster may have moved on without us."""
+        """Return whether this node is cut off from the cluster. Its clients must then wait, because
+        other nodes may have taken over its queues.
+        """
         return self._gateway is not None and self._gateway.is_cut_off()
 
     def must_yield(self, connection_id: int) -> bool:
-        """Return whether this publisher should yield so that consumers can catch up.
+        """Return whether this publishing connection should pause so that consumers can catch up.
 
-        This is the case while other clients' consumers wait for their sockets, or while their acks
-        are in transit.
+        It should pause while another client's consumers wait for socket buffer space, and briefly
+        after publishers have outpaced the consumers.
         """
         broker = self._broker
         client = broker.clients.get(connection_id)
@@ -621,7 +635,8 @@ class Node:
         batch = journal.take_batch()
         if batch is None:
             if journal.synced_position != before:
-                # The pending data became obsolete, so the position advanced without a write.
+                # All pending records became obsolete, so the journal position advanced without a
+                # write.
                 self._broker.memory.batch_taken()
                 self._after_sync()
             return None
@@ -630,13 +645,13 @@ class Node:
         self._batch_bytes = batch.size()
         return batch
 
-    def _can_write(self) -> bool:
+    def _can_write_to_disk(self) -> bool:
         return not self._journal.broken and not self._broker.alarms.is_disk_low_or_full()
 
     def _prepare_batch(self) -> None:
         """Add page-outs and journal compaction to the next batch."""
         if self._broker.alarms.is_disk_low_or_full():
-            # Both need extra disk space before they free any.
+            # Paging and compaction both need extra disk space before they free any.
             self._broker.memory.unloading = False
             return
         memory = self._broker.memory
@@ -661,7 +676,9 @@ class Node:
         return reads
 
     def take_password_checks(self, count: int) -> list[PasswordCheck]:
-        """Take up to `count` logins that need a slow hash; report each with `password_checked`."""
+        """Take up to `count` pending password checks. The caller computes each hash and reports the
+        result with `password_checked`.
+        """
         checks: list[PasswordCheck] = []
         while len(checks) < count:
             check = self._broker.authenticators.pending.take()
@@ -693,7 +710,8 @@ class Node:
         broker.dead_letters.release()
         self._journal.discard_pending()
 
-    # Access for the management package. Its changes are processed by the next `end_turn`.
+    # The management package changes the broker through this property. The next `end_turn` processes
+    # those changes.
 
     @property
     def broker(self) -> Broker:
@@ -709,7 +727,7 @@ class Node:
         counts.vhosts = len(broker.vhosts)
         for queue in broker.all_queues():
             if queue.is_delay_queue:
-                # Delay queues are hidden here, as in queue listings; exchange listings cover them.
+                # The internal queues of delayed exchanges are counted in exchange listings instead.
                 continue
             counts.queues += 1
             counts.ready += queue.ready_count()
@@ -719,14 +737,16 @@ class Node:
 
     def memory_usage(self) -> MemoryUsage:
         """Return the broker's memory usage by category."""
-        return measure_usage(self._broker, self._base_bytes)
+        return measure_usage(self._broker, self._baseline_memory_bytes)
 
     def journal_failure(self) -> str:
         """Return the reason why the journal failed, or "" if it is healthy."""
         return self._journal.failure
 
     def growing_segments(self) -> list[str]:
-        """Return the segments of durable queues that the next batch may extend."""
+        """Return the names of the durable queues' segment files to which the next batch may
+        append.
+        """
         names: list[str] = []
         for line in self._broker.all_lines():
             if line.log is not None:

@@ -17,15 +17,16 @@ NOTHING: Final = "(?!)"
 # About three milliseconds of matching. Names are at most 255 bytes, so reasonable patterns need
 # only a few hundred steps.
 STEPS_MAX: Final = 100_000
-_LIMIT: Final = f"(*LIMIT_MATCH={STEPS_MAX})"
+_STEP_LIMIT_PREFIX: Final = f"(*LIMIT_MATCH={STEPS_MAX})"
 
-# Most patterns are this simple. Python's `re` treats them the same way and is several times faster.
+# Matches simple patterns, which are the most common. Python's `re` gives them the same meaning as
+# PCRE and is several times faster.
 _LITERALS: Final = r"(?:[\w/: -]|\\[.-])*"
-_PLAIN: Final = re.compile(rf"\^?{_LITERALS}(?:\.\*{_LITERALS})?\$?", re.ASCII)
+_SIMPLE_PATTERN: Final = re.compile(rf"\^?{_LITERALS}(?:\.\*{_LITERALS})?\$?", re.ASCII)
 
-# Constructs that RabbitMQ's PCRE and our PCRE2 interpret differently. Quoted sections and other
-# escapes are matched only to skip them.
-_INCOMPATIBLE: Final = re.compile(
+# Matches the constructs that RabbitMQ's PCRE and our PCRE2 interpret differently. It also matches
+# quoted sections and other escapes, so that their contents are left unchanged.
+_INCOMPATIBLE_SYNTAX: Final = re.compile(
     r"""\\Q.*?(?:\\E|\Z)
     | \\x\{ (?P<code>[0-9A-Fa-f]+) \}
     | (?P<class> \\[dDwWsShHvV] | \\[pP](?:\{[^}]*\}|.) | \[:\^?\w+:\] ) -
@@ -49,7 +50,7 @@ class Pattern:
 
     def __init__(self, text: str) -> None:
         self._search: Callable[[str], object] = (
-            re.compile(text).search if _PLAIN.fullmatch(text) else _pcre_search(text)
+            re.compile(text).search if _SIMPLE_PATTERN.fullmatch(text) else _pcre_search(text)
         )
 
     def matches(self, name: str) -> bool:
@@ -58,18 +59,20 @@ class Pattern:
 
 
 def _pcre_search(text: str) -> Callable[[str], object]:
-    # Imported lazily, because many brokers never need it.
+    # Imported lazily, because many brokers use only simple patterns.
     import pcre2
 
     try:
         pattern = pcre2.compile(
-            _LIMIT + _INCOMPATIBLE.sub(_rewritten, text), pcre2.ASCII, jit=False
+            _STEP_LIMIT_PREFIX + _INCOMPATIBLE_SYNTAX.sub(_to_pcre2_syntax, text),
+            pcre2.ASCII,
+            jit=False,
         )
     except pcre2.PatternError as error:
         reason = error.msg.partition("; ")[2]
-        raise PatternError(reason, max(error.pos - len(_LIMIT), 0)) from None
+        raise PatternError(reason, max(error.pos - len(_STEP_LIMIT_PREFIX), 0)) from None
     except UnicodeEncodeError as error:
-        raise PatternError("invalid Unicode", error.start - len(_LIMIT)) from None
+        raise PatternError("invalid Unicode", error.start - len(_STEP_LIMIT_PREFIX)) from None
 
     def search(name: str) -> object:
         try:
@@ -82,7 +85,7 @@ def _pcre_search(text: str) -> Callable[[str], object]:
     return search
 
 
-def _rewritten(found: re.Match[str]) -> str:
+def _to_pcre2_syntax(found: re.Match[str]) -> str:
     if found["code"]:
         return f"\\o{{{int(found['code'], 16):o}}}"
     # A hyphen after a character class is a literal, not a range.

@@ -17,7 +17,8 @@ from typing import Final, final
 CLASSIC: Final = "classic"
 QUORUM: Final = "quorum"
 QUEUE_TYPES: Final = (CLASSIC, QUORUM)
-# Not implemented. Its options are listed so that other queue types reject them, as in RabbitMQ.
+# Streams are not implemented. Their options are listed so that other queue types reject those
+# options, as in RabbitMQ.
 STREAM: Final = "stream"
 
 # Ten years: RabbitMQ's largest timer.
@@ -26,7 +27,7 @@ TIME_MS_MAX: Final = 315_360_000_000
 ID_HEADERS_MAX: Final = 16
 DEFAULT_CACHE_TTL_MS: Final = 300_000
 DEFAULT_CACHE_SIZE: Final = 1_000_000
-# The delivery limit of a queue that has delayed retries and a dead-letter exchange.
+# The default delivery limit of a queue that has delayed retries and a dead-letter exchange.
 DEFAULT_RETRY_LIMIT: Final = 20
 
 # Value types.
@@ -35,7 +36,8 @@ STRING: Final = "string"
 BOOLEAN: Final = "boolean"
 CHOICE: Final = "choice"
 
-# Rules that select a value when two sources set the same option.
+# Merge rules, which select the effective value when two sources (queue argument, policy or operator
+# policy) set the same option.
 SMALLER: Final = "smaller"
 LARGER: Final = "larger"
 ARGUMENT: Final = "argument"
@@ -45,12 +47,12 @@ OPERATOR: Final = "operator"
 # The safer value wins. The option's choices are listed from least to most safe.
 SAFER: Final = "safer"
 
-# When an option has an effect.
+# Values of `Option.effect`: whether an option takes effect always, only in a cluster, or never.
 ALWAYS: Final = "always"
 IN_CLUSTER: Final = "cluster"
 NEVER: Final = "none"
 
-# The project that defined an option.
+# Values of `Option.origin`: the broker that introduced an option.
 RABBITMQ: Final = "rabbitmq"
 AMQBROKER: Final = "amqbroker"
 
@@ -106,9 +108,10 @@ class Values:
         self.pattern = pattern
         # Whether a list of strings is valid too.
         self.accepts_list = accepts_list
-        # RabbitMQ's reasons for rejecting an argument that is too large or not among the choices,
-        # and one that is too small but not negative. VALUE is replaced by the value.
+        # RabbitMQ's error reason for a value that is too large or is not among the choices. The
+        # placeholder VALUE is replaced by the rejected value.
         self.reason = reason
+        # RabbitMQ's error reason for a non-negative value below the minimum.
         self.low_reason = low_reason
 
 
@@ -131,7 +134,7 @@ def _integer(
     )
 
 
-def _time(minimum: int) -> Values:
+def _duration_ms(minimum: int) -> Values:
     return _integer(minimum, TIME_MS_MAX, "milliseconds", "{value_too_large,VALUE}")
 
 
@@ -180,19 +183,21 @@ class Option:
         self.section = section
         self.help_text = help_text
         self.values = values
-        # RabbitMQ limits times in arguments, but not in policies.
+        # RabbitMQ enforces a maximum duration in queue arguments, but not in policies.
         is_time = values.maximum == TIME_MS_MAX
         self.policy_values = _integer(values.minimum or 0, None, values.unit) if is_time else values
         # The queue types that accept the argument. Empty for a policy key without an argument.
         self.argument_types = argument_types
-        # Completes RabbitMQ's error "... is not a valid". Empty if policies cannot set the option.
+        # The noun that ends RabbitMQ's error "... is not a valid <noun>". Empty if policies cannot
+        # set the option.
         self.policy_noun = policy_noun
-        # A policy that contains this key does not match queues of other types at all.
+        # The queue types that support the policy key. A policy with this key never matches a queue
+        # of another type.
         self.policy_types = policy_types
-        # The rule that decides between an argument and a policy.
+        # The merge rule used when both a queue argument and a policy set the option.
         self.merge = merge
-        # The rule that decides between a policy and an operator policy. Empty if operator policies
-        # cannot set the option.
+        # The merge rule used when both a policy and an operator policy set the option. Empty if
+        # operator policies cannot set it.
         self.operator_merge = operator_merge
         # False if the argument's value is validated elsewhere or, as in RabbitMQ, not at all.
         self.validate_argument = validate_argument
@@ -204,23 +209,23 @@ class Option:
         # when it cannot apply such an option.
         self.affects_retention = affects_retention
         self.origin = origin
-        # The first release that supports the option, and the first that accepts a list as its value
-        # (see releases.py).
+        # The first release that supports the option (see releases.py).
         self.since = since
+        # The first release that accepts a list as the option's value.
         self.list_since = list_since
         self.effect = (
             NEVER if section == IGNORED else IN_CLUSTER if section == REPLICATION else ALWAYS
         )
 
 
-# Arguments are listed in the order in which RabbitMQ validates them. The order decides which error
-# a declaration with several invalid arguments gets, so add new options at the end.
+# Arguments are listed in the order in which RabbitMQ validates them. A declaration with several
+# invalid arguments gets the error for the first one, so add new options at the end.
 _TABLE: Final = [
     Option(
         "expires",
         "Queue expiry",
         LIMITS,
-        _time(1),
+        _duration_ms(1),
         "Delete the queue and its messages after this many milliseconds without a consumer, a "
         "`basic.get` or a redeclaration. By default a queue never expires.",
         argument_types=QUEUE_TYPES,
@@ -233,7 +238,7 @@ _TABLE: Final = [
         "message-ttl",
         "Message TTL",
         LIMITS,
-        _time(0),
+        _duration_ms(0),
         "Drop or dead-letter a message after this many milliseconds in the queue. By default only "
         "messages with their own `expiration` expire.",
         argument_types=QUEUE_TYPES,
@@ -482,7 +487,7 @@ _TABLE: Final = [
         "consumer-timeout",
         "Consumer timeout",
         CONSUMERS,
-        _time(1),
+        _duration_ms(1),
         "Cancel a consumer and requeue its messages if it leaves one unsettled for this many "
         "milliseconds. The default is the setting `limits.consumer_timeout_ms`.",
         argument_types=QUEUE_TYPES,
@@ -508,7 +513,7 @@ _TABLE: Final = [
         "delayed-retry-min",
         "First retry delay",
         RETRIES,
-        _time(1),
+        _duration_ms(1),
         "The delay in milliseconds before the first redelivery; there is no default. Without a "
         "multiplier, the nth delay is n times as long, up to `delayed-retry-max`.",
         argument_types=QUEUE_TYPES,
@@ -521,7 +526,7 @@ _TABLE: Final = [
         "delayed-retry-max",
         "Maximum retry delay",
         RETRIES,
-        _time(1),
+        _duration_ms(1),
         "The longest delay in milliseconds before a redelivery. By default delays grow without "
         "limit if there is a multiplier, and otherwise stay at `delayed-retry-min`.",
         argument_types=QUEUE_TYPES,

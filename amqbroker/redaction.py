@@ -8,11 +8,12 @@ from typing import Final
 HIDDEN: Final = "***"
 SECRETS: Final = ("password", "password_hash", "key_password", "secret")
 
-# Match up to the last @ of a URL, because passwords are not always percent-encoded.
-_IN_URL: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
-# Matches `"password": "..."` in JSON and `&password=...` in a URL. A setting's path, as in
-# `cluster.secret: `, is followed by an error message instead of a secret, and is not matched.
-_BY_NAME: Final = re.compile(
+# Matches the password in a URL. The match extends to the last @, because passwords are not always
+# percent-encoded.
+_URL_PASSWORD: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
+# Matches `"password": "..."` in JSON and `&password=...` in a URL. It does not match a setting's
+# path such as `cluster.secret: `, because the text after that is an error message.
+_NAMED_SECRET: Final = re.compile(
     r"""(?:(?<!\.)|(?!\w+: ))((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
 
@@ -36,4 +37,4 @@ def without_secrets(value: object) -> object:
 
 def text_without_secrets(text: str) -> str:
     """Redact the secrets in a string that may contain URLs or JSON."""
-    return _BY_NAME.sub(rf"\1{HIDDEN}", _IN_URL.sub(rf"\1{HIDDEN}@", text))
+    return _NAMED_SECRET.sub(rf"\1{HIDDEN}", _URL_PASSWORD.sub(rf"\1{HIDDEN}@", text))

@@ -12,8 +12,8 @@ from typing import Final
 from amqbroker.queue_options import ARGUMENTS, OPTIONS
 
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
-# The first release by feature name; queue arguments appear without their `x-` prefix. Features that
-# are not listed exist in every release.
+# Maps each feature to the first release that supports it. Queue arguments appear without their `x-`
+# prefix. Features that are not listed exist in every release.
 SINCE: Final[dict[str, int]] = {
     **{name: option.since for name, option in OPTIONS.items() if option.since},
     **dict.fromkeys(PUBLISH_LIMITS, 3),

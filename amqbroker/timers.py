@@ -10,7 +10,7 @@ import heapq
 from typing import Final, final
 
 COMPACT_MIN: Final = 64
-# The maximum number of timers fired per call, since each may delete a queue.
+# The maximum number of timers fired per call. A timer can be expensive: it may delete a queue.
 TIMERS_PER_CALL: Final = 2048
 
 
@@ -49,7 +49,7 @@ class Timers:
         self._heap: list[Timer] = []
         self._sequence = 0
         # An upper bound on the number of cancelled timers in the heap.
-        self._cancelled = 0
+        self._cancelled_count = 0
 
     def set(self, deadline: float, target: TimerTarget, kind: int) -> Timer:
         """Schedule a callback to `target` at `deadline`, and return a handle for `cancel`."""
@@ -61,11 +61,11 @@ class Timers:
     def cancel(self, timer: Timer) -> None:
         """Cancel a timer, and compact the heap if most of its timers are cancelled."""
         timer.cancelled = True
-        self._cancelled += 1
-        if self._cancelled > COMPACT_MIN and self._cancelled * 2 > len(self._heap):
+        self._cancelled_count += 1
+        if self._cancelled_count > COMPACT_MIN and self._cancelled_count * 2 > len(self._heap):
             self._heap = [each for each in self._heap if not each.cancelled]
             heapq.heapify(self._heap)
-            self._cancelled = 0
+            self._cancelled_count = 0
 
     def next_deadline(self) -> float | None:
         """Return the earliest deadline, or None if no timer is pending."""
@@ -74,7 +74,7 @@ class Timers:
         return self._heap[0].deadline if self._heap else None
 
     def fire(self, now: float) -> None:
-        """Fire the timers that are due, up to a limit. Any others remain due for the next call."""
+        """Fire up to TIMERS_PER_CALL due timers. The remaining due timers fire in the next call."""
         left = TIMERS_PER_CALL
         while left > 0 and self._heap and self._heap[0].deadline <= now:
             left -= 1

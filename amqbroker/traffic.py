@@ -12,13 +12,13 @@ from typing import Final, final
 from mypy_extensions import i64
 
 SAMPLE_S: Final = 5
-# Samples kept per object: an hour's worth with few objects, ten minutes with more, and one minute
-# with very many.
+# The number of samples kept per object depends on how many objects exist. The maximum covers an
+# hour, the default ten minutes, and the minimum one minute.
 SAMPLES_MAX: Final = 721
 SAMPLES_DEFAULT: Final = 121
 SAMPLES_MIN: Final = 13
 
-NO_MOMENTS: Final[list[int]] = []
+NO_SAMPLE_NUMBERS: Final[list[int]] = []
 NO_ROWS: Final[list[array[int]]] = []
 
 
@@ -26,67 +26,73 @@ NO_ROWS: Final[list[array[int]]] = []
 class History:
     """Samples of one object's counters, oldest first.
 
-    A moment is a sample number, which increases by one every SAMPLE_S seconds. Unchanged samples
-    are omitted, so an idle object has one row, or none if all its counters are 0.
+    Samples are numbered consecutively, one every SAMPLE_S seconds. A sample equal to the previous
+    one is not stored, so an idle object has one row, or none if all its counters are 0.
     """
 
-    __slots__ = ("_moments", "_rows", "_started_at_zero")
+    __slots__ = ("_sample_numbers", "_rows", "_started_at_zero")
 
     def __init__(self) -> None:
         # Most objects have no samples, and share two empty lists to save memory.
-        self._moments = NO_MOMENTS
+        self._sample_numbers = NO_SAMPLE_NUMBERS
         self._rows = NO_ROWS
         self._started_at_zero = False
 
-    def add(self, moment: i64, values: list[int], rows_max: i64) -> None:
-        """Record a sample, and discard those that are more than `rows_max` moments old."""
+    def add(self, sample_number: i64, values: list[int], rows_max: i64) -> None:
+        """Record a sample, and discard the samples that are more than `rows_max` intervals old."""
         if not self._rows:
             if not any(values):
                 self._started_at_zero = True
                 return
-            self._moments = []
+            self._sample_numbers = []
             self._rows = []
         row = array("q", values)
         rows = self._rows
         if not rows or rows[-1] != row:
-            self._moments.append(moment)
+            self._sample_numbers.append(sample_number)
             rows.append(row)
-        # Keep the last row before the window, because it gives the values at the window's start.
+        # Keep the newest row from before the retention window, because it gives the values at the
+        # start of the window.
         expired: i64 = 0
-        while expired + 1 < len(rows) and self._moments[expired + 1] <= moment - rows_max:
+        while (
+            expired + 1 < len(rows)
+            and self._sample_numbers[expired + 1] <= sample_number - rows_max
+        ):
             expired += 1
         if expired > 0:
             self._started_at_zero = False
-            del self._moments[:expired]
+            del self._sample_numbers[:expired]
             del rows[:expired]
 
-    def at(self, moment: i64, index: i64) -> i64:
-        """Return counter number `index` at this moment.
+    def at(self, sample_number: i64, index: i64) -> i64:
+        """Return the value of counter `index` in the given sample.
 
         Before the oldest retained sample, the counter is assumed to have been constant.
         """
         rows = self._rows
-        if not rows or (self._started_at_zero and moment < self._moments[0]):
+        if not rows or (self._started_at_zero and sample_number < self._sample_numbers[0]):
             return 0
-        # Binary search for the last row at or before the moment, defaulting to the first row.
+        # Binary search for the last row at or before the requested sample, or else the first row.
         found: i64 = 0
         end: i64 = len(rows)
         while found + 1 < end:
             middle: i64 = (found + end) // 2
-            if self._moments[middle] > moment:
+            if self._sample_numbers[middle] > sample_number:
                 end = middle
             else:
                 found = middle
         return rows[found][index]
 
-    def change(self, moment: i64, index: i64) -> i64:
-        """Return the increase of counter number `index` since the previous moment."""
+    def change(self, sample_number: i64, index: i64) -> i64:
+        """Return the increase in counter `index` between the given sample and the preceding
+        sample.
+        """
         rows = self._rows
-        if not rows or moment > self._moments[-1]:
+        if not rows or sample_number > self._sample_numbers[-1]:
             return 0
-        if moment == self._moments[-1] and len(rows) > 1:
+        if sample_number == self._sample_numbers[-1] and len(rows) > 1:
             return rows[-1][index] - rows[-2][index]
-        return self.at(moment, index) - self.at(moment - 1, index)
+        return self.at(sample_number, index) - self.at(sample_number - 1, index)
 
 
 @final
@@ -117,7 +123,7 @@ class Traffic:
         # Unroutable messages that were returned to the publisher or dropped.
         self.returned: i64 = 0
         self.dropped: i64 = 0
-        # Copies that an exchange routed to queues.
+        # The number of messages that an exchange routed, counted once per destination queue.
         self.routed: i64 = 0
         self.delivered: i64 = 0
         self.delivered_no_ack: i64 = 0
@@ -128,7 +134,6 @@ class Traffic:
         self.acknowledged: i64 = 0
         # Messages published in confirm mode.
         self.published_confirm: i64 = 0
-        # Messages that were dead-lettered.
         self.dead_lettered: i64 = 0
         self.history = History()
 
@@ -152,7 +157,7 @@ class Traffic:
         ]
 
     def add(self, other: Traffic) -> None:
-        """Add another object's counters to these."""
+        """Add the counters of `other` to this object's counters."""
         self.published += other.published
         self.confirmed += other.confirmed
         self.returned += other.returned

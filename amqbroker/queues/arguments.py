@@ -31,9 +31,11 @@ NO_RETRY: Final = "disabled"
 GROUP_HEADER: Final = "x-group-header"
 GROUP_LIMIT: Final = "x-group-limit"
 
-# The minimum similarity (0 to 1) to a known argument for an unknown one to be reported as misspelt.
+# An unknown argument is reported as misspelt if it is at least this similar (0 to 1) to a known
+# one.
 MISSPELLING_SIMILARITY: Final = 0.85
-# Consumer arguments that a queue type rejects unless it supports them. All others are ignored.
+# Consumer arguments that are rejected by queue types that do not support them. Arguments not listed
+# here are ignored.
 KNOWN_CONSUMER_ARGUMENTS: Final = (
     *CLASSIC_TYPE.consumer_arguments,
     "x-stream-filter",
@@ -78,9 +80,10 @@ def _check_value(resource: str, key: str, arguments: Table) -> None:
 
 
 def argument_error(key: str, arguments: Table) -> tuple[str, str] | None:
-    """Validate one of the arguments, regardless of the queue type.
+    """Validate the queue argument `key`, regardless of the queue type.
 
-    Return RabbitMQ's reason and a readable explanation, or None if it is valid or unknown.
+    Return RabbitMQ's error reason and a readable explanation, or None if the argument is valid or
+    unknown.
     """
     option = ARGUMENTS.get(key)
     if option is None or not option.validate_argument:
@@ -90,14 +93,14 @@ def argument_error(key: str, arguments: Table) -> tuple[str, str] | None:
         return None
     reason = value_error(option.values, value)
     if key == GROUP_HEADER and value == "":
-        reason = _unacceptable_type(value)
+        reason = _wrong_type_reason(value)
     if reason:
         return reason, describe_invalid(key, value)
-    return _conflict(key, arguments)
+    return _conflict_error(key, arguments)
 
 
 def describe_invalid(key: str, value: object) -> str:
-    """Describe the values that a known argument accepts and the invalid value that it was given."""
+    """Return an error message that states what argument `key` accepts and what it was given."""
     if isinstance(value, str):
         formatted = f'"{value}"'
     elif isinstance(value, (dict, list)):
@@ -117,7 +120,7 @@ def value_error(values: Values, value: object) -> str:
         if reason:
             return reason
     elif not (isinstance(value, bool) if values.kind == BOOLEAN else isinstance(value, str)):
-        return _unacceptable_type(value)
+        return _wrong_type_reason(value)
     if values.choices and value not in values.choices:
         return values.reason.replace("VALUE", str(value))
     return ""
@@ -145,12 +148,15 @@ def _is_header_list(value: object) -> bool:
     return all(isinstance(name, str) and name != "" for name in value)
 
 
-def _unacceptable_type(value: object) -> str:
+def _wrong_type_reason(value: object) -> str:
     return f"{{unacceptable_type,{field_type(value)}}}"
 
 
-def _conflict(key: str, arguments: Table) -> tuple[str, str] | None:
-    """Check a valid argument against the other arguments. The result is as for `argument_error`."""
+def _conflict_error(key: str, arguments: Table) -> tuple[str, str] | None:
+    """Check whether argument `key` conflicts with the other arguments.
+
+    Return RabbitMQ's error reason and a readable explanation, or None if there is no conflict.
+    """
     value = arguments[key]
     if key == "x-dead-letter-routing-key" and "x-dead-letter-exchange" not in arguments:
         return "routing_key_but_no_dlx_defined", f"{key} requires x-dead-letter-exchange"
@@ -188,7 +194,7 @@ def check_consumer_arguments(resource: str, kind: QueueType, arguments: Table) -
 def check_equivalent_flag(name: str, resource: str, received: object, current: object) -> None:
     """Raise 406 if a redeclaration has a different value for this flag or type."""
     if received != current:
-        raise _inequivalent(name, resource, _difference(received, current))
+        raise _inequivalent_error(name, resource, _describe_difference(received, current))
 
 
 def check_equivalent_arguments(
@@ -201,9 +207,11 @@ def check_equivalent_arguments(
         if _is_equivalent(key, new, old):
             continue
         if new is not None and old is not None:
-            raise _inequivalent(key, resource, _difference(new, old))
-        raise _inequivalent(
-            key, resource, f"received {_with_type(new)} but current is {_with_type(old)}"
+            raise _inequivalent_error(key, resource, _describe_difference(new, old))
+        raise _inequivalent_error(
+            key,
+            resource,
+            f"received {_describe_with_type(new)} but current is {_describe_with_type(old)}",
         )
 
 
@@ -219,11 +227,11 @@ def _is_equivalent(key: str, new: object, old: object) -> bool:
     return (key in ARGUMENTS and not ARGUMENTS[key].compared) or same_value(new, old)
 
 
-def _inequivalent(name: str, resource: str, difference: str) -> AmqpError:
+def _inequivalent_error(name: str, resource: str, difference: str) -> AmqpError:
     return precondition_failed(f"inequivalent arg '{name}' for {resource}: {difference}")
 
 
-def _difference(received: object, current: object) -> str:
+def _describe_difference(received: object, current: object) -> str:
     return f"received '{format_value(received)}' but current is '{format_value(current)}'"
 
 
@@ -243,7 +251,7 @@ def format_value(value: object) -> str:
     return term(value) if isinstance(value, (dict, list)) else str(value)
 
 
-def _with_type(value: object) -> str:
+def _describe_with_type(value: object) -> str:
     if value is None:
         return "none"
     return f"the value '{format_value(value)}' of type '{field_type(value)}'"

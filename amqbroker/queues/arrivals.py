@@ -19,14 +19,15 @@ CHECKPOINTS_MAX: Final = 64
 class Arrivals:
     """The arrival-time checkpoints of one line or channel."""
 
-    __slots__ = ("_all_states", "_indexes", "_times")
+    __slots__ = ("_all_state_checkpoints", "_indexes", "_times")
 
     def __init__(self) -> None:
         self._indexes: list[int] = []
         self._times: list[float] = []
-        # Checkpoints that also cover older messages that are no longer ready. They are kept
-        # separately so that one old message does not reduce the precision for the ready ones.
-        self._all_states: Arrivals | None = None
+        # A second set of checkpoints, which also covers older messages that are no longer ready.
+        # With a single set, one old unacknowledged message would make the ages of ready messages
+        # less precise.
+        self._all_state_checkpoints: Arrivals | None = None
 
     def record_all_states(
         self, now: float, oldest_index: i64, first_index: i64, next_index: i64
@@ -35,18 +36,18 @@ class Arrivals:
         whose oldest ready message has `first_index`.
         """
         if oldest_index >= first_index:
-            self._all_states = None
+            self._all_state_checkpoints = None
         else:
-            if self._all_states is None:
-                self._all_states = Arrivals()
-                self._all_states._indexes = self._indexes.copy()
-                self._all_states._times = self._times.copy()
-            self._all_states.record(now, oldest_index, next_index)
+            if self._all_state_checkpoints is None:
+                self._all_state_checkpoints = Arrivals()
+                self._all_state_checkpoints._indexes = self._indexes.copy()
+                self._all_state_checkpoints._times = self._times.copy()
+            self._all_state_checkpoints.record(now, oldest_index, next_index)
         self.record(now, first_index, next_index)
 
     def record(self, now: float, first_index: i64, next_index: i64) -> None:
-        """Record a checkpoint, given the indexes of the oldest message and of the next to
-        arrive.
+        """Record a checkpoint. `first_index` is the index of the oldest message, and `next_index`
+        is the index that the next message will get.
         """
         obsolete: i64 = 0
         while obsolete < len(self._indexes) and self._indexes[obsolete] <= first_index:
@@ -56,10 +57,11 @@ class Arrivals:
         if first_index == next_index or (self._indexes and self._indexes[-1] == next_index):
             return
         if self._times and now - self._times[-1] < (now - self._times[0]) / CHECKPOINTS_MAX:
-            # Space the checkpoints out, or new ones would soon displace those of old messages.
+            # Keep checkpoints well apart, or new checkpoints would soon displace the old ones.
             return
         if len(self._indexes) == CHECKPOINTS_MAX:
-            # Keep the first checkpoint, which dates the oldest messages.
+            # Drop every other checkpoint, but keep the first: it gives the age of the oldest
+            # messages.
             del self._indexes[1::2]
             del self._times[1::2]
         self._indexes.append(int(next_index))
@@ -67,7 +69,11 @@ class Arrivals:
 
     def age(self, now: float, first_index: i64) -> float:
         """Return a lower bound, in seconds, on the age of the message with this index."""
-        age = 0.0 if self._all_states is None else self._all_states.age(now, first_index)
+        age = (
+            0.0
+            if self._all_state_checkpoints is None
+            else self._all_state_checkpoints.age(now, first_index)
+        )
         for position, index in enumerate(self._indexes):
             if index > first_index:
                 return max(age, now - self._times[position])

@@ -69,7 +69,7 @@ class Consumer:
         self.prefetch: i64 = prefetch
         self.arguments = arguments
         self.unacked: i64 = 0
-        # The queue skips a blocked consumer until it calls `unblock`.
+        # The queue skips a blocked consumer until `unblock` is called.
         self.blocked = False
 
     def can_take(self) -> bool:
@@ -77,8 +77,8 @@ class Consumer:
         raise NotImplementedError
 
     def must_wait(self, publisher: int) -> bool:
-        """Return whether a message published by this connection must not be delivered until the end
-        of the turn.
+        """Return whether a message from the connection `publisher` must wait until the end of the
+        turn, instead of being delivered directly.
         """
         raise NotImplementedError
 
@@ -93,7 +93,9 @@ class Consumer:
         raise NotImplementedError
 
     def became_blocked(self) -> None:
-        """Notify the consumer that it is blocked. The queue skips it until it calls `unblock`."""
+        """Notify the consumer that it is blocked. It receives no messages until `unblock` is
+        called.
+        """
         raise NotImplementedError
 
     def rules_changed(self) -> None:
@@ -158,9 +160,8 @@ class PriorityGroup:
 
 @final
 class CapacityMeter:
-    """Measures the fraction of a sampling period in which a message could be delivered immediately.
-
-    For the rest of the period, a message was waiting and all consumers were busy.
+    """Measures consumer capacity: the fraction of time in which a queue could deliver a message
+    immediately.
     """
 
     __slots__ = ("_busy_s", "_busy_since", "_sampled_at", "fraction")
@@ -168,7 +169,8 @@ class CapacityMeter:
     def __init__(self, turn: Turn) -> None:
         self.fraction = 1.0
         self._busy_s = 0.0
-        # -1 while a consumer has capacity or no message is waiting.
+        # The start of the current busy interval, or -1 if a consumer has capacity or no message is
+        # waiting.
         self._busy_since = turn.now
         self._sampled_at = turn.sampled_at
 
@@ -202,10 +204,10 @@ class Consumers:
     """
 
     __slots__ = (
-        "_capacity",
-        "_groups",
+        "_capacity_meter",
+        "_eligible_groups",
         "_only_consumer",
-        "_unblocked",
+        "_unblocked_groups",
         "active",
         "all",
         "had_consumer",
@@ -220,17 +222,17 @@ class Consumers:
         self.single_active = single_active
         self.is_paused = is_paused
         self.active: Consumer | None = None
-        # The unblocked consumers by priority, highest first. `_groups` is the same list, except
-        # that it is empty while the queue is paused.
-        self._unblocked: list[PriorityGroup] = []
-        self._groups: list[PriorityGroup] = [] if is_paused else self._unblocked
+        # The unblocked consumers, grouped by priority, highest first.
+        self._unblocked_groups: list[PriorityGroup] = []
+        # The groups to deliver to: all unblocked groups, or none while the queue is paused.
+        self._eligible_groups: list[PriorityGroup] = [] if is_paused else self._unblocked_groups
         # Fast path: the only unblocked consumer, if there is exactly one.
         self._only_consumer: Consumer | None = None
-        # Created when all consumers are busy for the first time.
-        self._capacity: CapacityMeter | None = None
+        # Created lazily, the first time that all consumers are busy.
+        self._capacity_meter: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
         self.had_consumer = False
-        # A published message went straight to a consumer since the queue was last served.
+        # Whether a message has been delivered directly on publish since the last delivery pass.
         self.had_direct_delivery = False
         # Requests for a single message that wait for the head of the queue to become available.
         self.waiting_gets: list[WaitingGet] = []
@@ -238,7 +240,7 @@ class Consumers:
     def pause(self, is_paused: bool) -> None:
         """Pause deliveries, or resume them at the same point in the rotation."""
         self.is_paused = is_paused
-        self._groups = [] if is_paused else self._unblocked
+        self._eligible_groups = [] if is_paused else self._unblocked_groups
         self._update_only_consumer()
 
     def add(self, consumer: Consumer) -> None:
@@ -249,12 +251,13 @@ class Consumers:
         self.add_to_rotation(consumer)
 
     def remove(self, consumer: Consumer) -> None:
-        """Remove a cancelled consumer. If it was active, promote the oldest consumer of the highest
-        priority.
+        """Remove a cancelled consumer. If it was the active consumer, the oldest of the
+        highest-priority consumers replaces it.
         """
         self.all.remove(consumer)
         self._remove_from_rotation(consumer)
-        # Settling its remaining deliveries calls `unblock`, which must not add it again.
+        # Otherwise, settling the consumer's remaining deliveries would call `unblock` and return it
+        # to the rotation.
         consumer.blocked = False
         if self.active is consumer:
             self.active = None
@@ -263,10 +266,10 @@ class Consumers:
                     self.active = candidate
 
     def can_any_take(self) -> bool:
-        """Return whether any eligible consumer is not known to be blocked."""
+        """Return whether at least one consumer is unblocked and eligible for deliveries."""
         if self.single_active:
             return self.active is not None and not self.active.blocked and not self.is_paused
-        return bool(self._groups)
+        return bool(self._eligible_groups)
 
     def available_credit(self, count_max: i64) -> i64:
         """Return how many messages the consumers can accept now, up to `count_max`."""
@@ -276,7 +279,7 @@ class Consumers:
                 return 0
             return min(count_max, active.available_credit())
         credit: i64 = 0
-        for group in self._groups:
+        for group in self._eligible_groups:
             for consumer in group.consumers:
                 credit += consumer.available_credit()
                 if credit >= count_max:
@@ -285,15 +288,15 @@ class Consumers:
 
     def mark_busy(self, turn: Turn) -> None:
         """Record that a message is waiting and no consumer can accept it."""
-        if self._capacity is not None:
-            self._capacity.start_busy(turn.now)
+        if self._capacity_meter is not None:
+            self._capacity_meter.start_busy(turn.now)
         elif self.all:
-            self._capacity = CapacityMeter(turn)
+            self._capacity_meter = CapacityMeter(turn)
 
     def sample(self, now: float) -> None:
-        """End the current sampling period of `capacity`."""
-        if self._capacity is not None:
-            self._capacity.sample(now)
+        """End the current sampling period of the consumer capacity statistic."""
+        if self._capacity_meter is not None:
+            self._capacity_meter.sample(now)
 
     def capacity(self) -> float:
         """Return the fraction of the last sampling period in which a message could be delivered
@@ -301,7 +304,7 @@ class Consumers:
         """
         if not self.all or self.is_paused:
             return 0.0
-        return 1.0 if self._capacity is None else self._capacity.fraction
+        return 1.0 if self._capacity_meter is None else self._capacity_meter.fraction
 
     def has_exclusive(self) -> bool:
         """Return whether the queue has an exclusive consumer."""
@@ -322,33 +325,33 @@ class Consumers:
                 return active
             self._block(active)
             return None
-        while self._groups:
-            group = self._groups[0]
+        while self._eligible_groups:
+            group = self._eligible_groups[0]
             if group.cursor >= len(group.consumers):
                 group.cursor = 0
             consumer = group.consumers[group.cursor]
             if consumer.can_take():
                 return consumer
-            # Blocking the last consumer of a priority removes its group, exposing the next
-            # priority.
+            # If this is the last consumer of its priority, its group is removed and the loop
+            # continues with the next priority.
             self._block(consumer)
         return None
 
     def rotate(self) -> None:
         """Advance the rotation past the consumer that `next_consumer` returned."""
         if self._only_consumer is None and not self.single_active:
-            self._groups[0].cursor += 1
+            self._eligible_groups[0].cursor += 1
 
     def add_to_rotation(self, consumer: Consumer) -> None:
         """Add a consumer at the end of the rotation for its priority."""
-        if self._capacity is not None:
-            self._capacity.end_busy(consumer.queue.turn.now)
+        if self._capacity_meter is not None:
+            self._capacity_meter.end_busy(consumer.queue.turn.now)
         self._insert_into_rotation(consumer)
         self._update_only_consumer()
 
     def _insert_into_rotation(self, consumer: Consumer) -> None:
         position = 0
-        for group in self._unblocked:
+        for group in self._unblocked_groups:
             if group.priority == consumer.priority:
                 # The list is circular, so its end is just before the next consumer to be served.
                 group.consumers.insert(group.cursor, consumer)
@@ -359,7 +362,7 @@ class Consumers:
             position += 1
         group = PriorityGroup(consumer.priority)
         group.consumers.append(consumer)
-        self._unblocked.insert(position, group)
+        self._unblocked_groups.insert(position, group)
 
     def _block(self, consumer: Consumer) -> None:
         consumer.blocked = True
@@ -367,7 +370,7 @@ class Consumers:
         self._remove_from_rotation(consumer)
 
     def _remove_from_rotation(self, consumer: Consumer) -> None:
-        for group in self._unblocked:
+        for group in self._unblocked_groups:
             if group.priority != consumer.priority:
                 continue
             if consumer in group.consumers:
@@ -376,20 +379,20 @@ class Consumers:
                 if position < group.cursor:
                     group.cursor -= 1
                 if not group.consumers:
-                    self._unblocked.remove(group)
+                    self._unblocked_groups.remove(group)
             self._update_only_consumer()
             return
 
     def _update_only_consumer(self) -> None:
         self._only_consumer = None
         if (
-            len(self._groups) == 1
-            and len(self._groups[0].consumers) == 1
+            len(self._eligible_groups) == 1
+            and len(self._eligible_groups[0].consumers) == 1
             and not self.single_active
         ):
-            self._only_consumer = self._groups[0].consumers[0]
+            self._only_consumer = self._eligible_groups[0].consumers[0]
 
 
 def consumer_tag_of(consumer: Consumer) -> str:
-    """Return the sort key that gives notifications to consumers a deterministic order."""
+    """Return a consumer's tag, as a sort key for notifying consumers in a deterministic order."""
     return consumer.tag

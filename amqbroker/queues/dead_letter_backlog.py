@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 
 @final
 class DeadLetterBacklog:
-    """The pending dead letters of one queue. The queue creates it for its first dead letter."""
+    """The pending dead letters of one queue. Created when the queue first dead-letters a
+    message.
+    """
 
     __slots__ = (
         "blocked_dead_letter_bytes",
@@ -47,7 +49,9 @@ class DeadLetterBacklog:
         self.blocked_dead_letter_bytes: i64 = 0
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
-        """Dead-letter entries in order, after any that are still being read from disk."""
+        """Dead-letter entries in order. If earlier dead letters are still being read from disk, the
+        new entries wait for them.
+        """
         for entry in entries:
             entry.line.add_dead_letter(entry)
         if self.loader is None and any_paged_out(entries):
@@ -93,7 +97,9 @@ class DeadLetterBacklog:
         self.blocked_dead_letter_bytes -= letter.cost
 
     def has_blocked(self, count: i64, size: i64) -> bool:
-        """Return whether at least `count` dead letters, or `size` bytes of them, are blocked."""
+        """Return whether the blocked dead letters number at least `count` or occupy at least `size`
+        bytes.
+        """
         return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
 
     def reset(self) -> None:

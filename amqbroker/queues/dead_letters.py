@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 REJECTED_REASON: Final = "rejected"
 
 X_DEATH: Final = "x-death"
-# The first header of every dead letter.
+# The broker writes this header first in every dead letter, which marks the `x-death` as genuine.
 MARKER_HEADER: Final = "x-last-death-reason"
 ENCODED_MARKER: Final = bytes([len(MARKER_HEADER)]) + MARKER_HEADER.encode()
 FIRST_HEADERS: Final = ("x-first-death-exchange", "x-first-death-queue", "x-first-death-reason")
@@ -69,8 +69,8 @@ class DeathHistory:
         self.entries = entries
 
     def record(self, death: FieldTable) -> None:
-        """Add a death at the front. If an entry has the same queue and reason, increment its count
-        and move it to the front instead.
+        """Record a death as the newest `x-death` entry. If an entry with the same queue and reason
+        exists, increment its count and move it to the front instead.
         """
         queue = death["queue"]
         encoded_name = queue.encode() if isinstance(queue, str) else queue
@@ -222,7 +222,8 @@ def build_dead_letter(message: Message, details: Death) -> DeadLetter:
     keys = own_keys + bcc_keys
     if details.key is not None:
         keys = [details.key]
-        # The configured key replaces CC and BCC, for later deaths too.
+        # The dead-letter routing key replaces the CC and BCC keys. Remove those headers, so that
+        # they do not apply if the message is dead-lettered again.
         removed.extend(("CC", "BCC"))
     first = encode_table(new_headers)[4:] + deaths.encode()
     header = properties.with_first_entries(header, first, removed)
@@ -233,10 +234,10 @@ def build_dead_letter(message: Message, details: Death) -> DeadLetter:
 
 @final
 class DeadLetterBuilder:
-    """Builds dead letters, caching the last result.
+    """Builds dead letters, reusing the previous result where possible.
 
-    Consecutive messages usually have the same properties and die in the same queue within the same
-    second, so only the first header needs to be parsed.
+    Consecutive messages usually have the same properties and are dead-lettered from the same queue
+    within the same second. Only the first such message needs its header parsed.
     """
 
     def __init__(self) -> None:
@@ -251,8 +252,8 @@ class DeadLetterBuilder:
         self._letter_header = b""
 
     def build(self, message: Message, death: Death) -> DeadLetter:
-        """Build the dead letter for a message. Its keys and history are shared and must not be
-        modified.
+        """Build the dead letter for a message. The result's routing keys and death history may be
+        shared with other results, so do not modify them.
         """
         header = message.header
         if (
@@ -308,10 +309,11 @@ def has_dead_letter_marker(header: bytes) -> bool:
 
 
 def demote_marker(header: bytes) -> bytes:
-    """Move MARKER_HEADER to the end of a published message's headers, so that it does not pass for
-    a dead letter.
+    """Move MARKER_HEADER to the end of a published message's headers, so that the message is not
+    mistaken for a dead letter created by the broker.
 
-    If it is the only header it stays first, which is harmless because there is no `x-death`.
+    If the marker is the only header it stays first, which is harmless because there is no
+    `x-death`.
     """
     return properties.with_last_entries(header, [MARKER_HEADER])
 
@@ -395,8 +397,8 @@ def encode_address(exchange: str, routing_key: str) -> bytes:
 
 
 def _short_string(name: str) -> bytes:
-    """Encode a name as a short string, truncating it because a configured routing key may be too
-    long.
+    """Encode a name as an AMQP short string, truncated to 255 bytes. A configured dead-letter
+    routing key can be longer than that.
     """
     encoded_name = name.encode("utf-8", "surrogateescape")[:SHORT_STRING_MAX]
     return bytes([len(encoded_name)]) + encoded_name

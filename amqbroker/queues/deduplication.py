@@ -61,15 +61,16 @@ ID_OBJECTS_BYTES: Final = 88
 SPARSE_BYTES: Final = 256
 # The number of small log entries that are merged at a time.
 MERGE_COUNT: Final = 256
-# The maximum number of ids evicted in one pass, the delay before the next pass if more are due, and
-# the minimum delay otherwise.
+# The maximum number of ids evicted in one pass.
 EVICTION_BATCH_SIZE: Final = 4096
+# The delay before the next eviction pass if more ids are already due.
 EVICTION_PAUSE_S: Final = 0.01
+# The minimum delay before the next eviction pass if no ids are due yet.
 EVICTION_INTERVAL_S: Final = 1.0
-# A log's first index is the wall-clock time shifted left by this many bits. If deduplication is
-# switched off and on again, the new indexes thus exceed all earlier ones.
+# The first index of a deduplication log is the wall-clock time shifted left by this many bits. This
+# keeps indexes increasing when deduplication is switched off and on again.
 TIME_BITS: Final = 10
-# A queue logs its dropped duplicates at most this often.
+# The minimum interval between a queue's log messages about dropped duplicates.
 LOG_INTERVAL_S: Final = 60.0
 
 ADDRESS: Final = b"\0\0"
@@ -102,18 +103,18 @@ class DeduplicationCache(TimerTarget):
         "_is_write_scheduled",
         "_log",
         "_next_index",
-        "_next_log_at",
+        "_next_duplicate_log_at",
         "_number_types",
-        "_offset",
+        "_oldest_record_offset",
         "_old_deadlines",
         "_old_entries",
-        "_old_offset",
-        "_pending",
+        "_old_record_offset",
+        "_pending_persistent",
         "_pending_transient",
         "_queue",
         "_timer",
         "_unknown_types_until",
-        "_unmerged",
+        "_unmerged_count",
         "dropped",
         "log_bytes",
     )
@@ -125,24 +126,25 @@ class DeduplicationCache(TimerTarget):
         self._log: QueueLog | None = None
         # Maps each digest to its deadline, sharded by the digest's first byte.
         self._deadlines: list[dict[bytes, int]] = [{} for _ in range(SHARD_COUNT)]
-        # The log entries, oldest first. In the first entry, the records before `_offset` have been
-        # evicted.
+        # The log entries, oldest first.
         self._entries: deque[Entry] = deque()
-        self._offset: i64 = 0
+        # The offset of the oldest live record in the first entry. Earlier records are evicted.
+        self._oldest_record_offset: i64 = 0
         # A mirror's previous cache, kept while it receives the ids of its new leader.
         self._old_deadlines: list[dict[bytes, int]] = []
         self._old_entries: deque[Entry] = deque()
-        self._old_offset: i64 = 0
+        self._old_record_offset: i64 = 0
         self._next_index: i64 = 0
         # The number of entries appended since the last merge.
-        self._unmerged: i64 = 0
+        self._unmerged_count: i64 = 0
         # Records not yet appended to the log, for persistent and for transient messages.
-        self._pending = BytesWriter()
+        self._pending_persistent = BytesWriter()
         self._pending_transient = BytesWriter()
         self._is_write_scheduled = False
-        # The numeric field types seen in ids. The types of ids loaded from disk or from another
-        # node are unknown, so all types are tried until those ids have expired.
+        # The numeric field types that have occurred in ids.
         self._number_types = b""
+        # Ids loaded from disk or from another node have unknown types, so lookups try every numeric
+        # type until this time, when those ids have expired.
         self._unknown_types_until: i64 = 0
         # The most recently parsed header, with its id and digest.
         self._header = b""
@@ -151,8 +153,7 @@ class DeduplicationCache(TimerTarget):
         self._timer: Timer | None = None
         self._has_warned_full = False
         # The earliest time at which another dropped duplicate is logged.
-        self._next_log_at = 0.0
-        # The number of duplicates dropped.
+        self._next_duplicate_log_at = 0.0
         self.dropped = 0
         # The memory used by the log entries, which is accounted as message memory (memory.py).
         self.log_bytes: i64 = 0
@@ -181,17 +182,21 @@ class DeduplicationCache(TimerTarget):
     # Checking and recording messages.
 
     def id_of(self, message: Message) -> bytes:
-        """Return a key that is equal for messages with equal ids.
+        """Return the message's deduplication id, normalized so that equal ids have equal bytes.
 
-        The key is empty for messages that are never dropped: those without an id, dead letters, and
-        messages moved by an administrator.
+        The result is empty for messages that are never dropped: messages without an id, dead
+        letters, and messages moved by an administrator.
         """
-        message_id = NO_ID if _is_exempt(message) else self._read_id(message.header)
+        message_id = (
+            NO_ID if _is_exempt_from_deduplication(message) else self._read_id(message.header)
+        )
         return normalized(message_id) if message_id else NO_ID
 
     def is_duplicate(self, message: Message) -> bool:
         """Return whether the queue would drop this message, without counting or logging it."""
-        message_id = NO_ID if _is_exempt(message) else self._read_id(message.header)
+        message_id = (
+            NO_ID if _is_exempt_from_deduplication(message) else self._read_id(message.header)
+        )
         if not message_id:
             return False
         wall_ms = self._queue.turn.wall_ms()
@@ -216,13 +221,13 @@ class DeduplicationCache(TimerTarget):
         if not self.is_duplicate(message):
             return False
         self.dropped += 1
-        if self._queue.turn.now >= self._next_log_at:
+        if self._queue.turn.now >= self._next_duplicate_log_at:
             self._log_dropped()
         return True
 
     def _log_dropped(self) -> None:
         queue = self._queue
-        self._next_log_at = queue.turn.now + LOG_INTERVAL_S
+        self._next_duplicate_log_at = queue.turn.now + LOG_INTERVAL_S
         vhost = "" if queue.vhost is None else queue.vhost.name
         headers = " and ".join([f"'{name}'" for name in self._header_names])
         queue.turn.log(
@@ -233,8 +238,8 @@ class DeduplicationCache(TimerTarget):
         )
 
     def confirm_position(self) -> i64:
-        """Return the journal position at which the originals of all dropped duplicates are on
-        disk.
+        """Return the journal position that the confirm of a dropped duplicate must wait for, so
+        that the original message is on disk first.
         """
         return 0 if self._log is None else self._log.journal.barrier_position()
 
@@ -250,7 +255,7 @@ class DeduplicationCache(TimerTarget):
         deadline = int(queue.turn.wall_ms() + queue.rules.cache_ttl_ms)
         self._deadlines[digest[0] % SHARD_COUNT][digest] = deadline
         is_persistent = message.persistent or queue.line.stores_transient
-        out = self._pending if is_persistent else self._pending_transient
+        out = self._pending_persistent if is_persistent else self._pending_transient
         write_i64_be(out, deadline)
         write_i64_be(out, index)
         out.append(int(priority))
@@ -263,7 +268,9 @@ class DeduplicationCache(TimerTarget):
             self._queue.turn.dirty_caches.append(self)
 
     def _read_id(self, header: bytes) -> bytes:
-        """Return the id in a header, and store its digest in `_header_digest`."""
+        """Return the deduplication id in a content header, and store the id's digest in
+        `_header_digest`.
+        """
         if header is not self._header:
             message_id = read_id(header, self._header_names)
             self._header = header
@@ -276,15 +283,17 @@ class DeduplicationCache(TimerTarget):
     # The log.
 
     def write(self) -> None:
-        """Add the ids recorded since the last batch to the next one."""
+        """Append the newly recorded ids to the log, so that the next journal batch includes
+        them.
+        """
         self._is_write_scheduled = False
-        if len(self._pending) > 0:
-            self._append(self._pending.getvalue(), True)
-            self._pending.truncate(0)
+        if len(self._pending_persistent) > 0:
+            self._append(self._pending_persistent.getvalue(), True)
+            self._pending_persistent.truncate(0)
         if len(self._pending_transient) > 0:
             self._append(self._pending_transient.getvalue(), False)
             self._pending_transient.truncate(0)
-        if self._unmerged >= MERGE_COUNT and len(self._entries) > MERGE_COUNT:
+        if self._unmerged_count >= MERGE_COUNT and len(self._entries) > MERGE_COUNT:
             self._merge()
         self._evict_batch()
 
@@ -294,13 +303,15 @@ class DeduplicationCache(TimerTarget):
         )
         self._next_index += 1
         self._track_entry(entry)
-        self._unmerged += 1
+        self._unmerged_count += 1
         if self._log is not None and is_persistent:
             self._log.journal.make_atomic()
             self._log.append(entry)
 
     def _merge(self) -> None:
-        """Merge the newest entries into one for persistent and one for transient messages."""
+        """Merge the newest log entries into two: one with the ids of persistent messages, and one
+        with the ids of transient messages.
+        """
         persistent: list[Entry] = []
         transient: list[Entry] = []
         for _ in range(MERGE_COUNT):
@@ -309,7 +320,7 @@ class DeduplicationCache(TimerTarget):
         for part in (transient, persistent):
             part.reverse()
             self._replace(part, b"".join([entry.message.body for entry in part]))
-        self._unmerged = 0
+        self._unmerged_count = 0
 
     def _replace(self, old: list[Entry], records: bytes) -> None:
         """Replace entries with a new one containing `records`. The old entries stay on disk until
@@ -359,9 +370,9 @@ class DeduplicationCache(TimerTarget):
         for entry in self._entries:
             self._settle(entry)
         self._entries = deque()
-        self._offset = 0
+        self._oldest_record_offset = 0
         self._deadlines = [{} for _ in range(SHARD_COUNT)]
-        self._pending.truncate(0)
+        self._pending_persistent.truncate(0)
         self._pending_transient.truncate(0)
 
     def close(self) -> None:
@@ -402,7 +413,7 @@ class DeduplicationCache(TimerTarget):
         excess = self.count() - self._queue.rules.cache_size
         budget = EVICTION_BATCH_SIZE
         while self._entries and budget > 0:
-            deadline = read_i64_be(self._entries[0].message.body, self._offset)
+            deadline = read_i64_be(self._entries[0].message.body, self._oldest_record_offset)
             if deadline > wall_ms:
                 if excess <= 0:
                     break
@@ -413,23 +424,27 @@ class DeduplicationCache(TimerTarget):
         if self._entries and budget == 0:
             self._set_timer(EVICTION_PAUSE_S)
         elif self._entries and self._timer is None:
-            wait_ms = read_i64_be(self._entries[0].message.body, self._offset) - wall_ms
+            wait_ms = (
+                read_i64_be(self._entries[0].message.body, self._oldest_record_offset) - wall_ms
+            )
             self._set_timer(max(float(wait_ms) / 1000, EVICTION_INTERVAL_S))
 
     def _evict_oldest(self, deadline: i64) -> bool:
-        """Evict the oldest record. Return whether its id was evicted too, that is, has no newer
-        record.
+        """Evict the oldest record. Return True if its id left the cache, or False if a newer record
+        keeps the id cached.
         """
         entry = self._entries[0]
         body = entry.message.body
-        digest = body[self._offset + DIGEST_OFFSET : self._offset + RECORD_BYTES]
+        digest = body[
+            self._oldest_record_offset + DIGEST_OFFSET : self._oldest_record_offset + RECORD_BYTES
+        ]
         shard = self._deadlines[digest[0] % SHARD_COUNT]
         is_newest = shard.get(digest) == deadline
         if is_newest:
             del shard[digest]
-        self._offset += RECORD_BYTES
-        if self._offset == len(body):
-            self._offset = 0
+        self._oldest_record_offset += RECORD_BYTES
+        if self._oldest_record_offset == len(body):
+            self._oldest_record_offset = 0
             self._entries.popleft()
             self._settle(entry)
         return is_newest
@@ -450,7 +465,9 @@ class DeduplicationCache(TimerTarget):
     def ranges_without_ids(
         self, priority: i64, ranges: list[tuple[int, int]]
     ) -> list[tuple[int, int]]:
-        """Return the parts of these index ranges that have no cached id at this priority."""
+        """Return the subranges of `ranges` whose messages have no cached id. Only messages of this
+        priority are considered.
+        """
         self.write()
         wanted = _ranges_of(ranges)
         cached = Ranges()
@@ -465,11 +482,11 @@ class DeduplicationCache(TimerTarget):
         self.remove_ranges(priority, [(first, last)])
 
     def remove_ranges(self, priority: i64, ranges: list[tuple[int, int]]) -> list[int]:
-        """Remove the ids of this priority's messages in these index ranges, and return the indexes
-        that had an id.
+        """Remove the ids of the messages with this priority and an index in `ranges`. Return the
+        indexes of the messages whose ids were removed.
 
-        The removal is written atomically by the next regular batch, never by one that only frees
-        disk space.
+        The next regular journal batch writes the removal atomically. A batch that only frees space
+        on a full disk does not include it.
         """
         self.write()
         wanted = _ranges_of(ranges)
@@ -478,7 +495,7 @@ class DeduplicationCache(TimerTarget):
         # The affected entries, each with its surviving records.
         changed: list[tuple[Entry, list[bytes]]] = []
         unchanged: deque[Entry] = deque()
-        start = self._offset
+        start = self._oldest_record_offset
         for entry in self._entries:
             body = entry.message.body
             offsets = dict.fromkeys(_record_offsets(body, priority, wanted), True)
@@ -491,7 +508,7 @@ class DeduplicationCache(TimerTarget):
                 ]
                 changed.append((entry, [body[at : at + RECORD_BYTES] for at in surviving]))
                 if not unchanged:
-                    self._offset = 0
+                    self._oldest_record_offset = 0
             else:
                 unchanged.append(entry)
             start = 0
@@ -508,21 +525,21 @@ class DeduplicationCache(TimerTarget):
         """
         for digest in digests:
             self._deadlines[digest[0] % SHARD_COUNT].pop(digest, None)
-        # An id can have another record, from a dead letter that returned to the queue. That record
-        # keeps the id in the cache.
+        # A removed id has a second record if its message returned to the queue as a dead letter.
+        # Reload such ids, because they must stay in the cache.
         for entry in self._entries:
-            self._load_matching(entry.message.body, digests)
+            self._load_records_with_digests(entry.message.body, digests)
         for _, records in changed:
-            self._load_matching(b"".join(records), digests)
+            self._load_records_with_digests(b"".join(records), digests)
         for entry, records in changed:
-            # Rewritten records move to the end of the log, and recovery uses the last record of
-            # each id, so superseded ones must be left out.
+            # Leave out superseded records. Rewriting moves them to the end of the log, where
+            # recovery would take them for the newest record of their id.
             current = [record for record in records if self._is_current(record)]
             self._replace([entry], b"".join(current))
         if self._log is not None:
             self._log.journal.make_atomic()
 
-    def _load_matching(self, records: bytes, digests: dict[bytes, bool]) -> None:
+    def _load_records_with_digests(self, records: bytes, digests: dict[bytes, bool]) -> None:
         offset: i64 = 0
         while offset < len(records):
             digest = records[offset + DIGEST_OFFSET : offset + RECORD_BYTES]
@@ -531,7 +548,7 @@ class DeduplicationCache(TimerTarget):
             offset += RECORD_BYTES
 
     def _is_current(self, record: bytes) -> bool:
-        """Return whether this record has the current deadline of its id."""
+        """Return whether this record's deadline equals the cached deadline of its id."""
         shard = self._deadlines[record[DIGEST_OFFSET] % SHARD_COUNT]
         return shard.get(record[DIGEST_OFFSET:], 0) == read_i64_be(record, 0)
 
@@ -546,27 +563,29 @@ class DeduplicationCache(TimerTarget):
         self.write()
         self._old_deadlines = self._deadlines
         self._old_entries = self._entries
-        self._old_offset = self._offset
+        self._old_record_offset = self._oldest_record_offset
         self._deadlines = [{} for _ in range(SHARD_COUNT)]
         self._entries = deque()
-        self._offset = 0
-        self._unmerged = 0
+        self._oldest_record_offset = 0
+        self._unmerged_count = 0
 
     def finish_sync(self) -> None:
-        """Discard the ids that were set aside, because the leader has sent all of its own."""
+        """Discard the ids that `begin_sync` set aside, because the leader's complete cache has
+        arrived.
+        """
         for entry in self._old_entries:
             self._settle(entry)
         self._old_entries = deque()
         self._old_deadlines = []
 
     def abort_sync(self) -> None:
-        """Restore the ids that were set aside, keeping those received since: the leader failed
-        before it had sent them all.
+        """Restore the ids that `begin_sync` set aside, because the leader failed before sending its
+        complete cache. The ids received so far are kept too.
         """
         if self._old_deadlines:
             self._old_entries.extend(self._entries)
             self._entries = self._old_entries
-            self._offset = self._old_offset
+            self._oldest_record_offset = self._old_record_offset
             for old, new in zip(self._old_deadlines, self._deadlines, strict=True):
                 old.update(new)
             self._deadlines = self._old_deadlines
@@ -582,12 +601,12 @@ class DeduplicationCache(TimerTarget):
             # An id that was reused after it expired has two records.
             if not self._contains(record[DIGEST_OFFSET:], deadline - 1):
                 self._load_digest(record[DIGEST_OFFSET:], deadline)
-                self._pending.write(record)
+                self._pending_persistent.write(record)
                 self._schedule_write()
             offset += RECORD_BYTES
 
 
-def _is_exempt(message: Message) -> bool:
+def _is_exempt_from_deduplication(message: Message) -> bool:
     """Return whether this is a dead letter or a message moved by an administrator."""
     return message.bits & MOVED != 0 or has_dead_letter_marker(message.header)
 

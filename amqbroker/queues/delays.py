@@ -35,14 +35,16 @@ DEADLINE_HEADER: Final = "x-delayed-until"
 
 
 def round_delay(remaining_ms: int) -> int:
-    """Return the TTL of the queue for a message with this remaining delay."""
+    """Return the TTL of the delay queue to use for a message with this remaining delay."""
     upper_bound = with_jitter_margin(remaining_ms)
     power = int("1" + "0" * (len(str(upper_bound)) - 1))
     return upper_bound // power * power
 
 
 def with_jitter_margin(remaining_ms: int) -> int:
-    """Add a small margin to a delay, so that timing jitter does not cause extra hops."""
+    """Add a small margin to a delay, so that timing jitter does not send a message through an extra
+    delay queue.
+    """
     return remaining_ms + remaining_ms // 64 + 1
 
 
@@ -51,14 +53,14 @@ def enqueue(queue: Queue, message: Message) -> i64:
     wall_ms = queue.turn.wall_ms()
     headers: Table = dict(headers_of(message.header) or {})
     delay = delay_ms(headers)
-    until = _number(headers.get(DEADLINE_HEADER))
+    until = _int_or_zero(headers.get(DEADLINE_HEADER))
     if delay > 0:
         # The message is newly published, so any deadline header in it is untrusted.
         until = int(wall_ms) + delay
         changes: FieldTable = {DELAY: -delay, DEADLINE_HEADER: until}
         header = with_edited_headers(message.header, changes, [])
         if has_dead_letter_marker(message.header):
-            # Keep the header that identifies a dead letter in first position.
+            # The dead-letter marker must remain the first header.
             header = with_last_entries(header, [DELAY, DEADLINE_HEADER])
         message = _with_header(message, header)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
@@ -67,7 +69,7 @@ def enqueue(queue: Queue, message: Message) -> i64:
 def remaining_delay_ms(message: Message, wall_ms: int) -> int:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
     headers: Table = dict(headers_of(message.header) or {})
-    return _number(headers.get(DEADLINE_HEADER)) - wall_ms
+    return _int_or_zero(headers.get(DEADLINE_HEADER)) - wall_ms
 
 
 def without_deadline_header(message: Message) -> Message:
@@ -79,5 +81,5 @@ def _with_header(message: Message, header: bytes) -> Message:
     return Message(message.channel, message.address, 0, header, message.body, message.persistent)
 
 
-def _number(value: object) -> int:
+def _int_or_zero(value: object) -> int:
     return value if isinstance(value, int) else 0

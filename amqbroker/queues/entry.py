@@ -20,8 +20,8 @@ DELIVERY_COUNT: Final = "x-delivery-count"
 # RabbitMQ 4.3 counts every requeue in this header, but only failures in `x-delivery-count`. This
 # broker counts every requeue in both.
 ACQUIRED_COUNT: Final = "x-acquired-count"
-# The `delivery_tag` of a refused publish that is dead-lettered. Such an entry shares its index with
-# the next message that the queue accepts.
+# The `delivery_tag` of an entry that a full queue refused and dead-lettered. Such an entry has the
+# same index as the next message that the queue accepts.
 NEVER_ENQUEUED: Final = -1
 
 
@@ -70,8 +70,8 @@ class QueueEntry(Entry):
         return self.index >> TERM_BITS < self.line.next_index >> TERM_BITS
 
     def message_to_send(self) -> Message:
-        """Return the message as it is delivered: without BCC keys, and with delivery-count headers
-        if it is a redelivery from a queue that counts them.
+        """Return the message to send to a client. BCC keys are removed, and a redelivery gets
+        delivery-count headers if the queue counts deliveries.
         """
         message = self.message
         header = message.header

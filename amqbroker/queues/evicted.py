@@ -27,67 +27,73 @@ if TYPE_CHECKING:
 
 @final
 class EvictedMessages:
-    """A read cursor over the segments of a queue. `problems` describes any corruption found."""
+    """A cursor that reads paged-out messages from a queue's segments. `problems` describes any
+    corruption found.
+    """
 
     def __init__(self) -> None:
         self.problems: list[str] = []
         self._segment: Segment | None = None
-        # The index being searched for, and whether the search has failed.
-        self._index: i64 = -1
-        self._has_failed = False
-        # The offset and length of the next piece, and the last index read before it.
-        self._offset: i64 = 0
-        self._length: i64 = SMALL_READ_BYTES
-        self._last: i64 = -1
+        self._wanted_index: i64 = -1
+        self._has_search_failed = False
+        self._next_read_offset: i64 = 0
+        self._next_read_length: i64 = SMALL_READ_BYTES
+        self._last_read_index: i64 = -1
         self._messages: dict[int, Message] = {}
 
     def find(self, line: Line, index: i64) -> Message | None:
-        """Return the message if it was in the last piece read, or else None."""
+        """Return the message with this index if the most recent read contained it, or else None."""
         segment = self._segment
         if segment is None or segment.queue_id != line.id:
             return None
         return self._messages.get(index)
 
     def next_piece(self, line: Line, index: i64) -> SegmentSlice | None:
-        """Return the next piece to read in search of a message, or None if the message no longer
-        exists or is unreadable.
+        """Return the segment slice to read next in order to find message `index`. Return None if
+        the message no longer exists or is unreadable.
         """
         segment = None if line.backlog is None else line.backlog.segment_with_copy(index)
         if segment is None:
             return None
-        if segment is self._segment and index == self._index and self._has_failed:
+        if segment is self._segment and index == self._wanted_index and self._has_search_failed:
             return None
         start = segment.offset_of(index)
-        if segment is not self._segment or self._last >= index or self._offset < start:
+        if (
+            segment is not self._segment
+            or self._last_read_index >= index
+            or self._next_read_offset < start
+        ):
             self._segment = segment
-            self._offset = start
-            self._length = SMALL_READ_BYTES
-            self._last = -1
+            self._next_read_offset = start
+            self._next_read_length = SMALL_READ_BYTES
+            self._last_read_index = -1
             self._messages = {}
-        self._index = index
-        self._has_failed = False
-        length = min(self._length, segment.offset - self._offset)
+        self._wanted_index = index
+        self._has_search_failed = False
+        length = min(self._next_read_length, segment.offset - self._next_read_offset)
         if length <= 0:
             return None
-        length = line.memory.outbox.read_length(segment.name, self._offset, length)
-        return SegmentSlice(segment.name, self._offset, length, 0)
+        length = line.memory.outbox.read_length(segment.name, self._next_read_offset, length)
+        return SegmentSlice(segment.name, self._next_read_offset, length, 0)
 
     def piece_read(self, data: bytes) -> None:
-        """Decode the messages in the piece that `next_piece` returned."""
+        """Decode the messages in `data`, the contents of the slice that `next_piece` returned."""
         segment = self._segment
         assert segment is not None
-        reader = SegmentReader(data, self._offset, segment.offset, segment.crc)
+        reader = SegmentReader(data, self._next_read_offset, segment.offset, segment.crc)
         self._messages = {}
         while reader.next_block():
             while (message := reader.next_record()) is not None:
                 self._messages[reader.index] = message
-                self._last = reader.index
+                self._last_read_index = reader.index
         self.problems += [
             f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
         ]
-        needs_more = reader.needed_bytes > self._length and len(data) > 0
-        is_stuck = reader.offset == self._offset and not needs_more
-        was_skipped = self._last >= self._index and self._index not in self._messages
-        self._has_failed = is_stuck or was_skipped
-        self._offset = reader.offset
-        self._length = max(reader.needed_bytes, SMALL_READ_BYTES)
+        needs_more = reader.needed_bytes > self._next_read_length and len(data) > 0
+        is_stuck = reader.offset == self._next_read_offset and not needs_more
+        was_skipped = (
+            self._last_read_index >= self._wanted_index and self._wanted_index not in self._messages
+        )
+        self._has_search_failed = is_stuck or was_skipped
+        self._next_read_offset = reader.offset
+        self._next_read_length = max(reader.needed_bytes, SMALL_READ_BYTES)

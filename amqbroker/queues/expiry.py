@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
 
 def deadline_of(queue: Queue, message: Message) -> i64:
-    """Return the deadline of a message that is enqueued now, or 0 if it never expires.
+    """Return the expiry deadline of a message that is enqueued now, or 0 if it never expires.
 
-    Its `expiration` property was validated when it was published.
+    The `expiration` property is known to be valid, because it was checked on publish.
     """
     ttl_ms = queue.rules.message_ttl_ms
     if properties.flags_of(message.header) & properties.EXPIRATION != 0:
@@ -50,16 +50,17 @@ def deadline_of(queue: Queue, message: Message) -> i64:
 
 
 def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
-    """Discard expired messages from the head, and return the number of drops, at most `drops_max`.
+    """Discard up to `drops_max` expired messages from the head of the queue, and return the number
+    of drops.
 
-    Messages not yet offered to consumers are spared unless `include_new` is set. Sets the pruner's
-    `wants_head` if the head is on disk and may have expired, and its `is_overdue` if more drops are
-    due.
+    Messages not yet offered to consumers are kept unless `include_new` is set. If the head is on
+    disk and may have expired, the pruner is told to read it. If more drops are due than `drops_max`
+    allows, the pruner is marked as overdue.
     """
     wall_ms = queue.turn.wall_ms()
     expired: list[QueueEntry] = []
     if queue.groups is not None or queue.skipped is not None:
-        expired = _take_expired_waiting(queue, wall_ms, drops_max)
+        expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max)
     drops: i64 = len(expired)
     while True:
         line = queue.first_line()
@@ -89,10 +90,14 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     return drops
 
 
-def _take_expired_waiting(queue: Queue, wall_ms: i64, count_max: i64) -> list[QueueEntry]:
+def _take_expired_blocked_or_skipped(
+    queue: Queue, wall_ms: i64, count_max: i64
+) -> list[QueueEntry]:
     """Remove and return expired messages that are blocked or at the head of the skipped list."""
     expired: list[QueueEntry] = []
-    while (entry := _next_expiring_waiting(queue)) is not None and entry.expires_at <= wall_ms:
+    while (
+        entry := _next_expiring_blocked_or_skipped(queue)
+    ) is not None and entry.expires_at <= wall_ms:
         if len(expired) >= count_max:
             queue.ensure_pruner().is_overdue = True
             break
@@ -105,7 +110,7 @@ def _take_expired_waiting(queue: Queue, wall_ms: i64, count_max: i64) -> list[Qu
     return expired
 
 
-def _next_expiring_waiting(queue: Queue) -> QueueEntry | None:
+def _next_expiring_blocked_or_skipped(queue: Queue) -> QueueEntry | None:
     """Return the blocked or skipped message that expires next."""
     blocked = None if queue.groups is None else queue.groups.expiring.first()
     skipped = None if queue.skipped is None else queue.skipped.entries.first()
@@ -117,7 +122,8 @@ def _next_expiring_waiting(queue: Queue) -> QueueEntry | None:
 def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool) -> bool:
     """Return whether the line's next segment has expired entirely and can be dropped unread.
 
-    If it has expired messages that must be handled individually, request a read of the head.
+    If the segment has expired messages that must be handled individually, request a read of the
+    queue's head.
     """
     backlog = line.backlog
     assert backlog is not None, queue.name
@@ -153,7 +159,7 @@ def next_expiry(queue: Queue) -> i64:
     none.
     """
     expires_at = _head_expiry(queue)
-    waiting = _next_expiring_waiting(queue)
+    waiting = _next_expiring_blocked_or_skipped(queue)
     if waiting is not None and (expires_at == 0 or waiting.expires_at < expires_at):
         return waiting.expires_at
     return expires_at

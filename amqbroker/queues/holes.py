@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 
 @final
 class HoleReader(ReadHandler):
-    """Reads the segments of one queue whose holes are unknown, one at a time."""
+    """Reads a mirror's segments, one at a time, to find the indexes that have no message
+    (holes).
+    """
 
     __slots__ = ("_is_reading", "_log", "_queue", "_segment")
 
@@ -35,8 +37,8 @@ class HoleReader(ReadHandler):
         self._segment: Segment | None = None
 
     def is_done(self) -> bool:
-        """Return whether all holes are known. If not, start reading the next segment once it is
-        completely on disk.
+        """Return whether the holes of all segments are known. If not, start reading the next
+        unscanned segment, provided that it is completely on disk.
         """
         for line in self._queue.lines():
             log = line.log
@@ -63,8 +65,8 @@ class HoleReader(ReadHandler):
         return self._queue.role == REMOTE_LEADER
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
-        """Record a segment's holes. If it is unreadable, its messages are fetched from the
-        leader.
+        """Record the holes of the segment that was read. If the segment is unreadable, the mirror
+        will fetch its messages from the leader.
         """
         self._is_reading = False
         log, segment = self._log, self._segment

@@ -40,7 +40,9 @@ REFUSED: Final = -1
 
 
 def enqueue(queue: Queue, line: Line, message: Message) -> i64:
-    """Enqueue a message, applying the queue's rules. The result is as for `Queue.enqueue`."""
+    """Enqueue a message, applying deduplication, length limits and TTLs. Return the journal
+    position that its confirm must wait for, or REFUSED.
+    """
     if queue.is_delay_queue:
         return delays.enqueue(queue, message)
     if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
@@ -55,8 +57,8 @@ def enqueue(queue: Queue, line: Line, message: Message) -> i64:
 
 
 def append(queue: Queue, line: Line, message: Message) -> i64:
-    """Append an accepted message with its deadline, and record its deduplication id. The result is
-    as for `Line.append`.
+    """Append an accepted message with its expiry deadline, and record its deduplication id. Return
+    the journal position at which the message is durable, or 0 if it is not persisted.
     """
     index = line.next_index
     position = line.append(message, deadline_of(queue, message))
@@ -84,8 +86,8 @@ def refuses(queue: Queue, message: Message) -> bool:
 def _deliverable_count(queue: Queue) -> i64:
     """Return the number of uncommitted messages that consumers have capacity for.
 
-    These would already be delivered without a watermark, so they do not count towards the limits.
-    In a queue with message groups they do count, because they may still become blocked.
+    These messages wait only for their commit, so they do not count towards the length limits. The
+    result is 0 for a queue with message groups, where any of them may still become blocked.
     """
     watermark = queue.watermark
     if watermark is None or watermark.count == 0 or queue.is_suspended or queue.groups is not None:
@@ -94,7 +96,9 @@ def _deliverable_count(queue: Queue) -> i64:
 
 
 def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
-    """Estimate the total size of this many uncommitted messages from their average size."""
+    """Estimate the total body size of `deliverable` uncommitted messages from their average
+    size.
+    """
     watermark = queue.watermark
     if watermark is None or deliverable == 0:
         return 0
@@ -123,7 +127,7 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
     deliverable = _deliverable_count(queue)
     count = queue.ready_count() - deliverable
     size = queue.ready_bytes() - _deliverable_bytes(queue, deliverable)
-    # The first messages go to waiting consumers, unless their groups block them.
+    # Waiting consumers would take the first messages at once, except messages whose group is busy.
     groups = queue.groups
     claimed: dict[bytes, int] = {}
     credit: i64 = 0
@@ -144,8 +148,8 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
 
 
 def _refuse(queue: Queue, line: Line, message: Message) -> None:
-    """Dead-letter a refused message if the overflow mode requires it. Moved messages are exempt,
-    because they stay in their source queue.
+    """Dead-letter a refused message if the overflow mode is `reject-publish-dlx`. A message that an
+    administrator is moving is not dead-lettered, because it stays in its source queue.
     """
     if queue.rules.overflow == REJECT_PUBLISH_DLX and message.bits & MOVED == 0:
         line.memory.hold(message)
@@ -155,22 +159,24 @@ def _refuse(queue: Queue, line: Line, message: Message) -> None:
 
 
 def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
-    """Drop messages from the head while the queue exceeds its limits. Return the number of drops,
-    at most `drops_max`.
+    """Drop up to `drops_max` messages from the head while the queue exceeds its length limits, and
+    return the number of drops.
 
     With `one_by_one`, act as if the messages had arrived one at a time: an expired message that
-    reaches the head is dropped as expired. Sets the pruner's `wants_head` if the head must be read
-    from disk first, and its `is_overdue` if more drops are due.
+    reaches the head is dropped as expired. The pruner records whether the head must be read from
+    disk first, and whether more drops are due.
     """
     rules = queue.rules
     if rules.overflow != DROP_HEAD:
         return 0
-    return _drop_down_to(queue, rules.max_length, rules.max_length_bytes, drops_max, one_by_one)
+    return _drop_until_within_limits(
+        queue, rules.max_length, rules.max_length_bytes, drops_max, one_by_one
+    )
 
 
 def enforce_after_requeue(queue: Queue, entries: list[QueueEntry], drops_max: i64) -> i64:
-    """Apply the length limits after a requeue, dropping at most as much as was requeued. Return the
-    number of drops.
+    """Apply the length limits after a requeue, and return the number of drops. No more messages or
+    bytes are dropped than were requeued.
     """
     size: i64 = 0
     for entry in entries:
@@ -193,9 +199,9 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     if rules.overflow == DROP_HEAD:
         count = _committed_count(queue)
         size = _committed_bytes(queue)
-        keep = _at_least_limit(count - pruner.surplus, rules.max_length)
-        keep_bytes = _at_least_limit(size - pruner.surplus_bytes, rules.max_length_bytes)
-        drops = _drop_down_to(queue, keep, keep_bytes, drops_max, False)
+        keep = _clamp_to_limit(count - pruner.surplus, rules.max_length)
+        keep_bytes = _clamp_to_limit(size - pruner.surplus_bytes, rules.max_length_bytes)
+        drops = _drop_until_within_limits(queue, keep, keep_bytes, drops_max, False)
         pruner.surplus = _excess(_committed_count(queue), keep)
         pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
     else:
@@ -203,11 +209,11 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     return drops
 
 
-def _at_least_limit(value: i64, limit: i64) -> i64:
+def _clamp_to_limit(value: i64, limit: i64) -> i64:
     return NO_LIMIT if limit == NO_LIMIT else max(value, limit)
 
 
-def _drop_down_to(
+def _drop_until_within_limits(
     queue: Queue, max_length: i64, max_length_bytes: i64, drops_max: i64, one_by_one: bool
 ) -> i64:
     dropped: list[QueueEntry] = []
@@ -250,7 +256,9 @@ def _drop_down_to(
 
 
 def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> None:
-    """Discard displaced messages, keeping them on disk until their replacements are written."""
+    """Discard messages that newer ones pushed out of a full queue. They stay on disk until the
+    newer messages are written.
+    """
     log = queue.line.log
     if log is None:
         queue.discard(dropped, reason)
@@ -265,8 +273,8 @@ def _excess(amount: i64, limit: i64) -> i64:
 
 
 def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64) -> bool:
-    """Drop the line's next segment unread, if all of it is excess and there is no dead-letter
-    exchange. Return whether it was dropped.
+    """Drop the line's next segment without reading it, and return whether that was possible. All
+    its messages must exceed the length limits, and the queue must have no dead-letter exchange.
     """
     backlog = line.backlog
     assert backlog is not None, queue.name
@@ -281,7 +289,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     if line.log is None:
         line.drop_segment()
         return True
-    # Mirrors too must keep the segment until its replacements are written.
+    # Mirrors must also keep the segment until the messages that displaced it are written.
     journal = line.log.journal
     journal.is_replacing = True
     line.drop_segment()

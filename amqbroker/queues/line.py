@@ -47,9 +47,9 @@ if TYPE_CHECKING:
     from amqbroker.queues.memory import Memory
     from amqbroker.queues.queue import Queue
 
-# Queueing latency is sampled by timing one message at a time. `Line.timed_index` is NOT_TIMED
-# between samples, which start at least LATENCY_SAMPLE_INTERVAL_S apart.
+# The value of `Line.timed_index` while no message's queueing latency is being measured.
 NOT_TIMED: Final = -1
+# The minimum interval between two queueing latency samples of one line.
 LATENCY_SAMPLE_INTERVAL_S: Final = 1.0
 # The number of messages at the head that stay in memory when a line with consumers is paged out.
 KEPT_FOR_CONSUMERS: Final = 4096
@@ -95,16 +95,18 @@ class Line:
         self.stores_transient = False
         # The line's segments, or None if it has never been paged out.
         self.backlog: Backlog | None = None
-        # The target size of the tail in bytes while it is being paged out, or else -1.
+        # The size in bytes to which paging is reducing the in-memory tail, or -1 if no paging is
+        # scheduled.
         self.spill_down_to: i64 = -1
-        # The requeue counts, by index, of paged-out messages that the log does not track.
+        # Maps an index to its requeue count, for paged-out messages whose counts are not in the
+        # journal.
         self.requeue_counts: dict[int, int] = {}
-        # Whether the next batch contains paged-out messages of this line.
+        # Whether the next journal batch contains segment data of this line.
         self.is_in_next_batch = False
         # Outstanding entries whose messages are being written to segments.
         self.unacked_writing: list[QueueEntry] = []
         self.unacked_writing_bytes: i64 = 0
-        # The size of the next read in bytes.
+        # The size in bytes of the next segment read.
         self.read_window: i64 = SMALL_READ_BYTES
         self.ready = ReadyList()
         self.next_index: i64 = 0
@@ -112,14 +114,16 @@ class Line:
         self.offered_index: i64 = 0
         # The high watermark: messages from this index on are not delivered yet (watermark.py).
         self.uncommitted_from: i64 = ALL_COMMITTED
-        # The index of the message being timed, and the time at which the latest sample started.
+        # The index of the message whose queueing latency is being measured.
         self.timed_index: i64 = NOT_TIMED
+        # The time at which the latest latency measurement started.
         self.timed_at = 0.0
         self.arrivals = Arrivals()
-        # The total body size of unacknowledged messages, and their lowest index at the last sample.
+        # The total body size of the unacknowledged messages.
         self.unacked_bytes: i64 = 0
+        # The lowest unacknowledged index at the last statistics sample.
         self.oldest_unacked: i64 = 0
-        # The messages that are being dead-lettered; None until there is one.
+        # The messages that are being dead-lettered. Created on first use.
         self.dead_letters: SortedEntries | None = None
         self.dead_letter_bytes: i64 = 0
         # The number of messages that a length limit has dropped.
@@ -158,7 +162,9 @@ class Line:
         return first >= self.uncommitted_from
 
     def deliver_direct(self, message: Message, consumer: Consumer) -> i64:
-        """Deliver a new message directly to a consumer. The result is as for `append`."""
+        """Deliver a new message directly to a consumer. Return the journal position at which the
+        message is durable, or 0 if it is not persisted.
+        """
         queue = self.queue
         queue.traffic.published += 1
         if (
@@ -223,7 +229,7 @@ class Line:
             self.queue.groups.free_slot(entry)
 
     def add_dead_letter(self, entry: QueueEntry) -> None:
-        """Count an entry as being dead-lettered until it is settled."""
+        """Track an entry as being dead-lettered. Settling the entry ends the tracking."""
         if self.dead_letters is None:
             self.dead_letters = SortedEntries()
         entry.is_dead = True
@@ -254,8 +260,8 @@ class Line:
             self.backlog.adjust_unacked_transient(entry.index, -1)
 
     def mark_all_redelivered(self) -> None:
-        """Mark all ready messages as redelivered: they may have been delivered before, or their
-        publishers may have been told that they were lost.
+        """Mark all ready messages as redelivered, because they may be duplicates. A message may
+        have been delivered before, or its publisher may have been told that it was lost.
         """
         self.ready.mark_all_redelivered()
         if self.backlog is not None and self.backlog.unread > 0:
@@ -331,8 +337,8 @@ class Line:
     # Paging.
 
     def is_far_behind(self) -> bool:
-        """Return whether new messages will not be needed soon, because the line has no consumers or
-        a long backlog on disk.
+        """Return whether new messages are unlikely to be delivered soon, because the line has no
+        consumers or has a long backlog on disk.
         """
         backlog = self.backlog
         if backlog is None or not self.queue.consumers.all:
@@ -340,11 +346,11 @@ class Line:
         return backlog.unread > SEGMENT_MESSAGES_MAX or backlog.unread_bytes > SEGMENT_SIZE_MAX
 
     def spill(self, extra_max: i64, count_max: i64) -> i64:
-        """Page out the oldest messages of the tail with the next batch.
+        """Page out the oldest messages of the tail with the next journal batch.
 
-        Return the extra bytes that this adds to the batch, or NOTHING_TO_SPILL if paging is
-        finished. Messages already pending in the journal are not extra; `extra_max` limits the
-        others.
+        Return the number of bytes by which this enlarges the batch, or NOTHING_TO_SPILL if paging
+        is finished. `extra_max` limits that number. Messages that the batch would have journaled
+        anyway do not enlarge it.
         """
         ready = self.ready
         # Keep the oldest messages in memory if there are consumers, which will need them next.
@@ -367,10 +373,11 @@ class Line:
         return extra
 
     def write_tail(self) -> None:
-        """Page out the tail of a line with a long backlog while it is still in the CPU cache.
+        """If the line has a long backlog on disk, page out its newest messages now, while they are
+        still in the CPU cache.
 
-        Such messages are written only once, directly to a segment, and bypass the journal. If disk
-        space is low, the tail is left for `spill` to write incrementally.
+        These messages bypass the journal and are written only once, to a segment. If disk space is
+        low, `spill` writes them incrementally instead.
         """
         ready = self.ready
         cost = ready.tail_cost()
@@ -418,8 +425,8 @@ class Line:
         return count
 
     def _release_messages(self, entries: list[Entry]) -> None:
-        """Release messages that were encoded for a segment. Their entries may live on in the
-        journal.
+        """Free the messages that have been encoded into a segment. The journal may still reference
+        their entries.
         """
         memory = self.memory
         for entry in entries:
@@ -504,8 +511,8 @@ class Line:
     # Paging out unacknowledged messages.
 
     def unload(self, entry: QueueEntry) -> bool:
-        """Evict an outstanding entry's message if it can be read back. Return whether a segment
-        covers its index.
+        """Evict an outstanding entry's message from memory if it can be read back from a segment.
+        Return whether any segment covers the entry's index.
         """
         backlog = self.backlog
         segment = backlog.segment_with_copy(entry.index) if backlog is not None else None
@@ -554,12 +561,13 @@ class Line:
 
     def finish_unacked_writes(self) -> None:
         """Evict the outstanding messages whose segment write has completed."""
-        entries = self._take_pending_writes()
+        entries = self._take_unacked_writes()
         if self.queue.deleted:
             return
         backlog = self._ensure_backlog()
         for entry in entries:
-            # On a full disk, the message may have been written and evicted ahead of its batch.
+            # On a full disk, the message may already have been written and evicted before the rest
+            # of its batch.
             if entry.outstanding and not entry.message.is_evicted():
                 self.unload(entry)
         for entry in entries:
@@ -567,7 +575,7 @@ class Line:
                 # Delete the segment if none of its messages is needed any more.
                 backlog.adjust_unacked_transient(entry.index, 0)
 
-    def _take_pending_writes(self) -> list[QueueEntry]:
+    def _take_unacked_writes(self) -> list[QueueEntry]:
         entries = self.unacked_writing
         self.unacked_writing = []
         self.memory.unacked_writing_bytes -= self.unacked_writing_bytes
@@ -618,8 +626,9 @@ class Line:
     def read_ahead(self, head_only: bool, drops: bool) -> None:
         """Request a read of the next paged-out messages if they will be needed soon.
 
-        `head_only` requests the head even without consumers, for expiry or a length limit. `drops`
-        indicates that these rules are dropping messages and will probably need many more.
+        With `head_only`, the head is read even if no consumer is waiting, because expiry or a
+        length limit needs it. `drops` means that expiry or a length limit is dropping messages, so
+        a full-size read is worthwhile.
         """
         backlog = self.backlog
         assert backlog is not None, self.id

@@ -38,10 +38,11 @@ if TYPE_CHECKING:
 
 MIB: Final = 1024 * 1024
 QUEUE_BYTES_MAX: Final = 128 * MIB
-# A tail whose average message exceeds LARGE_COST bytes is paged out at a lower threshold.
+# A line's tail is paged out at a lower threshold if its average message is larger than this.
 LARGE_MESSAGE_BYTES: Final = 64 * 1024
+# The paging threshold for a tail of large messages.
 LARGE_TAIL_BYTES_MAX: Final = 4 * MIB
-# The size at which the tail of a line with a long backlog on disk is paged out.
+# If a line has a long backlog on disk, its in-memory tail is paged out at this size.
 EAGER_BYTES: Final = 256 * 1024
 # Under memory pressure, read-ahead and requeued messages beyond this size are evicted even if they
 # are about to be used.
@@ -50,10 +51,11 @@ HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
 REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
 # The minimum number of requeued or unacknowledged messages that justifies a new segment.
 SEGMENT_COUNT_MIN: Final = 256
-# The base budget for paging in one batch, not counting messages that it would contain anyway.
+# The base budget for paging in one journal batch. Messages that the batch would have journaled
+# anyway do not count against it.
 SPILL_BYTES: Final = 4 * MIB
-# The minimum budget. Even a disk that seems full is written to, so that the error is detected and
-# reported.
+# The minimum paging budget. Writing even to a disk that seems full ensures that the error is
+# detected and reported.
 SPILL_BYTES_MIN: Final = 64 * 1024
 # Paging uses at most half of the free disk space, because journal files are deleted only after
 # their messages have been copied.
@@ -62,16 +64,17 @@ UNKNOWN_FREE_SPACE: Final = 1 << 60
 SPILL_WRITES_MAX: Final = 32
 # The maximum number of messages paged out in one batch, which takes a few milliseconds.
 SPILL_COUNT_MAX: Final = 8_192
-# Under memory pressure, paging continues until this fraction of the limit is free.
+# Under memory pressure, paging continues until a quarter of the memory limit is free.
 SPARE_DIVISOR: Final = 4
-# If nothing can be paged out, the next attempt waits until usage has grown by this fraction of the
+# If nothing can be paged out, the next attempt waits until usage has grown by 1/128 of the memory
 # limit.
 IDLE_DIVISOR: Final = 128
-# The maximum size of a read, and the amount of buffered messages below which the next read starts.
-# A line begins with small reads, so that many lines with busy consumers do not fill the memory.
-# Under memory pressure, all reads are small and there is no read-ahead.
+# The maximum size of a segment read.
 READ_BYTES: Final = 256 * 1024
+# A line starts its next read when its buffered messages fall below this size.
 READ_AHEAD_BYTES: Final = 2 * MIB
+# The size of a line's first read, which is small so that many lines with busy consumers do not fill
+# the memory. Under memory pressure, every read has this size.
 SMALL_READ_BYTES: Final = 64 * 1024
 # Paged-out messages up to this body size share one placeholder object per size.
 SHARED_SIZE_MAX: Final = 16 * 1024
@@ -81,7 +84,7 @@ NOTHING_TO_SPILL: Final = -1
 
 
 class ReadHandler:
-    """The recipient of a segment read that is not for the head of a queue."""
+    """A callback interface for segment reads that do not refill a queue's ready list."""
 
     def should_retry(self, request: ReadRequest) -> bool:
         """Return whether a failed read should be retried."""
@@ -105,7 +108,7 @@ class ReadRequest:
         self.length: i64 = piece.length
         self.generation: i64 = piece.generation
         self.attempts = 1
-        # The recipient of the data, or None if the read is for the head of the queue.
+        # The handler for the data, or None if the data refills the line's ready list.
         self.reader: ReadHandler | None = None
 
 
@@ -118,9 +121,9 @@ class Memory:
     def __init__(self, outbox: SegmentOutbox, bytes_max: i64 = QUEUE_BYTES_MAX) -> None:
         self.bytes: i64 = 0
         self.bytes_max: i64 = bytes_max
-        # The minimum size worth evicting from a line's head, and the minimum number of messages
-        # worth a new segment.
+        # The minimum number of bytes worth evicting from a line's head.
         self.head_eviction_min_bytes: i64 = HEAD_EVICTION_MIN_BYTES
+        # The minimum number of messages that justifies a new segment.
         self.segment_count_min: i64 = SEGMENT_COUNT_MIN
         # The maximum number of a line's unacknowledged messages examined in one paging pass, oldest
         # first.
@@ -131,24 +134,28 @@ class Memory:
         self.eager_bytes: i64 = EAGER_BYTES
         # The maximum number of bytes that may be paged out at once, given the free disk space.
         self.disk_budget: i64 = UNKNOWN_FREE_SPACE
-        # Parts of `bytes`: encoded segment data not yet on disk; the part of it not yet in a batch;
-        # and unacknowledged messages that will be evicted once they are written.
+        # The size of the encoded segment data that is not yet on disk (included in `bytes`).
         self.writing_bytes: i64 = 0
+        # The portion of `writing_bytes` whose batch has not been taken for writing yet.
         self.next_batch_bytes: i64 = 0
+        # The size of the unacknowledged messages to evict once written (included in `bytes`).
         self.unacked_writing_bytes: i64 = 0
         self.read_bytes: i64 = READ_BYTES
         self.outbox = outbox
         self.writer = SegmentWriter()
-        # Lines being paged out, and reads that the I/O layer has not started yet.
+        # The lines that are being paged out.
         self.spilling: list[Line] = []
+        # The segment reads that the I/O layer has not started yet.
         self.reads: list[ReadRequest] = []
         # Lines with a long backlog on disk and a tail that is worth writing.
         self.backlogged_lines: list[Line] = []
-        # Lines with segment data in the next batch, and in the batch being written.
+        # The lines with segment data in the next journal batch.
         self.next_batch_lines: list[Line] = []
+        # The lines with segment data in the batch that is being written.
         self.writing_lines: list[Line] = []
-        # The number of outstanding entries that are paged out, and whether more are to follow.
+        # The number of outstanding entries whose messages are paged out.
         self.unloaded: i64 = 0
+        # Whether more outstanding messages must be paged out.
         self.unloading = False
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
@@ -262,15 +269,17 @@ class Memory:
             excess -= line.page_out_head(bounds.get(line.id, []), can_write)
 
     def end_paging_round(self) -> None:
-        """End a round of paging. If it found nothing to do, postpone the next until usage has
-        grown.
+        """End a round of paging. If the round found nothing to page out, postpone the next round
+        until memory usage has grown.
         """
         resident = self._resident_bytes()
         is_paging = bool(self.spilling) or self.unloading
         self._retry_above_bytes = 0 if is_paging else resident + self.bytes_max // IDLE_DIVISOR
 
     def write_spills(self) -> None:
-        """Add scheduled tails to the next batch, within its budget."""
+        """Page out the tails that `spill` scheduled, as far as the next journal batch's budget
+        allows.
+        """
         resident = self._resident_bytes()
         budget = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
         budget = min(budget, self.disk_budget)
@@ -293,8 +302,8 @@ class Memory:
                 writes -= 1
 
     def write_backlogged_tails(self, can_write: bool) -> None:
-        """At the end of a turn, page out the tails of lines with a long backlog, or schedule them
-        if they cannot be written now.
+        """At the end of a turn, page out the newest messages of each line that has a long backlog
+        on disk. Messages that cannot be written now are scheduled for a later batch.
         """
         lines = self.backlogged_lines
         self.backlogged_lines = []
@@ -341,7 +350,7 @@ class Memory:
         return SMALL_READ_BYTES if self.bytes > self.bytes_max else self.read_bytes
 
     def read_ahead(self) -> i64:
-        """Return the amount of buffered messages, in bytes, up to which a line reads ahead."""
+        """Return the size in bytes up to which a line buffers messages by reading ahead."""
         return 0 if self.bytes > self.bytes_max else READ_AHEAD_BYTES
 
 
@@ -353,8 +362,8 @@ def tail_cost(line: Line) -> int:
 def evictable_head_cost(line: Line) -> int:
     """Return the size of the read-ahead and requeued messages that are worth evicting from a line.
 
-    A small head that consumers or rules are using counts as 0, because it would be read again at
-    once.
+    Return 0 if these messages are small in total and are needed by consumers, expiry or a length
+    limit, because they would be read back at once.
     """
     cost = line.ready.head_cost()
     queue = line.queue

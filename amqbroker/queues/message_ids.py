@@ -27,16 +27,16 @@ from amqbroker.wire.tables import (
     encode_table,
 )
 
-# One more byte would increase the allocation for each digest by 16 bytes.
+# With 16 bytes, CPython would allocate 16 more bytes of memory for each digest.
 DIGEST_BYTES: Final = 15
 NO_ID: Final = b""
 
 # The `struct` formats of the numeric field types, by type byte.
-_INTEGERS: Final = dict(zip(b"bBsuIilL", [f">{code}" for code in "bBhHiIqq"], strict=True))
-_FLOATS: Final = dict(zip(b"fd", (">f", ">d"), strict=True))
-NUMBER_TYPES: Final = bytes([*_INTEGERS, *_FLOATS])
+_INTEGER_FORMATS: Final = dict(zip(b"bBsuIilL", [f">{code}" for code in "bBhHiIqq"], strict=True))
+_FLOAT_FORMATS: Final = dict(zip(b"fd", (">f", ">d"), strict=True))
+NUMBER_TYPES: Final = bytes([*_INTEGER_FORMATS, *_FLOAT_FORMATS])
 # The encoded size of an empty string, array or table: a type byte and a 32-bit length.
-_EMPTY_BYTES: Final = 5
+_EMPTY_VALUE_BYTES: Final = 5
 
 
 def find_value(header: bytes, name: str) -> i64:
@@ -45,13 +45,18 @@ def find_value(header: bytes, name: str) -> i64:
     if offset < 0 or i64(header[offset]) == VOID:
         return -1
     is_sized = i64(SIZES[header[offset]]) == SIZED
-    return -1 if is_sized and checked_value_end(header, offset) == offset + _EMPTY_BYTES else offset
+    return (
+        -1
+        if is_sized and checked_value_end(header, offset) == offset + _EMPTY_VALUE_BYTES
+        else offset
+    )
 
 
 def read_id(header: bytes, names: list[str]) -> bytes:
-    """Return the id formed from the named headers.
+    """Return the deduplication id formed from the named headers.
 
-    Return NO_ID if any of them has no value, because the others alone do not identify the message.
+    Return NO_ID if any header has no value, because the remaining headers do not identify the
+    message.
     """
     if len(names) == 1:
         return _read_value(header, names[0])
@@ -79,7 +84,7 @@ def is_compound(message_id: bytes) -> bool:
 
 def is_number(message_id: bytes) -> bool:
     """Return whether the id is an integer or a floating-point number."""
-    return message_id[0] in _INTEGERS or message_id[0] in _FLOATS
+    return message_id[0] in _INTEGER_FORMATS or message_id[0] in _FLOAT_FORMATS
 
 
 def normalized(message_id: bytes) -> bytes:
@@ -92,9 +97,10 @@ def normalized(message_id: bytes) -> bytes:
 
 
 def other_widths(number: bytes, types: bytes) -> list[bytes]:
-    """Encode a number in each of these other types that can hold it exactly. Integers never equal
-    floating-point numbers."""
-    formats = _INTEGERS if number[0] in _INTEGERS else _FLOATS
+    """Return the encodings of `number` in each of the other field `types` that can represent it
+    exactly. Integers and floating-point numbers are not converted into each other.
+    """
+    formats = _INTEGER_FORMATS if number[0] in _INTEGER_FORMATS else _FLOAT_FORMATS
     encodings: list[bytes] = []
     for kind in types:
         if kind == number[0] or kind not in formats:

@@ -27,14 +27,14 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
-# The maximum number of entries looked up in the data of one read.
+# The maximum number of waiting entries that are matched against the result of one segment read.
 LOOKUP_BATCH_SIZE: Final = 4096
 
 
 @final
 class DeadLetterLoader(ReadHandler):
-    """Loads the paged-out dead letters of one queue, holding back later ones to preserve their
-    order.
+    """Reads a queue's paged-out dead letters from disk. Later dead letters wait too, so that the
+    order is preserved.
     """
 
     def __init__(self, backlog: DeadLetterBacklog) -> None:
@@ -42,11 +42,12 @@ class DeadLetterLoader(ReadHandler):
         self._queue = backlog.queue
         self._discards: list[Discard] = []
         self._is_reading = False
-        # Once the queue is deleted: the segment of each paged-out entry, by line id and index.
-        self._pinned: dict[tuple[int, int], Segment] = {}
+        # The segments that must outlive the deleted queue, keyed by the line id and index of each
+        # paged-out entry.
+        self._pinned_segments: dict[tuple[int, int], Segment] = {}
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
-        """Add discarded entries after the earlier ones."""
+        """Append discarded entries to the waiting list, and continue loading."""
         self._discards.append(Discard(self._queue, entries, reason))
         self.resume()
 
@@ -57,8 +58,8 @@ class DeadLetterLoader(ReadHandler):
         ]
 
     def resume(self) -> None:
-        """Schedule loaded entries for routing and request the next read, until the backlog is
-        full.
+        """Schedule the loaded entries for routing and request the next read. Pause if too many dead
+        letters are waiting to be routed.
         """
         queue = self._queue
         while self._discards and not self._is_reading:
@@ -82,9 +83,9 @@ class DeadLetterLoader(ReadHandler):
 
     def close(self) -> None:
         """Stop loading, because all entries are done or another node now leads the queue."""
-        for segment in self._pinned.values():
+        for segment in self._pinned_segments.values():
             self._queue.turn.memory.outbox.unpin(segment)
-        self._pinned = {}
+        self._pinned_segments = {}
         self._discards = []
         self._backlog.loader = None
 
@@ -94,13 +95,13 @@ class DeadLetterLoader(ReadHandler):
         for entry in self.entries():
             if entry.message.is_evicted():
                 segment = self._segment_of(entry)
-                self._pinned[(entry.line.id, entry.index)] = segment
+                self._pinned_segments[(entry.line.id, entry.index)] = segment
                 queue.turn.memory.outbox.pin(segment)
-        # The deletion may end the backpressure from delayed messages.
+        # If too many delayed messages had suspended the queue, deleting it lets loading continue.
         queue.wake()
 
     def _segment_of(self, entry: QueueEntry) -> Segment:
-        segment = self._pinned.get((entry.line.id, entry.index))
+        segment = self._pinned_segments.get((entry.line.id, entry.index))
         if segment is None:
             backlog = entry.line.backlog
             assert backlog is not None, entry.index
@@ -162,7 +163,7 @@ class DeadLetterLoader(ReadHandler):
         self.resume()
 
     def _load(self, discard: Discard, reader: SegmentReader) -> None:
-        """Attach the messages in the data that was read to their entries."""
+        """Attach each message that was read from disk to its waiting entry."""
         line = discard.entries[discard.position].line
         wanted = {
             entry.index: entry

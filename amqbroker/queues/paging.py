@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 # Retry for about a minute, so that a brief disk outage does not lose messages.
 READ_ATTEMPTS_MAX: Final = 60
-# The lower limit for a segment that has already lost messages.
+# The maximum number of read attempts for a segment that has already lost messages.
 DAMAGED_ATTEMPTS_MAX: Final = 3
 RETRY_S: Final = 1.0
 

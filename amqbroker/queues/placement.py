@@ -13,8 +13,8 @@ SOLE_REPLICA: Final = 0  # this node has the only replica
 LEADER: Final = 1  # this node is the leader, and there may be mirrors
 REMOTE_LEADER: Final = 2  # another node is the leader, or is about to be
 
-# The steps by which the version and the term jump after a forced recovery. A queue uses fewer than
-# this between two such recoveries.
+# The amounts by which a forced recovery increases a placement's version and term. Each is larger
+# than the normal increase between two such recoveries.
 RECOVERY_VERSION_STEP: Final = 1 << 32
 RECOVERY_TERM_STEP: Final = 1 << 13
 
@@ -68,8 +68,8 @@ class Placement:
         """Return the placement to use after an operator has forced a recovery that discards
         definitions.
 
-        The version and term jump past any discarded ones, which this node may never have seen.
-        `era` increases with each such recovery.
+        The new version and term exceed those of any discarded placement, even one that this node
+        never saw. `era` increases with each forced recovery.
         """
         return Placement(
             max(self.version + RECOVERY_VERSION_STEP, era * RECOVERY_VERSION_STEP),
@@ -82,7 +82,9 @@ class Placement:
         )
 
     def table(self) -> Table:
-        """Encode the placement for the queue's definition, which stores the leader separately."""
+        """Encode the placement for storage in the queue's definition. The leader is omitted,
+        because the definition has its own field for it.
+        """
         return {
             "version": int(self.version),
             "term": int(self.term),
@@ -98,21 +100,21 @@ def read_placement(leader: str, table: object) -> Placement | None:
     if not isinstance(table, dict):
         return None
     return Placement(
-        _number(table["version"]),
-        _number(table["term"]),
+        _as_int(table["version"]),
+        _as_int(table["term"]),
         leader,
-        _number(table["life"]),
-        _strings(table["in_sync"]),
-        _strings(table["copies"]),
-        _number(table["most"]),
+        _as_int(table["life"]),
+        _as_strings(table["in_sync"]),
+        _as_strings(table["copies"]),
+        _as_int(table["most"]),
     )
 
 
-def _number(value: object) -> int:
+def _as_int(value: object) -> int:
     assert isinstance(value, int), value
     return value
 
 
-def _strings(value: object) -> list[str]:
+def _as_strings(value: object) -> list[str]:
     assert isinstance(value, list), value
     return [str(item) for item in value]

@@ -66,11 +66,11 @@ class Policy:
         except PatternError as error:
             # Formatted as an Erlang tuple, like RabbitMQ's error.
             raise ValueError(f'{{"{error.reason}",{error.position}}}') from None
-        self._for_exchanges = apply_to in (ALL, EXCHANGES)
+        self._applies_to_exchanges = apply_to in (ALL, EXCHANGES)
         self._known_keys = frozenset([key for key in definition if key in POLICY_KEYS])
 
     def matches_queue(self, name: str, queue_type: QueueType) -> bool:
-        """Return whether this policy is a candidate for a queue with this name and type."""
+        """Return whether this policy matches a queue with this name and type."""
         return (
             self.apply_to in (ALL, QUEUES, queue_type.policy_target)
             and self._known_keys <= queue_type.policy_keys
@@ -78,11 +78,11 @@ class Policy:
         )
 
     def matches_exchange(self, name: str) -> bool:
-        """Return whether this policy is a candidate for an exchange with this name."""
-        return self._for_exchanges and self._pattern.matches(name)
+        """Return whether this policy matches an exchange with this name."""
+        return self._applies_to_exchanges and self._pattern.matches(name)
 
     def precedes(self, other: Policy) -> bool:
-        """Return whether this policy takes precedence when both match."""
+        """Return whether this policy takes precedence over `other`."""
         if self.priority != other.priority:
             return self.priority > other.priority
         return self.name < other.name
@@ -95,46 +95,50 @@ class Policies:
     def __init__(self) -> None:
         self.by_name: dict[str, Policy] = {}
         # In order of precedence, highest first.
-        self._ranked: list[Policy] = []
+        self._by_precedence: list[Policy] = []
 
     def put(self, policy: Policy) -> Policy | None:
         """Add a policy, and return the policy of the same name that it replaces, if any."""
         replaced = self.remove(policy.name)
         self.by_name[policy.name] = policy
         position: i64 = 0
-        while position < len(self._ranked) and self._ranked[position].precedes(policy):
+        while position < len(self._by_precedence) and self._by_precedence[position].precedes(
+            policy
+        ):
             position += 1
-        self._ranked.insert(position, policy)
+        self._by_precedence.insert(position, policy)
         return replaced
 
     def remove(self, name: str) -> Policy | None:
         """Remove and return the named policy, or return None if it does not exist."""
         removed = self.by_name.pop(name, None)
         if removed is not None:
-            self._ranked = [policy for policy in self._ranked if policy is not removed]
+            self._by_precedence = [
+                policy for policy in self._by_precedence if policy is not removed
+            ]
         return removed
 
     def ranked(self) -> list[Policy]:
         """Return all policies in order of precedence, highest first."""
-        return self._ranked.copy()
+        return self._by_precedence.copy()
 
     def for_queue(self, name: str, queue_type: QueueType) -> Policy | None:
         """Return the policy that applies to this queue, if any."""
-        for policy in self._ranked:
+        for policy in self._by_precedence:
             if policy.matches_queue(name, queue_type):
                 return policy
         return None
 
     def for_exchange(self, name: str) -> Policy | None:
         """Return the policy that applies to this exchange, if any."""
-        for policy in self._ranked:
+        for policy in self._by_precedence:
             if policy.matches_exchange(name):
                 return policy
         return None
 
     def sets_alternates(self) -> bool:
         """Return whether any policy sets an alternate exchange."""
-        return any(ALTERNATE_EXCHANGE in policy.definition for policy in self._ranked)
+        return any(ALTERNATE_EXCHANGE in policy.definition for policy in self._by_precedence)
 
 
 def effective_definition(policy: Policy | None, operator_policy: Policy | None) -> Table:
@@ -166,7 +170,7 @@ def effective_value(
     """
     option = OPTIONS[name]
     declared = arguments.get(f"x-{name}")
-    # An imported policy can contain keys that policies do not support.
+    # An imported policy can contain keys that are valid only as queue arguments. Ignore such keys.
     from_policy = definition.get(name) if option.policy_noun else None
     if option.merge == SMALLER:
         limits = [

@@ -30,9 +30,9 @@ class Pruner(TimerTarget):
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._timer: Timer | None = None
-        # The head message is on disk and must be read before pruning can continue.
+        # Whether the first message must be read from disk before pruning can continue.
         self.wants_head = False
-        # More messages must be dropped than this turn's budget allowed.
+        # Whether more messages are due to be dropped than this turn's budget allowed.
         self.is_overdue = False
         # How far requeued messages have pushed the queue over its length limits. Deliveries stop
         # until this excess has been dropped from the head.
@@ -55,9 +55,11 @@ class Pruner(TimerTarget):
         self.surplus_bytes = 0
 
     def drop_undelivered(self, drops_max: i64) -> i64:
-        """Apply expiry and length limits after consumers have taken all they can, and return the
-        number of drops. New messages are spared until now, so that a TTL or a limit of 0 still
-        lets them reach a waiting consumer."""
+        """Apply expiry and length limits after a delivery pass, and return the number of drops.
+
+        New messages are not dropped before this point, so that they can reach a waiting consumer
+        even with a TTL or a length limit of 0.
+        """
         queue = self._queue
         arrived: i64 = 0
         for line in queue.lines():
@@ -71,8 +73,8 @@ class Pruner(TimerTarget):
         expires_first = queue.may_expire() and rules.max_length != 0 and rules.max_length_bytes != 0
         if expires_first:
             drops = drop_expired(queue, drops_max, True)
-        # Each new message may evict an old one regardless of the budget. Backpressure on the
-        # publishers bounds that work.
+        # Each new message may displace an old one even if the drop budget is used up. Backpressure
+        # on the publishers bounds that work.
         drops += limits.drop_head(queue, max(drops_max - drops, arrived), expires_first)
         if queue.may_expire():
             drops += drop_expired(queue, max(drops_max - drops, 0), True)
@@ -84,9 +86,10 @@ class Pruner(TimerTarget):
         if expires_at == 0:
             return
         turn = self._queue.turn
-        # The extra millisecond absorbs rounding between the two clocks.
+        # The extra millisecond covers rounding errors between the wall clock and the monotonic
+        # clock.
         deadline = turn.now + (expires_at + 1 - turn.wall_ms()) / 1000
-        # An earlier timer can stay: it wakes the queue, which sets the next one.
+        # Keep a timer that fires earlier. It wakes the queue, and this method then runs again.
         if self._timer is None or self._timer.deadline > deadline:
             self.cancel_timer()
             self._timer = turn.timers.set(deadline, self, 0)

@@ -51,7 +51,7 @@ OUTPACED_BACKLOG_MIN: Final = 1024
 
 
 class QueueHost:
-    """The base class of virtual hosts, which exposes only the name that queues need."""
+    """The view that a queue has of its virtual host: only the name. Virtual hosts subclass it."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -128,11 +128,11 @@ class Queue:
         self.is_delay_queue = False
         self.deleted = False
 
-        # In a cluster: the leader's node id, this node's role (ALONE, LEADER or ELSEWHERE), the
-        # replica set, and the sender that keeps the mirrors up to date.
+        # The id of the node that leads the queue; empty outside a cluster.
         self.leader = ""
         self.role: i64 = SOLE_REPLICA
         self.placement: Placement | None = None
+        # On the leader of a replicated queue, sends changes to the mirrors.
         self.replicator: Replicator | None = None
 
         # The only line, or the line of priority 0.
@@ -146,10 +146,11 @@ class Queue:
         self.traffic = Traffic()
         self.consumers = Consumers(is_single_active(arguments))
 
-        # Scheduling: the queue is listed in `turn.queues`; `_serve` is running; the value of
-        # `turn.served` at the last delivery or drop.
+        # Whether the queue is scheduled for a delivery pass.
         self.dirty = False
+        # Whether a delivery pass is running.
         self.serving = False
+        # The value of the node's delivery counter at this queue's last delivery or drop.
         self.served: i64 = 0
 
         # Optional features.
@@ -162,14 +163,16 @@ class Queue:
         self.deduplication = create_deduplication_cache(self, None)
         self.groups = groups_for(self, None)
 
-        # Messages need individual checks: the rules require it, or one has its own expiration.
+        # Whether each message must be checked, because of the queue's options or because some
+        # message has its own expiration.
         self.has_rules = self.rules.needs_message_checks()
-        # Deliveries are suspended because there are too many blocked dead letters or delayed
+        # Whether deliveries are suspended because of too many blocked dead letters or delayed
         # retries.
         self.is_suspended = False
-        # Messages may have a BCC header.
+        # Whether any message may have a BCC header.
         self.has_bcc = False
-        # Headers may need rewriting on delivery, to remove BCC or to add the delivery count.
+        # Whether deliveries may need their headers rewritten, to remove BCC or add the delivery
+        # count.
         self.rewrites_headers = self.rules.counts_deliveries
 
     @property
@@ -199,10 +202,11 @@ class Queue:
         return None if log is None else log.journal
 
     def set_rules(self, rules: Rules) -> None:
-        """Replace the queue's rules, which are applied to existing messages at the end of the turn.
+        """Replace the queue's effective options. They apply to existing messages at the end of the
+        turn.
 
-        Existing messages keep their deadlines. If the new backoff is shorter, all current retry
-        delays end.
+        Existing messages keep their expiry deadlines. If the new backoff is shorter, all current
+        retry delays end.
         """
         if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
@@ -246,7 +250,7 @@ class Queue:
 
     def expect_bcc(self) -> None:
         """Enable BCC stripping, because a message that may have BCC keys has arrived or was loaded
-        from disk. from disk.
+        from disk.
         """
         self.has_bcc = True
         self.rewrites_headers = True
@@ -258,8 +262,8 @@ class Queue:
         return 1 + max(self.rules.max_priority, 0)
 
     def open_log(self, journal: Journal) -> None:
-        """Open the logs of a durable queue, including those of the priorities recovered at
-        startup.
+        """Open the journal logs of a durable queue, including the log of each priority that was
+        recovered at startup.
         """
         self.line.log = journal.open_queue(self.id)
         if self.deduplication is not None:
@@ -336,10 +340,10 @@ class Queue:
         return sum([int(line.overflow_drops) for line in self.lines()])
 
     def has_committed_head(self) -> bool:
-        """Return whether the next message taken is certain to be committed.
+        """Return whether the next message to be taken is certain to be committed.
 
-        Priorities, rules and consumers can each change the head first, so the result is False with
-        any of them.
+        Always False if the queue has priorities, per-message checks or consumers, because each of
+        these can change which message is next.
         """
         is_plain = self.priority_lines is None and not self.has_rules and not self.consumers.all
         return is_plain and not self.line.is_head_uncommitted()
@@ -347,11 +351,12 @@ class Queue:
     # Enqueueing and delivery.
 
     def publish(self, message: Message, publisher: int) -> i64:
-        """Enqueue a message, or deliver it directly to a waiting consumer while it is still in the
-        CPU cache.
+        """Enqueue a message, or deliver it directly if the queue is empty and a consumer is
+        waiting.
 
-        The connection `publisher` gets no direct delivery, because it sent its following commands
-        without having seen this message. The result is as for `enqueue`.
+        A consumer on the publishing connection gets no direct delivery, because that client sent
+        its subsequent commands without having seen the message. The return value is the same as for
+        `enqueue`.
         """
         line = self.line
         if (
@@ -421,26 +426,26 @@ class Queue:
             self.dead_letters.loader.resume()
         if self.is_suspended and self.retries is not None:
             self.retries.check_full()
-        has_more_work = self._serve()
+        has_more_work = self._run_delivery_pass()
         pruner = self.pruner
         if pruner is not None and pruner.is_overdue and pruner.budget() == 0:
-            # Dead-letter routing wakes the queue when it has caught up.
+            # The queue is woken again when dead-letter routing has caught up.
             self.turn.stalled[self.id] = self
             return False
         return has_more_work
 
     def catch_up(self) -> bool:
-        """Run pending deliveries and drops now, before messages are counted or taken. Return False
-        if work remains.
+        """Perform pending deliveries and drops now, so that the caller sees an up-to-date queue.
+        Return False if work remains.
         """
         must_serve = self.has_rules or self.turn.is_cut_off or self.consumers.can_any_take()
         return not must_serve or self.serve()
 
     def has_unclaimed(self) -> bool:
-        """Return whether there are more messages than the consumers can accept.
+        """Return whether the queue has more ready messages than its consumers can accept now.
 
-        Messages that consumers have capacity for are reserved for them, although they are not sent
-        until the end of the turn.
+        A message that a consumer has capacity for is reserved for that consumer, although it is not
+        sent until the end of the turn.
         """
         if self.groups is not None:
             # With groups, only a delivery pass can determine which messages consumers can take.
@@ -460,18 +465,18 @@ class Queue:
         """Run a delivery pass now instead of at the end of the turn. Return False if work
         remains.
         """
-        if self.serving or self.turn.is_cut_off or self._serve():
+        if self.serving or self.turn.is_cut_off or self._run_delivery_pass():
             self.wake()
             return False
         return True
 
-    def _serve(self) -> bool:
+    def _run_delivery_pass(self) -> bool:
         """Run one pass of the delivery loop. Return whether work remains."""
         line = self.line
         has_priorities = self.priority_lines is not None
         consumers = self.consumers
         groups = self.groups
-        # A delivery can be rejected, so none is made while the dead-letter backlog is full.
+        # Consumers may reject messages, so deliver none while the dead-letter backlog is full.
         backlog = self.dead_letters
         is_held_back = self.is_suspended or (backlog is not None and backlog.is_full())
         limit: i64 = 0 if is_held_back else DELIVERIES_PER_TURN
@@ -494,7 +499,7 @@ class Queue:
                 if pruner.is_overdue:
                     break
                 if groups is None:
-                    if self.skipped is not None and self._restore_for_consumer():
+                    if self.skipped is not None and self._restore_skipped_for_consumer():
                         continue
                 elif consumers.next_consumer() is not None:
                     newly_blocked = groups.block_busy_heads(limit - sent)
@@ -509,8 +514,8 @@ class Queue:
             if ready.count == 0 or line.is_head_uncommitted():
                 break
             if ready.paged and not line.is_loaded():
-                # Later messages have not been offered to the waiting consumers, so must not be
-                # dropped yet.
+                # Drop nothing yet: the waiting consumers have not been offered the messages that
+                # follow the paged-out head.
                 awaits_head = consumers.can_any_take()
                 break
             consumer = consumers.next_consumer()
@@ -533,7 +538,9 @@ class Queue:
         return self._finish_pass(sent, drops)
 
     def _finish_pass(self, sent: i64, drops: i64) -> bool:
-        """Account for one run of `_serve` and start read-ahead. Return whether work remains."""
+        """Record the work done by a delivery pass and start read-ahead. Return whether work
+        remains.
+        """
         self.consumers.had_direct_delivery = False
         if sent > 0 or drops > 0:
             self.turn.served += 1
@@ -548,17 +555,19 @@ class Queue:
             return True
         return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
 
-    def _restore_for_consumer(self) -> bool:
+    def _restore_skipped_for_consumer(self) -> bool:
         return self.consumers.next_consumer() is not None and self.restore_skipped()
 
     def restore_skipped(self) -> bool:
-        """Restore skipped messages that precede the ready list, and return whether there were
-        any.
+        """Move messages that a move has skipped back to the ready list if they are next in delivery
+        order. Return whether any were moved.
         """
         return self.skipped is not None and self.skipped.restore_head()
 
     def _prepare_next_pass(self, pruner: Pruner) -> None:
-        """Replace released group messages that the rules dropped, and set the expiry timer."""
+        """Prepare for the next delivery pass: unblock the successors of dropped group messages, and
+        set the expiry timer.
+        """
         if self.ready_count() == 0 and not self.rules.needs_message_checks():
             # The last message that could expire is gone.
             self.has_rules = False
@@ -596,14 +605,15 @@ class Queue:
         """
         if not self.has_unclaimed():
             return True
-        is_caught_up = self._find_next(ignore_group_limits)
+        is_caught_up = self._bring_next_to_head(ignore_group_limits)
         line = self.first_line()
         if self.watermark is not None and ignore_group_limits and line.is_head_uncommitted():
-            # Only administrators wait here. Clients wait in sessions/commit_wait.py.
+            # Only administrative requests wait for a commit here. Clients wait in
+            # sessions/commit_wait.py.
             return not self.watermark.is_pending()
         return is_caught_up and line.is_loaded()
 
-    def _find_next(self, ignore_group_limits: bool) -> bool:
+    def _bring_next_to_head(self, ignore_group_limits: bool) -> bool:
         """Bring the message that `take` should return to the head of the ready list. Return False
         if that needs more than one turn.
         """
@@ -622,7 +632,7 @@ class Queue:
         if self.is_suspended or not self.has_unclaimed():
             return None
         groups = self.groups
-        if (groups is not None or self.skipped is not None) and not self._find_next(
+        if (groups is not None or self.skipped is not None) and not self._bring_next_to_head(
             ignore_group_limits
         ):
             return None
@@ -652,7 +662,7 @@ class Queue:
         entry.line.unacked_bytes -= entry.counted_bytes
 
     def complete_gets(self) -> None:
-        """Complete the waiting get requests for which the head has become available or the queue
+        """Complete each waiting get request that can now be answered, with a message or as
         empty.
         """
         waiting = self.consumers.waiting_gets
@@ -738,15 +748,15 @@ class Queue:
         return self.ready_count() + self.retrying_count()
 
     def purge(self) -> int:
-        """Drop all waiting messages except those that consumers can take now, and return their
-        number.
+        """Drop all ready, blocked and delayed messages, and return the number dropped. Messages
+        that consumers can accept now are delivered instead.
         """
         count = self.unclaimed_count() + self.retrying_count()
         if count == 0:
             return 0
         if self.pruner is not None:
             self.pruner.clear_surplus()
-        self._drop_waiting()
+        self._drop_waiting_messages()
         for line in self.lines():
             line.purge()
         if self.consumers.waiting_gets or self.groups is not None:
@@ -764,7 +774,7 @@ class Queue:
             entries.extend(self.skipped.take_all())
         return entries
 
-    def _drop_waiting(self) -> None:
+    def _drop_waiting_messages(self) -> None:
         for entry in self.take_waiting():
             entry.line.settle(entry)
 
@@ -786,7 +796,7 @@ class Queue:
         count = self.waiting_count()
         for line in self.lines():
             line.close()
-        self._drop_waiting()
+        self._drop_waiting_messages()
         if self.deduplication is not None:
             self.deduplication.close()
         if self.consumers.waiting_gets:

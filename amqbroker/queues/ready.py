@@ -30,7 +30,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, PENDING, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
 
 COMPACT_MIN: Final = 512
-# Up to this many requeued entries are inserted individually; more than that trigger a full sort.
+# Up to this many requeued entries are inserted one by one. With more, the whole list is sorted.
 INSERTS_MAX: Final = 64
 
 
@@ -46,7 +46,7 @@ class ReadyList:
         "_requeued_bytes",
         "_tail",
         "_tail_bytes",
-        "_unsorted",
+        "_unsorted_requeued",
         "body_bytes",
         "count",
         "disk_next",
@@ -59,10 +59,10 @@ class ReadyList:
         self._tail = self._entries
         self._head: i64 = 0
         self._requeued: list[QueueEntry] = []
-        self._unsorted: list[QueueEntry] = []
+        self._unsorted_requeued: list[QueueEntry] = []
         self._requeued_bytes: i64 = 0
-        # The memory used by the messages in the front and the tail. Unless the list is paged, only
-        # the sum is meaningful.
+        # The memory used by the messages at the front and the tail of the list. While nothing is
+        # paged out, only the sum of the two fields is meaningful.
         self._front_bytes: i64 = 0
         self._tail_bytes: i64 = 0
         # The total size of the bodies in memory.
@@ -98,7 +98,7 @@ class ReadyList:
         """
         self.count -= 1
         head = self._head
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         if self._requeued and self._requeued_is_first():
             requeued = self._requeued.pop()
@@ -130,8 +130,10 @@ class ReadyList:
         return entry
 
     def head(self) -> QueueEntry:
-        """Return the first entry without removing it. The preconditions of `take` apply."""
-        if self._unsorted:
+        """Return the first entry without removing it. The list must not be empty, and the entry
+        must be in memory.
+        """
+        if self._unsorted_requeued:
             self._sort_requeued()
         if self._requeued and self._requeued_is_first():
             return self._requeued[-1]
@@ -143,12 +145,12 @@ class ReadyList:
         """Return whether `take` can proceed without a disk read."""
         if not self.paged or self._head < len(self._entries):
             return True
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         return bool(self._requeued) and self._requeued[-1].index < self.disk_next
 
     def _requeued_is_first(self) -> bool:
-        """Return whether the first requeued entry precedes the front."""
+        """Return whether the next entry to deliver is a requeued one."""
         if self._head == len(self._entries):
             return True
         entry = self._entries[self._head]
@@ -161,18 +163,18 @@ class ReadyList:
         for entry in entries:
             self.body_bytes += len(entry.message.body)
             self._requeued_bytes += entry.message.cost
-        self._unsorted.extend(entries)
+        self._unsorted_requeued.extend(entries)
 
     def take_by_index(self, index: i64) -> QueueEntry | None:
         """Remove and return the entry with this index, if it is in memory."""
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         offset = self._insertion_point(index)
         if offset < len(self._requeued) and self._requeued[offset].index == index:
             picked = self._requeued.pop(offset)
             self._requeued_bytes -= picked.message.cost
         else:
-            position = _find(self._entries, self._head, index)
+            position = _find_position(self._entries, self._head, index)
             entry = self._entries[position] if position >= 0 else None
             if entry is None:
                 return None
@@ -187,8 +189,8 @@ class ReadyList:
 
     def _sort_requeued(self) -> None:
         """Merge the newly requeued entries into the sorted list."""
-        unsorted = self._unsorted
-        self._unsorted = []
+        unsorted = self._unsorted_requeued
+        self._unsorted_requeued = []
         if len(unsorted) <= INSERTS_MAX:
             for entry in unsorted:
                 self._requeued.insert(self._insertion_point(entry.index), entry)
@@ -226,15 +228,15 @@ class ReadyList:
         return self._front_bytes + (i64(len(self._entries)) - self._head) * ENTRY_OVERHEAD_BYTES
 
     def cut_tail(self, keep: i64, cost_max: i64, extra_max: i64, count_max: i64) -> list[Entry]:
-        """Remove and return about `cost_max` bytes of the tail's oldest entries for paging out.
-        They remain in `count`.
+        """Remove about `cost_max` bytes of the tail's oldest entries for paging out, and return
+        them. `count` still includes these entries.
 
-        `extra_max` limits the size of the entries that are not already pending in the journal. If
-        the list is not paged yet, its first `keep` entries stay in memory for consumers; the tail
-        must be longer than that.
+        `extra_max` limits the total size of the entries that are not already waiting for a journal
+        write. If the list is not paged yet, its first `keep` entries stay in memory for consumers,
+        and it must have more entries than that.
         """
         if not self.paged:
-            self._split(keep)
+            self._split_front_and_tail(keep)
         taken: list[Entry] = []
         size: i64 = 0
         cost: i64 = 0
@@ -259,7 +261,7 @@ class ReadyList:
 
     def head_cost(self) -> i64:
         """Return the memory used by read-ahead and requeued messages."""
-        count: i64 = len(self._requeued) + len(self._unsorted)
+        count: i64 = len(self._requeued) + len(self._unsorted_requeued)
         cost = self._requeued_bytes + count * ENTRY_OVERHEAD_BYTES
         return cost + self.front_cost() if self.paged else cost
 
@@ -267,12 +269,12 @@ class ReadyList:
         """Remove the read-ahead and requeued entries for paging out, and return them in index
         order.
 
-        They remain in `count`. The caller must then call `keep` or `load`.
+        `count` still includes these entries. The caller must then call `keep` or `load`.
         """
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         if not self.paged:
-            self._split(0)
+            self._split_front_and_tail(0)
         if self._requeued:
             self._move_tail_to_requeued(self._requeued[0].index)
         taken: list[Entry] = [cast("Entry", entry) for entry in reversed(self._requeued)]
@@ -301,18 +303,18 @@ class ReadyList:
             self._end_paging()
 
     def add_paged_out(self, count: i64, disk_next: i64, last: i64) -> None:
-        """Account for `count` requeued messages that are paged out, of which `last` is the highest
-        index.
+        """Account for `count` requeued messages that are paged out.
 
-        `disk_next` is the first index on disk. Read-ahead entries may now follow messages on disk,
-        so they move to the requeued list.
+        `last` is the highest index among these messages, and `disk_next` is the first index on
+        disk. Entries that were read ahead may now come after messages on disk, so they move to the
+        requeued list.
         """
         if not self.paged:
-            self._split(0)
+            self._split_front_and_tail(0)
         self._move_tail_to_requeued(last)
         for entry in self._entries[self._head :]:
             assert entry is not None
-            self._unsorted.append(entry)
+            self._unsorted_requeued.append(entry)
         self._requeued_bytes += self._front_bytes
         self._front_bytes = 0
         self._entries = []
@@ -348,7 +350,7 @@ class ReadyList:
         These are the in-memory indexes that a new segment of older messages must not span.
         """
         indexes: list[int] = [entry.index for entry in self._requeued]
-        indexes.extend([entry.index for entry in self._unsorted])
+        indexes.extend([entry.index for entry in self._unsorted_requeued])
         if self._head < len(self._entries):
             entry = self._entries[self._head]
             assert entry is not None, self._head
@@ -367,8 +369,8 @@ class ReadyList:
         lost: i64,
         disk_next: i64,
     ) -> None:
-        """Add entries that were read from disk. `size` is their messages' memory, and `lost` is the
-        number of further messages that were dropped or unreadable.
+        """Add entries that were read from disk. `size` is the memory used by their messages. `lost`
+        is the number of other on-disk messages that were dropped or could not be read.
         """
         self._entries.extend(entries)
         self._front_bytes += size
@@ -380,9 +382,7 @@ class ReadyList:
             self._end_paging()
 
     def recover(self, on_disk: i64, disk_next: i64) -> None:
-        """Start with `on_disk` messages that were recovered from segments. New messages follow
-        them.
-        """
+        """Initialize an empty list with `on_disk` messages that were recovered from segments."""
         assert self.count == 0, self.count
         self.count = on_disk
         self.on_disk = on_disk
@@ -390,7 +390,7 @@ class ReadyList:
         self._tail = []
         self.paged = True
 
-    def _split(self, keep: i64) -> None:
+    def _split_front_and_tail(self, keep: i64) -> None:
         """Split the list into a front of the oldest `keep` entries and a tail."""
         start = self._head + keep
         front = self._entries[self._head : start]
@@ -419,7 +419,7 @@ class ReadyList:
         self._tail = self._entries
         self._head = 0
         self._requeued = []
-        self._unsorted = []
+        self._unsorted_requeued = []
         self._requeued_bytes = 0
         self._front_bytes = 0
         self._tail_bytes = 0
@@ -430,11 +430,13 @@ class ReadyList:
         return entries
 
     def first(self, count: i64) -> list[QueueEntry]:
-        """Return, in index order, at least those of the first `count` entries that are in memory,
-        without removing them.
+        """Return the oldest in-memory entries in index order, without removing them.
+
+        The result includes every in-memory entry among the first `count` messages, and may include
+        later entries.
         """
         entries: list[QueueEntry] = []
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         if count < i64(len(self._requeued)):
             entries.extend(self._requeued[len(self._requeued) - count :])
@@ -448,7 +450,7 @@ class ReadyList:
 
     def entries(self) -> list[QueueEntry]:
         """Return all entries that are in memory, in index order, without removing them."""
-        if self._unsorted:
+        if self._unsorted_requeued:
             self._sort_requeued()
         entries = self._requeued[::-1]
         for entry in self._entries[self._head :]:
@@ -464,7 +466,7 @@ class ReadyList:
         return entries
 
 
-def _find(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
+def _find_position(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
     """Return the position of the entry with this index, searching from `start`, or -1 if there is
     none.
     """

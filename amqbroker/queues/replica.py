@@ -38,8 +38,8 @@ from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import Ranges, difference
 
 NO_INDEX: Final = 1 << 62
-# The fraction of the size limit that stays in the journal when a replica moves messages to
-# segments.
+# When a replica moves messages from the journal to segments, it keeps a quarter of its journal size
+# limit in the journal.
 KEEP_DIVISOR: Final = 4
 
 
@@ -63,12 +63,13 @@ class Replica(LogObserver):
         # The entries that are in the journal but not in a segment, by index.
         self.entries: dict[int, QueueEntry] = {}
         self.cost: i64 = 0
-        # While a mirror is catching up, it lacks only the messages between these two indexes.
+        # While a mirror is catching up, the messages that it lacks all lie between `caught_up_to`
+        # and `missing_until`.
         self.caught_up_to: i64 = -1
         self.missing_until: i64 = 0
-        # The index from which messages were dropped because earlier ones never arrived.
+        # The first index that this replica dropped because earlier messages never arrived.
         self.gap_at: i64 = NO_INDEX
-        # When its term began, this leader had no messages from this index on.
+        # The index at which this leader's messages ended when its term began.
         self.previous_term_end: i64 = NO_INDEX
         # Set only on the leader.
         self.replicator: Replicator | None = None
@@ -127,12 +128,13 @@ class Replica(LogObserver):
             line.settle(entry)
         parts = log.backlog.stored_ranges(first, last)
         if parts:
-            # Withdrawn messages must stay on disk as long as their deduplication ids do.
+            # Skip withdrawn messages, which must stay on disk until their deduplication ids are
+            # removed.
             log.settle_ranges(difference(parts, log.journal.replaced_in(line.id)))
 
     def withdraw(self, ranges: list[tuple[int, int]]) -> None:
-        """Remove the messages in these ranges that have deduplication ids, because their publishers
-        will resend them. Each message and its id are removed in one atomic batch.
+        """Remove each message in these index ranges that has a deduplication id, because its
+        publisher will resend it. The message and its id are removed in one atomic batch.
         """
         line = self.line
         log, cache = line.log, line.queue.deduplication
@@ -225,8 +227,8 @@ class Replica(LogObserver):
     # Paging.
 
     def move_to_segments(self, keep_bytes: i64) -> None:
-        """Move the oldest messages to segments with the next batch, until about `keep_bytes`
-        remain.
+        """Move the oldest messages from the journal to segments with the next batch, until about
+        `keep_bytes` remain in the journal.
         """
         line = self.line
         log = line.log
@@ -238,7 +240,8 @@ class Replica(LogObserver):
         if self.missing_until == 0:
             self._write_segments(log, entries, keep_bytes)
             return
-        # A segment must not span the missing messages, which could not be inserted later.
+        # A segment must not span the indexes of the missing messages, because those messages could
+        # not be inserted into it later.
         self._write_segments(
             log, [each for each in entries if each.index <= self.caught_up_to], keep_bytes
         )
@@ -276,8 +279,8 @@ class Replica(LogObserver):
     # Changes of role.
 
     def step_down(self, outstanding: list[QueueEntry]) -> None:
-        """Become a mirror: discard the ready list and all delivery state. `outstanding` lists the
-        entries that were outstanding.
+        """Become a mirror, discarding the ready list and all delivery state. `outstanding` lists
+        the line's unsettled entries that were not ready.
         """
         line = self.line
         log = line.log
@@ -333,10 +336,11 @@ class Replica(LogObserver):
         return outstanding
 
     def truncate_at_gap(self) -> None:
-        """Drop all messages after the gap, because the leader failed before filling it.
+        """Drop all messages that follow the range this mirror is missing, because the leader failed
+        before sending that range.
 
-        None of them was confirmed, and their publishers will resend them, starting with the missing
-        ones.
+        None of the dropped messages was confirmed. Their publishers will resend them, after the
+        missing messages.
         """
         if self.missing_until != 0:
             self.withdraw([(self.missing_until, self.line.next_index)])
@@ -357,8 +361,8 @@ class Replica(LogObserver):
         line.arrivals = Arrivals()
 
     def missed_ranges(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Return the parts of these ranges that an earlier leader accepted but this node never
-        received.
+        """Return the subranges of `ranges` whose messages an earlier leader accepted but this node
+        never received.
         """
         term_start = self.line.next_index >> TERM_BITS << TERM_BITS
         return [
@@ -368,8 +372,8 @@ class Replica(LogObserver):
         ]
 
     def may_have_missed(self, index: i64) -> bool:
-        """Return whether this index belongs to a term too old to tell whether this node received
-        the message.
+        """Return whether message `index` is from a term so old that this node cannot tell whether
+        it ever received the message.
         """
         return (
             self.previous_term_end != NO_INDEX
@@ -406,10 +410,10 @@ class Replica(LogObserver):
 
 
 def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:
-    """Make entries recovered from the journal ready. `entries` must be in index order.
+    """Add entries recovered from the journal to the ready list. `entries` must be in index order.
 
-    They may be interleaved with messages in segments or held by clients; `last_held` is the highest
-    index of the latter.
+    Their indexes may be interleaved with those of messages that are in segments or held by clients.
+    `last_held` is the highest index that a client holds.
     """
     log = line.log
     backlog = log.backlog if log is not None else None
@@ -440,7 +444,7 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
 
 
 def attach(line: Line, replicator: Replicator | None) -> Replica:
-    """Return the line's replica, creating it if necessary, and make it report changes to
+    """Return the line's replica, creating it if necessary. The replica will report its changes to
     `replicator`.
     """
     log = line.log

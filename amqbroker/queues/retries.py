@@ -33,21 +33,22 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.timers import Timer
 
-# The maximum number of messages made ready at once, and the pause before the next batch.
+# The maximum number of delayed messages that are made ready in one batch.
 REQUEUE_BATCH_SIZE: Final = 2048
+# The pause between two such batches.
 PAUSE_S: Final = 0.001
 MICROSECONDS: Final = 1_000_000
-# The requeue counts at which two backoffs are compared. An exponential backoff reaches its maximum
-# by 64, and a linear one by the last value.
+# Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
+# its maximum delay within 64 requeues, and a linear one within 2**40.
 COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
 
 
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
-    """Persist the delivery counts of requeued entries, and return those that can be redelivered
-    immediately.
+    """Persist the delivery counts of requeued entries, and return the entries that can be
+    redelivered immediately.
 
-    The others have exceeded the delivery limit and are discarded, or are delayed. `failed` is as
-    for `Queue.requeue`.
+    Entries over the delivery limit are discarded, and entries subject to a backoff are delayed.
+    `failed` is true if the client failed to process the messages or disconnected.
     """
     limit = queue.rules.delivery_limit
     within_limit: list[QueueEntry] = []
@@ -100,7 +101,7 @@ def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
 
 
 def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
-    """Put a message back among the delayed ones, with its original due time."""
+    """Delay a message again until `due_at`, the time at which it was originally due."""
     retries = queue.retries or Retries(queue)
     retries.add(entry, due_at)
     retries.update_timer()
@@ -136,7 +137,9 @@ class Retries(WaitingMessages):
         return float(entry.delivery_tag) / MICROSECONDS - self._clock_offset_s
 
     def update_timer(self, not_before: float = 0.0) -> None:
-        """Set the timer for the next due message, or detach from the queue if there is none."""
+        """Set the timer for the next due message. If no delayed messages remain, remove this object
+        from its queue.
+        """
         queue = self._queue
         timer = self._timer
         self.check_full()
@@ -215,8 +218,8 @@ class Retries(WaitingMessages):
         self.update_timer()
 
     def take_by_index(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Remove and return the delayed message with this index, if any. It keeps its group
-        slot.
+        """Remove and return the delayed message with this index, if any. The message still counts
+        against its group's in-flight limit.
         """
         entry = self.entries.first_from(line_id, index)
         if entry is None or entry.queue_id != line_id or entry.index != index:

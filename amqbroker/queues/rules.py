@@ -26,7 +26,8 @@ DROP_HEAD: Final = 0
 REJECT_PUBLISH: Final = 1
 REJECT_PUBLISH_DLX: Final = 2
 
-# Both the argument that names the deduplication header, and that header's default name.
+# This name has two uses: it is the queue argument that selects the deduplication header, and the
+# default for that header.
 DEDUPLICATION_HEADER: Final = "x-deduplication-header"
 
 _OVERFLOWS: Final = {
@@ -95,12 +96,13 @@ class Rules:
             # As in RabbitMQ, quorum queues accept this value but do not implement it.
             self.overflow = DROP_HEAD
         self.group_header = options.string("group-header") or ""
-        # Without the argument the limit is 1, and a policy must not raise it.
+        # Without `x-group-limit` the limit is 1, and a policy must not raise it.
         self.group_limit: i64 = (
             max(options.number("group-limit"), 1) if GROUP_LIMIT in arguments else 1
         )
         if self.group_header and self.overflow == DROP_HEAD:
-            # Overrides policies too: a dropped message would leave a gap in its group.
+            # Dropping a message would leave a gap in its group, so `drop-head` is ignored even if a
+            # policy sets it.
             self.overflow = REJECT_PUBLISH
         self.dead_letter_exchange = options.string("dead-letter-exchange")
         self.dead_letter_key = options.string("dead-letter-routing-key")
@@ -125,8 +127,9 @@ class Rules:
         return self.max_length != NO_LIMIT or self.max_length_bytes != NO_LIMIT
 
     def needs_message_checks(self) -> bool:
-        """Return whether each published message needs a check: for a TTL, a length limit, its
-        group, or deduplication."""
+        """Return whether each published message must be checked because of a TTL, a length limit,
+        message groups or deduplication.
+        """
         return (
             self.deduplication_header is not None
             or self.group_header != ""

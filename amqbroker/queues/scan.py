@@ -29,11 +29,14 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# The results of one step of a scan. FOUND: `current` is the next message. AGAIN: some work was
-# done; call again. HEAD: wait until `is_head_known`. READING: wait while `is_reading`.
+# The results of `QueueScan.step`.
+# The scan has reached a message, which is in `QueueScan.current`.
 FOUND: Final = 0
+# The scan has made progress without reaching a message. Call `step` again.
 AGAIN: Final = 1
+# The first ready message is on disk or uncommitted. Wait until `is_head_known` is true.
 HEAD: Final = 2
+# A message body is being read from disk. Wait until `is_reading` is false.
 READING: Final = 3
 END: Final = 4
 
@@ -51,7 +54,7 @@ class ScannedMessage:
         self.message = message
         self.state = state
         self.is_new = is_new
-        # The due time of a delayed message that was taken.
+        # If a delayed message was taken, the time at which its delay would have ended.
         self.due_at = 0.0
 
 
@@ -64,16 +67,18 @@ class QueueScan(ReadHandler):
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         # The index at which the scan ends, by line id.
-        self._ends: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
-        # The next position to examine, and the farthest position reached so far.
+        self._end_indexes: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
+        # The line id and index of the next message to examine.
         self._line_id: i64 = queue.lines()[0].id
         self._index: i64 = 0
+        # The farthest line id and index that the scan has reached.
         self._farthest_line_id: i64 = self._line_id
         self._farthest_index: i64 = 0
-        self._evicted = EvictedMessages()
-        # The entry whose body is being read, and the last one for which that failed.
-        self._reading: QueueEntry | None = None
-        self._failed: QueueEntry | None = None
+        self._evicted_reader = EvictedMessages()
+        # The entry whose body is being read from disk.
+        self._reading_entry: QueueEntry | None = None
+        # The last entry whose body could not be read.
+        self._unreadable_entry: QueueEntry | None = None
         self.current: ScannedMessage | None = None
         self.unreadable = 0
 
@@ -87,7 +92,10 @@ class QueueScan(ReadHandler):
             return AGAIN
         if self._awaits_commit():
             return HEAD
-        blocked, delayed = self._next_of(queue.groups), self._next_of(queue.retries)
+        blocked, delayed = (
+            self._next_waiting_entry(queue.groups),
+            self._next_waiting_entry(queue.retries),
+        )
         waiting, state = blocked, BLOCKED
         if delayed is not None and (
             blocked is None or precedes(delayed, blocked.queue_id, blocked.index)
@@ -101,15 +109,13 @@ class QueueScan(ReadHandler):
         if not line.is_loaded():
             return HEAD
         entry = line.ready.head()
-        if self._is_too_new(entry) or precedes(entry, self._line_id, self._index):
+        if self._arrived_after_start(entry) or precedes(entry, self._line_id, self._index):
             skip(queue, line.ready.take())
             return AGAIN
         return self._set_found(entry, entry.message, READY)
 
     def take(self, scanned: ScannedMessage) -> None:
-        """Remove the current message from the queue's waiting messages, and count it as
-        unacknowledged.
-        """
+        """Take the current message out of the queue, and count it as unacknowledged."""
         queue, entry = self._queue, scanned.entry
         if scanned.state == DELAYED:
             assert queue.retries is not None, queue.name
@@ -134,8 +140,8 @@ class QueueScan(ReadHandler):
             skip(self._queue, scanned.entry.line.ready.take())
 
     def put_back(self, taken: list[ScannedMessage]) -> None:
-        """Put taken messages back, and rewind the scan to visit them again. The caller must already
-        have stopped counting them as unacknowledged.
+        """Return taken messages to the queue, and rewind the scan to visit them again. The caller
+        must already have removed them from the unacknowledged count.
         """
         ready: list[QueueEntry] = []
         for scanned in taken:
@@ -152,7 +158,7 @@ class QueueScan(ReadHandler):
     def end(self) -> None:
         """Return the skipped messages to the ready list."""
         queue = self._queue
-        self._reading = None
+        self._reading_entry = None
         if queue.skipped is not None:
             queue.put_back(queue.skipped.take_all())
             queue.wake()
@@ -163,32 +169,35 @@ class QueueScan(ReadHandler):
 
     def is_reading(self) -> bool:
         """Return whether the body of a blocked or delayed message is being read from disk."""
-        return self._reading is not None
+        return self._reading_entry is not None
 
     def _awaits_commit(self) -> bool:
         watermark = self._queue.watermark
         if watermark is None or not watermark.is_pending():
             return False
         lines = self._queue.lines()
-        return any(line.uncommitted_from < self._ends.get(line.id, 0) for line in lines)
+        return any(line.uncommitted_from < self._end_indexes.get(line.id, 0) for line in lines)
 
-    def _is_too_new(self, entry: QueueEntry) -> bool:
-        return entry.index >= self._ends.get(entry.queue_id, 0)
+    def _arrived_after_start(self, entry: QueueEntry) -> bool:
+        return entry.index >= self._end_indexes.get(entry.queue_id, 0)
 
     def _has_more_ready(self) -> bool:
         """Return whether any ready list has messages from before the scan began."""
         for line in self._queue.lines():
-            # Called for its side effect: it updates the first index on disk.
+            # Called only for its side effect of updating the line's first on-disk index.
             line.is_loaded()
-            if line.first_index() < self._ends.get(line.id, 0) and not line.is_head_uncommitted():
+            if (
+                line.first_index() < self._end_indexes.get(line.id, 0)
+                and not line.is_head_uncommitted()
+            ):
                 return True
         return False
 
-    def _next_of(self, waiting: WaitingMessages | None) -> QueueEntry | None:
+    def _next_waiting_entry(self, waiting: WaitingMessages | None) -> QueueEntry | None:
         if waiting is None:
             return None
         entry = waiting.entries.first_from(self._line_id, self._index)
-        while entry is not None and self._is_too_new(entry):
+        while entry is not None and self._arrived_after_start(entry):
             entry = waiting.entries.first_from(entry.queue_id - 1, 0)
         return entry
 
@@ -209,10 +218,14 @@ class QueueScan(ReadHandler):
     def _visit_waiting(self, entry: QueueEntry, state: str) -> int:
         if not entry.message.is_evicted():
             return self._set_found(entry, entry.message, state)
-        message = self._evicted.find(entry.line, entry.index)
+        message = self._evicted_reader.find(entry.line, entry.index)
         if message is not None:
             return self._set_found(entry, message, state)
-        piece = None if entry is self._failed else self._evicted.next_piece(entry.line, entry.index)
+        piece = (
+            None
+            if entry is self._unreadable_entry
+            else self._evicted_reader.next_piece(entry.line, entry.index)
+        )
         if piece is None:
             if self._advance_past(entry):
                 self.unreadable += 1
@@ -220,18 +233,18 @@ class QueueScan(ReadHandler):
         request = ReadRequest(entry.line, piece)
         request.reader = self
         entry.line.memory.reads.append(request)
-        self._reading = entry
+        self._reading_entry = entry
         return READING
 
     def should_retry(self, request: ReadRequest) -> bool:
         """Return whether the message being read is still blocked or delayed."""
-        return self._reading is not None and self._reading.outstanding
+        return self._reading_entry is not None and self._reading_entry.outstanding
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
         """Handle the completed read, so that the scan can continue."""
         if data is None:
-            self._failed = self._reading
+            self._unreadable_entry = self._reading_entry
         else:
-            self._evicted.piece_read(data)
-        self._reading = None
+            self._evicted_reader.piece_read(data)
+        self._reading_entry = None
         self._queue.wake()

@@ -23,8 +23,9 @@ HISTORY_MAX: Final = 1000
 class Settings:
     """The current settings of a queue.
 
-    A redeclaration may use the current `arguments`, the originally `declared` ones (None if they
-    are the same), or any in `history`.
+    `arguments` are in effect now. `declared` holds the arguments of the original declaration, or
+    None if they are unchanged. `history` holds the other earlier versions. A redeclaration may
+    match any of these.
     """
 
     __slots__ = ("arguments", "declared", "history", "is_paused")
@@ -66,16 +67,19 @@ class Settings:
         )
 
     def table(self) -> Table:
-        """Encode the settings for the queue's definition. The field `needs` is the oldest release
-        that supports them all.
+        """Encode the settings for storage in the queue's definition. The field `needs` is the
+        oldest release that supports all the settings.
         """
         releases = [release_for_argument(key, value) for key, value in self.arguments.items()]
         needs = max(releases, default=0)
-        is_changed = self.declared is not None and _supported_by(0, self.declared) != self.arguments
+        is_changed = (
+            self.declared is not None
+            and _arguments_supported_by(0, self.declared) != self.arguments
+        )
         if self.is_paused or is_changed:
             needs = max(needs, FIRST_RELEASE)
-        # The history does not raise `needs`: a node that ignores it merely rejects more
-        # redeclarations.
+        # The history does not affect the required release. An older node that ignores the history
+        # merely rejects more redeclarations.
         history: Table = {"history": list(self.history)} if self.history else {}
         if needs == 0:
             stored = self.arguments if self.declared is None else self.declared
@@ -93,7 +97,7 @@ def read_settings(table: Table) -> Settings:
     arguments, declared, release = table["arguments"], table.get("declared"), table.get("needs", 0)
     assert isinstance(arguments, dict), arguments
     assert isinstance(release, int), release
-    supported = _supported_by(release, arguments)
+    supported = _arguments_supported_by(release, arguments)
     if len(supported) < len(arguments) and not isinstance(declared, dict):
         declared = arguments
     history = table.get("history", [])
@@ -106,7 +110,7 @@ def read_settings(table: Table) -> Settings:
     )
 
 
-def _supported_by(release: int, arguments: Table) -> Table:
+def _arguments_supported_by(release: int, arguments: Table) -> Table:
     """Return the arguments that this release supports."""
     return {
         key: value

@@ -34,7 +34,9 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
 
 @final
 class Skipped(WaitingMessages):
-    """The skipped messages of one queue. `queue.skipped` is None while there are none."""
+    """The ready messages of one queue that a move has examined and left. `queue.skipped` is None
+    while there are no such messages.
+    """
 
     __slots__ = ("_queue",)
 
@@ -43,8 +45,8 @@ class Skipped(WaitingMessages):
         self._queue = queue
 
     def restore_head(self) -> bool:
-        """Restore a batch of skipped messages if they precede the ready list. Return whether any
-        were restored.
+        """Move a batch of skipped messages back to the ready list if they are next in delivery
+        order. Return whether any were moved.
         """
         first = self.entries.first()
         assert first is not None, self._queue.name

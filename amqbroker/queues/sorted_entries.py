@@ -14,15 +14,17 @@ from amqbroker.queues.entry import QueueEntry
 
 CHUNK_MAX: Final = 512
 
-# Sort orders. The first is delivery order: by descending priority, then by index. It also breaks
-# ties in the other two.
+# Sort orders. Delivery order is by descending priority, then by index. Entries with an equal expiry
+# time or tag are also sorted in delivery order.
 BY_DELIVERY_ORDER: Final = 0
 BY_EXPIRY: Final = 1
 BY_TAG: Final = 2
 
 
 def precedes(entry: QueueEntry, line_id: i64, index: i64) -> bool:
-    """Return whether an entry is delivered before the one with this line id and index."""
+    """Return whether `entry` comes before the message with this line id and index in delivery
+    order.
+    """
     return entry.queue_id > line_id or (entry.queue_id == line_id and entry.index < index)
 
 
@@ -41,10 +43,10 @@ class SortedEntries:
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
-        """Insert an entry after any with an equal sort key."""
+        """Insert an entry, after any existing entries with the same sort key."""
         self.count += 1
         chunks = self._chunks
-        rank = self._rank(entry)
+        rank = self._primary_key(entry)
         line_id, next_index = entry.queue_id, entry.index + 1
         if not chunks or self._is_before(chunks[-1][-1], rank, line_id, next_index):
             if chunks and len(chunks[-1]) < CHUNK_MAX:
@@ -65,7 +67,7 @@ class SortedEntries:
         chunk_index: i64 = 0
         position: i64 = 0
         if chunks[0][0] is not entry:
-            rank = self._rank(entry)
+            rank = self._primary_key(entry)
             chunk_index = self._find_chunk(rank, entry.queue_id, entry.index)
             position = self._find_position(chunks[chunk_index], rank, entry.queue_id, entry.index)
             # Refused publishes that are dead-lettered can share an index, so compare by identity.
@@ -106,13 +108,13 @@ class SortedEntries:
         """Return all entries in order."""
         return self.first_n(self.count)
 
-    def _rank(self, entry: QueueEntry) -> i64:
+    def _primary_key(self, entry: QueueEntry) -> i64:
         if self._order == BY_DELIVERY_ORDER:
             return 0
         return entry.expires_at if self._order == BY_EXPIRY else entry.delivery_tag
 
     def _is_before(self, entry: QueueEntry, rank: i64, line_id: i64, index: i64) -> bool:
-        entry_rank = self._rank(entry)
+        entry_rank = self._primary_key(entry)
         return entry_rank < rank or (entry_rank == rank and precedes(entry, line_id, index))
 
     def _find_chunk(self, rank: i64, line_id: i64, index: i64) -> i64:

@@ -1,5 +1,6 @@
-"""The names of the message states (states.py), separate so that the CLI need not import the
-broker.
+"""The names of the message states (states.py).
+
+They have their own module so that the CLI can use them without importing the broker.
 """
 
 from __future__ import annotations

@@ -70,10 +70,11 @@ def oldest_age_s(queue: Queue, state: str) -> float:
 
 
 def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntry]:
-    """Return the first entries in this state, in delivery order. Their bodies may be paged out.
+    """Return up to `count_max` entries in this state, in delivery order. Their bodies may be paged
+    out.
 
-    For the ready state this returns only the entries that a move has skipped; the others are in the
-    lines' ready lists.
+    For the ready state, only entries that a move has skipped are returned. Other ready entries must
+    be read from the lines' ready lists.
     """
     if state == UNACKNOWLEDGED:
         holders = queue.turn.holders() if queue.unacked_count > 0 else []
@@ -97,7 +98,7 @@ def sample_ages(line: Line, oldest_unacked: i64) -> None:
     """Record an arrival-time checkpoint for a line. `oldest_unacked` is the lowest index of its
     unacknowledged messages, or ALL if there are none.
     """
-    # If nothing is unacknowledged, the first ready message will be the next to become so.
+    # If no message is unacknowledged, use the first ready message, which will be delivered next.
     line.oldest_unacked = line.first_index() if oldest_unacked == ALL else oldest_unacked
     oldest = line.next_index
     for state in STATES:
@@ -106,7 +107,9 @@ def sample_ages(line: Line, oldest_unacked: i64) -> None:
 
 
 def _oldest_index(line: Line, state: str) -> i64:
-    """Return the lowest index of a line in this state, or the next index if there is none."""
+    """Return the lowest index among the line's messages in this state, or `line.next_index` if
+    there are none.
+    """
     if state == UNACKNOWLEDGED:
         return line.oldest_unacked if line.queue.unacked_count > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
@@ -141,15 +144,15 @@ def _delivery_order(entry: QueueEntry) -> tuple[int, int]:
 
 
 def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
-    """Return the keys of the groups with the most blocked messages, each with its count, largest
+    """Return the key and the blocked-message count of up to `count_max` groups, highest count
     first.
     """
     return [] if queue.groups is None else queue.groups.largest(count_max)
 
 
 def retry_now(queue: Queue) -> int:
-    """End all retry delays, and return the number of messages affected. The first batch becomes
-    ready immediately; thousands of messages take a few turns.
+    """End all retry delays, and return the number of messages affected. One batch of messages
+    becomes ready immediately, and any others follow in the next few turns.
     """
     count = int(queue.retrying_count())
     retries = queue.retries

@@ -35,16 +35,16 @@ if TYPE_CHECKING:
     from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
 
-# The work budget of a turn, applied separately to input and to deliveries. It amounts to a few
-# milliseconds.
+# The work budget of a turn, equivalent to a few milliseconds. Input processing and deliveries each
+# get this budget.
 WORK_PER_TURN: Final = 8_192
-# One connection may use this fraction of the budget, which covers one socket read of small messages
-# for a single queue.
+# One connection may use a quarter of a turn's work budget. That is enough for one socket read of
+# small messages that go to a single queue.
 CONNECTION_SHARE_DIVISOR: Final = 4
 # Once a turn has used this multiple of its budget, further input waits for the next turn.
 OVERRUN_FACTOR: Final = 2
-# The maximum number of blocked, or of delayed, messages in one queue. Their entries take 160 MB,
-# excluding bodies.
+# The limit on a queue's blocked messages, and separately on its delayed messages. This many entries
+# use 160 MB, excluding bodies.
 WAITING_PER_QUEUE_MAX: Final = 1_000_000
 
 
@@ -52,7 +52,9 @@ class Forwarder:
     """The interface for forwarding messages to queues that another node leads."""
 
     def forward(self, queue: Queue, message: Message) -> i64:
-        """Forward a message to the queue's leader. The result is as for `Queue.enqueue`."""
+        """Forward a message to the queue's leader. The return value is the same as for
+        `Queue.enqueue`.
+        """
         raise NotImplementedError
 
     def queue_deleted(self, queue: Queue) -> None:
@@ -83,8 +85,8 @@ class Turn:
         self.queues: list[Queue] = []
         # A counter that increases whenever a queue delivers, used to serve queues fairly.
         self.served: i64 = 0
-        # The last time publishers outpaced active consumers: all were at their limits and a long
-        # backlog remained.
+        # The last time that publishers outpaced consumers, meaning that a queue still had a long
+        # backlog after all its consumers were busy.
         self.outpaced_at = -1.0
         # Discarded messages that are waiting to be routed to a dead-letter exchange.
         self.discards: list[Discard] = []
@@ -95,13 +97,13 @@ class Turn:
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
-        # The message being enqueued may be a duplicate: it is a dead letter from a replicated
-        # queue.
+        # Whether the message being enqueued may be a duplicate, because it is a dead letter from a
+        # replicated queue.
         self.may_be_duplicate = False
-        # A full queue may refuse the message being enqueued, although there is no publisher to
-        # notify.
+        # Whether a full queue may refuse the message being enqueued, even though no publisher can
+        # be notified.
         self.may_be_refused = False
-        # The length limits have already been checked for the message being enqueued.
+        # Whether the length limits have already been checked for the message being enqueued.
         self.limits_checked = False
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
@@ -109,12 +111,15 @@ class Turn:
         self.uncommitted: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
         self.stalled: dict[int, Queue] = {}
-        # The delayed, blocked and skipped messages of each queue that has any, by queue id.
+        # The messages that wait for a delayed retry, by queue id.
         self.retries: dict[int, Retries] = {}
+        # The message groups of each queue that has blocked messages, by queue id.
         self.blocked_groups: dict[int, MessageGroups] = {}
+        # The messages that a move has examined and left in their queue, by queue id.
         self.skipped: dict[int, Skipped] = {}
-        # The limits on delayed and blocked messages: per queue, and for the whole node.
+        # The limit on a single queue's delayed messages, and separately on its blocked messages.
         self.waiting_per_queue_max: i64 = WAITING_PER_QUEUE_MAX
+        # The node-wide limits on delayed and on blocked messages.
         self.delayed_quota = Quota()
         self.blocked_quota = Quota()
         # Returns every object that holds messages outside the ready lists.
@@ -123,15 +128,17 @@ class Turn:
         # The number and time of the latest statistics sample (traffic.py).
         self.sample_number: i64 = 0
         self.sampled_at = 0.0
-        # The node's per-minute statistics, and the number of the latest minute.
+        # The node's statistics, sampled once a minute.
         self.minute_history = History()
+        # The number of the latest per-minute sample.
         self.minute: i64 = 0
         self.queueing_latency = WaitHistogram()
         # The number of messages lost because they could not be read from disk.
         self.messages_lost = 0
-        # The work done in this turn (commands, entries created and settled, queues served), and its
-        # budget, which applies separately to input and to deliveries.
+        # The units of work done in this turn: commands, entries created or settled, and queues
+        # served.
         self.work: i64 = 0
+        # The work budget of a turn. Input processing and deliveries each get this budget.
         self.work_max: i64 = WORK_PER_TURN
         # Returns the Unix time in seconds. If it is None, the monotonic time is used instead.
         self.clock: Callable[[], float] | None = None

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 # The default number of replicas of a quorum queue.
 QUORUM_REPLICAS: Final = 3
 
-# Strategies for choosing the first leader of a queue, under the names of `queue-master-locator`.
+# Strategies for choosing a queue's first leader. The strings are values of `queue-master-locator`.
 CLIENT_LOCAL: Final = "client-local"
 FEWEST_LEADERS: Final = "min-masters"
 RANDOM: Final = "random"
@@ -60,24 +60,27 @@ class QueueType:
         self.policy_target = policy_target
         # The accepted queue arguments, in the order in which a redeclaration compares them.
         self.arguments = arguments
-        # A policy with any other known key does not match queues of this type.
+        # The supported policy keys. A policy that has a known key outside this set does not match
+        # queues of this type.
         self.policy_keys = frozenset(policy_keys)
         self.consumer_arguments = consumer_arguments
-        # Queues must be durable and named by the client, and cannot be exclusive or auto-delete.
+        # Whether queues must be durable, client-named, non-exclusive and not auto-delete.
         self.is_permanent = is_permanent
-        # `change_queue` can convert a queue in place between two types that both have this set.
+        # Whether `change_queue` can convert a queue to or from this type. Both types must allow it.
         self.is_convertible = is_convertible
-        # Transient messages are written to disk like persistent ones.
+        # Whether transient messages are written to disk like persistent ones.
         self.stores_transient = stores_transient
-        # Redeliveries carry `x-delivery-count` even without a delivery limit.
+        # Whether redeliveries carry `x-delivery-count` even without a delivery limit.
         self.counts_deliveries = counts_deliveries
-        # A replicated queue delivers a message only once its in-sync replicas have stored it.
+        # Whether a replicated queue delivers a message only once its in-sync replicas have stored
+        # it.
         self.delivers_after_commit = delivers_after_commit
-        # The overflow mode `reject-publish-dlx` is implemented. Otherwise it acts as `drop-head`.
+        # If False, the overflow mode `reject-publish-dlx` behaves like `drop-head`.
         self.supports_reject_publish_dlx = supports_reject_publish_dlx
-        # A policy overrides the argument for options whose merge rule is POLICY_IF_QUORUM.
+        # Whether a policy overrides the argument for options with the merge rule POLICY_IF_QUORUM.
         self.prefers_policy = prefers_policy
-        # Listings show the replicas as a leader and members, instead of a master and mirrors.
+        # Whether listings show the replicas as a leader and members, instead of a master and
+        # mirrors.
         self.has_members = has_members
 
     def create_queue(
@@ -90,9 +93,10 @@ class QueueType:
         owner: int,
         arguments: Table,
     ) -> Queue:
-        """Create the object for a queue that is declared, recovered or learned from another node.
+        """Create the `Queue` object for a queue that is declared, recovered or received from
+        another node.
 
-        A type with state of its own overrides this method to attach its component.
+        A queue type that needs extra per-queue state overrides this method to attach that state.
         """
         # Imported here because queue.py depends on this module.
         from amqbroker.queues.queue import Queue
@@ -137,9 +141,9 @@ class _QuorumType(QueueType):
         return CLIENT_LOCAL if value in (None, CLIENT_LOCAL) else FEWEST_LEADERS
 
 
-# RabbitMQ compares these arguments of a quorum queue first, in this order, which decides the error
-# for a redeclaration with several differences. All others follow in the order of the table.
-_QUORUM_ORDER: Final = (
+# On redeclaration of a quorum queue, RabbitMQ compares these arguments first, in this order, and
+# reports the first difference. Other arguments follow in the order of queue_options.py.
+_QUORUM_COMPARISON_ORDER: Final = (
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-dead-letter-strategy",
@@ -168,7 +172,9 @@ CLASSIC_TYPE: Final = QueueType(
 QUORUM_TYPE: Final[QueueType] = _QuorumType(
     queue_options.QUORUM,
     policy_target="quorum_queues",
-    arguments=tuple(dict.fromkeys([*_QUORUM_ORDER, *arguments_for(queue_options.QUORUM)])),
+    arguments=tuple(
+        dict.fromkeys([*_QUORUM_COMPARISON_ORDER, *arguments_for(queue_options.QUORUM)])
+    ),
     policy_keys=policy_keys_for(queue_options.QUORUM),
     consumer_arguments=("x-credit", "x-priority"),
     is_permanent=True,

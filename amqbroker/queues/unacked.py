@@ -49,7 +49,9 @@ class ExternalHolder(Holder):
     """
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
-        """Give up and return the entries held from a queue, because another node now leads it."""
+        """Release and return the entries held from `queue`, because another node now leads that
+        queue.
+        """
         raise NotImplementedError
 
 
@@ -57,13 +59,13 @@ class ExternalHolder(Holder):
 class Unacked:
     """The unacknowledged deliveries of one channel."""
 
-    __slots__ = ("_entries", "_first_loaded", "_head", "count")
+    __slots__ = ("_entries", "_first_loaded_position", "_head", "count")
 
     def __init__(self) -> None:
         self._entries: list[QueueEntry] = []
         self._head: i64 = 0
         # All entries before this position are paged out or settled.
-        self._first_loaded: i64 = 0
+        self._first_loaded_position: i64 = 0
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
@@ -74,7 +76,7 @@ class Unacked:
 
     def take(self, delivery_tag: i64) -> QueueEntry | None:
         """Remove and return the delivery with this tag; None if it is not outstanding."""
-        position = self._find(delivery_tag)
+        position = self._find_position(delivery_tag)
         if position < 0:
             return None
         entry = self._entries[position]
@@ -91,14 +93,14 @@ class Unacked:
         """Remove and return all deliveries up to and including this tag, oldest first. Return None
         if the tag is not outstanding.
         """
-        position = self._find(delivery_tag)
+        position = self._find_position(delivery_tag)
         if position < 0:
             return None
         return self._take_range(position + 1)
 
     def take_below(self, delivery_tag: i64) -> list[QueueEntry]:
-        """Remove and return all deliveries with a smaller tag. The tag itself need not be
-        outstanding.
+        """Remove and return all deliveries whose tags are below `delivery_tag`, which need not be
+        outstanding itself.
         """
         end = self._head
         while end < len(self._entries) and self._entries[end].delivery_tag < delivery_tag:
@@ -110,12 +112,11 @@ class Unacked:
         return self._take_range(min(self._head + count, len(self._entries)))
 
     def take_batch_before(self, delivery_tag: i64, count: i64) -> list[QueueEntry]:
-        """Remove and return a batch of up to `count` deliveries that precede this tag, oldest
-        first.
+        """Remove and return up to `count` of the oldest deliveries that precede `delivery_tag`.
 
-        Return an empty list if the deliveries up to the tag fit in a single batch.
+        Return an empty list if at most `count` deliveries remain up to and including that tag.
         """
-        if self.count <= count or self._find(delivery_tag) < self._head + count:
+        if self.count <= count or self._find_position(delivery_tag) < self._head + count:
             return []
         return self.take_first(count)
 
@@ -141,16 +142,16 @@ class Unacked:
     def loaded(self) -> list[QueueEntry]:
         """Return the outstanding entries whose messages are in memory, oldest first.
 
-        A leading run of paged-out entries is scanned only once.
+        Later calls skip the paged-out entries at the start of the list without scanning them again.
         """
-        position = max(self._first_loaded, self._head)
+        position = max(self._first_loaded_position, self._head)
         size: i64 = len(self._entries)
         while position < size:
             entry = self._entries[position]
             if entry.outstanding and not entry.message.is_evicted():
                 break
             position += 1
-        self._first_loaded = position
+        self._first_loaded_position = position
         return [
             entry
             for entry in self._entries[position:]
@@ -166,7 +167,7 @@ class Unacked:
             if entry.outstanding:
                 self._entries[position] = entries.get(entry.delivery_tag, entry)
             position += 1
-        self._first_loaded = 0
+        self._first_loaded_position = 0
 
     def restore(self, entries: list[QueueEntry]) -> None:
         """Make entries outstanding again after a transaction is rolled back."""
@@ -176,7 +177,7 @@ class Unacked:
             entry.outstanding = True
         self._entries = merged
         self._head = 0
-        self._first_loaded = 0
+        self._first_loaded_position = 0
         self.count = len(merged)
 
     def _take_range(self, end: i64) -> list[QueueEntry]:
@@ -193,7 +194,7 @@ class Unacked:
         self._compact()
         return taken
 
-    def _find(self, delivery_tag: i64) -> i64:
+    def _find_position(self, delivery_tag: i64) -> i64:
         """Return the position of the outstanding delivery with this tag, or -1 if there is none."""
         low = self._head
         high: i64 = i64(len(self._entries)) - 1
@@ -219,14 +220,14 @@ class Unacked:
             if size > 0:
                 self._entries = []
                 self._head = 0
-                self._first_loaded = 0
+                self._first_loaded_position = 0
             return
         while not self._entries[self._head].outstanding:
             self._head += 1
         if size > COMPACT_MIN and self.count * 2 < size:
             self._entries = self.entries()
             self._head = 0
-            self._first_loaded = 0
+            self._first_loaded_position = 0
 
 
 def make_hole(taken: QueueEntry) -> QueueEntry:
@@ -244,7 +245,7 @@ def delivery_tag_of(entry: QueueEntry) -> int:
 def clear_global_prefetch_flags(entries: list[QueueEntry]) -> i64:
     """Clear the entries' `counts_in_global_prefetch` flags, and return how many were set.
 
-    The caller must release that many from the channel's global prefetch count.
+    The caller must subtract the result from the channel's global prefetch count.
     """
     counted: i64 = 0
     for entry in entries:

@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 # The memory used by a waiting message whose body is paged out.
 WAITING_BYTES: Final = 200
-# Blocked messages and delayed messages may each use this fraction of the memory watermark.
+# Blocked messages may use a quarter of the memory watermark, and so may delayed messages.
 WATERMARK_DIVISOR: Final = 4
-# A fifth of a quota is reserved for queues with fewer waiting messages than this, so that one long
-# backlog does not stop all other queues.
+# Queues with fewer waiting messages than this may use the reserved share of a quota.
 SMALL_BACKLOG_MAX: Final = 1024
+# A fifth of each quota is reserved, so that one long backlog does not stop all other queues.
 RESERVE_DIVISOR: Final = 5
-# Queues that hit the quota resume when this fraction of it has been freed.
+# Queues that have hit a quota resume when 1/64 of the quota has been freed.
 RESUME_DIVISOR: Final = 64
 UNLIMITED: Final = 1 << 60
 
@@ -74,14 +74,15 @@ class WaitingMessages(Holder):
 
 @final
 class Quota:
-    """A node-wide count and limit of the messages in one waiting state."""
+    """The node-wide count of either blocked or delayed messages, and the limit on that count."""
 
     def __init__(self) -> None:
         self.count: i64 = 0
         self.count_max: i64 = UNLIMITED
-        # The queues that hit the limit, by id, and the count at which they resume.
-        self._stopped: dict[int, Queue] = {}
-        self._resume_at: i64 = 0
+        # The queues that have hit the limit, by id.
+        self._stopped_queues: dict[int, Queue] = {}
+        # The stopped queues resume when `count` falls to this value.
+        self._resume_count: i64 = 0
 
     def limit_to(self, watermark_bytes: int) -> None:
         """Derive the limit from the node's memory watermark."""
@@ -89,9 +90,9 @@ class Quota:
         self._resume()
 
     def allows(self, queue: Queue, queue_count: i64) -> bool:
-        """Return whether a queue with `queue_count` messages in this state may add another.
+        """Return whether a queue that has `queue_count` messages under this quota may add another.
 
-        If the node-wide limit is the obstacle, the queue is woken when capacity is freed.
+        A queue that is refused because of the node-wide limit is woken when capacity is freed.
         """
         if queue_count >= queue.turn.waiting_per_queue_max:
             return False
@@ -100,21 +101,23 @@ class Quota:
             limit -= limit // RESERVE_DIVISOR
         if self.count < limit:
             return True
-        if not self._stopped:
-            self._resume_at = 0
-        self._resume_at = max(self._resume_at, limit - 1 - limit // RESUME_DIVISOR)
-        self._stopped[queue.id] = queue
+        if not self._stopped_queues:
+            self._resume_count = 0
+        self._resume_count = max(self._resume_count, limit - 1 - limit // RESUME_DIVISOR)
+        self._stopped_queues[queue.id] = queue
         return False
 
     def release(self, count: i64) -> None:
-        """Record that `count` messages have left the state."""
+        """Subtract `count` messages from the quota's usage, and wake stopped queues if enough is
+        free.
+        """
         self.count -= count
-        if self._stopped and self.count <= self._resume_at:
+        if self._stopped_queues and self.count <= self._resume_count:
             self._resume()
 
     def _resume(self) -> None:
-        stopped = self._stopped
-        self._stopped = {}
+        stopped = self._stopped_queues
+        self._stopped_queues = {}
         for queue in stopped.values():
             if not queue.deleted:
                 queue.wake()

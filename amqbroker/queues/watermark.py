@@ -54,7 +54,7 @@ def update_watermark(queue: Queue) -> None:
 
 
 def advance_watermarks(turn: Turn) -> None:
-    """Release the messages that have been committed since the last call."""
+    """Make the messages that have been committed since the last call available for delivery."""
     watermarks = turn.uncommitted
     turn.uncommitted = []
     for watermark in watermarks:
@@ -83,10 +83,10 @@ class Watermark:
     __slots__ = (
         "_is_scheduled",
         "_journal",
-        "_last",
+        "_last_run",
         "_queue",
         "_runs",
-        "_waiting",
+        "_waiters",
         "body_bytes",
         "count",
     )
@@ -95,8 +95,8 @@ class Watermark:
         self._queue = queue
         self._journal = journal
         self._runs: deque[Run] = deque()
-        self._last: Run | None = None
-        self._waiting: deque[tuple[int, WaitingGet]] = deque()
+        self._last_run: Run | None = None
+        self._waiters: deque[tuple[int, WaitingGet]] = deque()
         self._is_scheduled = False
         self.count: i64 = 0
         self.body_bytes: i64 = 0
@@ -107,17 +107,17 @@ class Watermark:
         `position` is 0 for a transient message, which waits only for the messages before it.
         """
         if position == 0:
-            if self._last is None:
+            if self._last_run is None:
                 return
-            position = self._last.position
+            position = self._last_run.position
         self._add(entry.line, entry.index, 1, len(entry.message.body), position)
 
     def _add(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
-        run = self._last
+        run = self._last_run
         if run is None or run.position != position or run.line is not line:
             run = Run(line, position)
             self._runs.append(run)
-            self._last = run
+            self._last_run = run
             line.uncommitted_from = min(line.uncommitted_from, first)
             self._schedule()
         run.end = line.next_index
@@ -127,30 +127,34 @@ class Watermark:
         self.body_bytes += body_bytes
 
     def hold_all(self, position: i64) -> None:
-        """Withhold every ready message, because a new leader does not know which ones are
-        committed.
+        """Withhold every ready message until `position` is committed. A new leader must do this,
+        because it does not know which messages are committed.
         """
         for line in self._queue.lines():
             if line.ready.count > 0:
                 self._add(line, 0, line.ready.count, line.body_bytes(), position)
 
     def is_pending(self) -> bool:
-        """Return whether there are uncommitted messages worth waiting for.
+        """Return whether there are uncommitted messages that can be expected to commit.
 
-        With a full or failed disk this is False, so that consumers can still drain the committed
-        ones.
+        Return False if the disk is full or has failed, so that consumers can still drain the
+        committed messages.
         """
         return (
-            self._last is not None and not self._journal.broken and not self._journal.is_disk_full()
+            self._last_run is not None
+            and not self._journal.broken
+            and not self._journal.is_disk_full()
         )
 
     def wait(self, waiter: WaitingGet) -> None:
         """Complete `waiter` once all currently uncommitted messages are committed."""
-        assert self._last is not None, self._queue.name
-        self._waiting.append((int(self._last.position), waiter))
+        assert self._last_run is not None, self._queue.name
+        self._waiters.append((int(self._last_run.position), waiter))
 
     def advance(self) -> None:
-        """Release committed messages, and the commands that waited for them."""
+        """Make newly committed messages deliverable, and resume the commands that waited for
+        them.
+        """
         self._is_scheduled = False
         runs = self._runs
         while runs and self._is_committed(runs[0].position):
@@ -158,20 +162,20 @@ class Watermark:
         if runs:
             self._schedule()
         else:
-            self._last = None
+            self._last_run = None
         if self._queue.consumers.waiting_gets and not self.is_pending():
             self._queue.wake()
-        waiting = self._waiting
+        waiting = self._waiters
         while waiting and (not self.is_pending() or waiting[0][0] < runs[0].position):
             waiter = waiting.popleft()[1]
             if waiter.is_active():
                 waiter.complete()
 
     def reset(self) -> None:
-        """Release all messages. Waiting commands resume at the next `advance`."""
+        """Make all messages deliverable. Waiting commands resume at the next `advance`."""
         while self._runs:
             self._release(self._runs.popleft())
-        self._last = None
+        self._last_run = None
 
     def _schedule(self) -> None:
         if not self._is_scheduled:

@@ -30,7 +30,7 @@ from amqbroker.timers import Timer, TimerTarget
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-# A lease stops taking messages at this total size, so it can exceed it by one message.
+# A lease stops taking messages at this total size. Its last message may take it over the limit.
 LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
@@ -53,8 +53,9 @@ class Leases(ExternalHolder):
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
-        # The number of unsettled leased messages, and the number of leases waiting for messages.
+        # The number of unsettled leased messages.
         self.leased_count = 0
+        # The number of leases that are waiting for messages.
         self.waiting = 0
         self._leases: dict[str, Lease] = {}
         broker.external_holders.append(self)
@@ -68,8 +69,8 @@ class Leases(ExternalHolder):
     ) -> Lease:
         """Open a lease for up to `count` messages from a queue.
 
-        `on_ready` is called when the first message arrives, or when it is clear that none will.
-        Raises AmqpError if the queue would refuse a consumer.
+        `on_ready` is called when the first message arrives, or when the lease ends without a
+        message. Raises AmqpError if the queue would refuse a consumer.
         """
         if queue.owner != 0:
             raise locked_error(queue.name, vhost.name)
@@ -138,9 +139,11 @@ class Lease(TimerTarget):
         self.name = name
         self.vhost = vhost
         self.queue = queue
-        # The unsettled entries by number, all messages received, and their total size.
+        # The unsettled entries, by their number within the lease.
         self.entries: dict[int, QueueEntry] = {}
+        # Every message that the lease has received, including settled ones.
         self.taken: list[LeasedMessage] = []
+        # The total size of the received messages.
         self.bytes: i64 = 0
         self.is_waiting = True
         self._leases = leases
@@ -284,8 +287,8 @@ class LeaseConsumer(Consumer):
         return len(self._lease.taken) < self._count and self._lease.bytes < LEASE_BYTES_MAX
 
     def must_wait(self, publisher: int) -> bool:
-        """Defer deliveries to the end of the turn, so that the turn's messages arrive as one
-        batch.
+        """Return True, so that the lease receives all of a turn's messages as one batch at the end
+        of the turn.
         """
         return True
 

@@ -41,8 +41,8 @@ SKIPPED_MAX: Final = 1_000_000
 class InFlightMessage:
     """A message that has been published to its target but not yet removed from the source.
 
-    Unless it was rejected, it is safe once the journal is durable up to `position`. A message
-    delayed by another node waits for an individual confirm instead.
+    Unless the target rejected it, the message is durable once the journal reaches `position`. If
+    another node has deferred the confirm, `awaits_confirm` is set until that confirm arrives.
     """
 
     __slots__ = ("awaits_confirm", "is_refused", "position", "scanned", "target")
@@ -57,8 +57,8 @@ class InFlightMessage:
 
 @final
 class MovePublisher(Publisher):
-    """The receiver of a move's publish results. Sequence numbers are 1-based indexes into
-    `sent`.
+    """Receives the confirms and rejections for a move's publishes. A sequence number is the
+    message's 1-based position in the batch.
     """
 
     __slots__ = ("full_targets", "sent")
@@ -110,12 +110,15 @@ class HeadRequest(WaitingGet):
 
 @final
 class Targets:
-    """The target queues of a move, with counts of the messages they have dropped during it."""
+    """The target queues of a move, and the number of messages that each has dropped during the
+    move.
+    """
 
     def __init__(self) -> None:
-        # By queue id: the queue and its overflow count before the move first published to it.
+        # Maps a queue id to the queue and its overflow drop count before the move first published
+        # to it.
         self._queues: dict[int, tuple[Queue, int]] = {}
-        self._dropped: dict[int, int] = {}
+        self._drop_counts: dict[int, int] = {}
 
     def add(self, target: Queue) -> None:
         """Register a target. Must be called before publishing to it."""
@@ -123,24 +126,24 @@ class Targets:
             self._queues[target.id] = (target, target.overflow_drop_count())
 
     def update_drop_counts(self) -> None:
-        """Refresh the drop counts, including messages that will be dropped once they are paged
-        in.
+        """Update each target's drop count. The count includes excess messages that the target will
+        drop once it has read them from disk.
         """
         for target, before in self._queues.values():
-            self._dropped[target.id] = (
+            self._drop_counts[target.id] = (
                 target.overflow_drop_count() - before + _pending_drops(target)
             )
 
     def dropped(self) -> int:
         """Return the number of messages that length limits have dropped from local targets."""
-        return sum(self._dropped.values())
+        return sum(self._drop_counts.values())
 
     def warnings(self) -> list[str]:
         """Return a warning for each target that has dropped messages or may have done so."""
         warnings: list[str] = []
         for target, _ in self._queues.values():
             rules = target.rules
-            count = self._dropped.get(target.id, 0)
+            count = self._drop_counts.get(target.id, 0)
             verb = "dropped" if rules.dead_letter_exchange is None else "dead-lettered"
             if count > 0:
                 warnings.append(f"queue '{target.name}' is full and {verb} {count} of its messages")
@@ -191,7 +194,9 @@ class Move(ExternalHolder):
         selection: Selection,
         user: User | None = None,
     ) -> None:
-        """Start a move. If `user` is given, dead letters return only to queues it may write to."""
+        """Start a move. If `user` is given, dead letters return only to queues that the user may
+        write to.
+        """
         self.vhost = vhost
         self.queue = queue
         self.target = target
@@ -202,9 +207,9 @@ class Move(ExternalHolder):
         self.remaining = int(queue.waiting_count())
         self.scan = QueueScan(queue)
         self.targets = Targets()
-        # Whether the first ready message is being paged in, and whether the scan has reached the
-        # end.
+        # Whether the move is waiting for the first ready message to be paged in or committed.
         self.awaits_head = False
+        # Whether the scan has reached the end of the queue.
         self.is_done = False
         # Whether this node has stopped leading the source queue.
         self.lost_leadership = False
@@ -220,8 +225,8 @@ class Move(ExternalHolder):
         return self.awaits_head or self.scan.is_reading()
 
     def send_batch(self, count: int, scan_max: int) -> int:
-        """Scan up to `scan_max` messages and publish the selected ones, until `count` are in
-        flight.
+        """Scan up to `scan_max` messages and publish those that match the selection, stopping when
+        `count` messages are in flight.
 
         Return the number of messages scanned.
         """
@@ -333,7 +338,8 @@ class Move(ExternalHolder):
         return True
 
     def settle(self) -> list[InFlightMessage]:
-        """Remove the confirmed messages from the source queue, and put the others back.
+        """Remove the confirmed messages from the source queue, and put the unconfirmed messages
+        back.
 
         Return the messages that were put back.
         """
@@ -392,8 +398,8 @@ class Move(ExternalHolder):
         self._publisher = MovePublisher()
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
-        """Abort the move if `queue` is its source and changed leader. Return the entries in
-        flight.
+        """If `queue` is the source of this move, abort the move and return its in-flight entries.
+        Called when another node becomes the queue's leader.
         """
         if queue is not self.queue:
             return []

@@ -33,15 +33,17 @@ class Selection:
                 raise precondition_failed(
                     f"messages cannot be selected by '{name}': use {', '.join(FIELDS)}"
                 )
-        self._headers: Exchange | None = None
+        self._header_matcher: Exchange | None = None
         headers = fields.get("headers", {})
         if not isinstance(headers, dict):
             raise precondition_failed("'headers' must be an object of header names and values")
         if headers:
-            self._headers = _create_matcher(HEADERS, "", {**headers, MATCH: "all-with-x"})
-        self._routing_key: Exchange | None = None
+            self._header_matcher = _create_matcher(HEADERS, "", {**headers, MATCH: "all-with-x"})
+        self._routing_key_matcher: Exchange | None = None
         if "routing_key" in fields:
-            self._routing_key = _create_matcher(TOPIC, _string_field(fields, "routing_key"), {})
+            self._routing_key_matcher = _create_matcher(
+                TOPIC, _string_field(fields, "routing_key"), {}
+            )
         self._died_in = _string_field(fields, "died_in")
         self._reason = _string_field(fields, "reason")
 
@@ -54,13 +56,13 @@ class Selection:
             self._reason and origin.reason != self._reason
         ):
             return False
-        if self._routing_key is not None:
+        if self._routing_key_matcher is not None:
             key = split_address(message.address)[1] if origin is None else origin.routing_key
-            if not self._routing_key.route(key, None):
+            if not self._routing_key_matcher.route(key, None):
                 return False
-        if self._headers is None:
+        if self._header_matcher is None:
             return True
-        return bool(self._headers.route("", dict(headers_of(message.header) or {})))
+        return bool(self._header_matcher.route("", dict(headers_of(message.header) or {})))
 
 
 def _string_field(fields: Table, name: str) -> str:
