@@ -30,7 +30,7 @@ class History:
     one is not stored, so an idle object has one row, or none if all its counters are 0.
     """
 
-    __slots__ = ("_sample_numbers", "_rows", "_started_at_zero")
+    __slots__ = ("_rows", "_sample_numbers", "_started_at_zero")
 
     def __init__(self) -> None:
         # Most objects have no samples, and share two empty lists to save memory.

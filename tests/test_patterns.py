@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.patterns import _PLAIN, Pattern, PatternError
+from amqbroker.patterns import _SIMPLE_PATTERN, Pattern, PatternError
 
 
 @pytest.mark.parametrize(
@@ -96,5 +96,5 @@ def test_a_name_that_is_no_unicode_is_searched_too() -> None:
 
 @given(st.text("aB0_/: -.*^$\\\n", max_size=8), st.text("aB0_/: -.*^$\\\n", max_size=8))
 def test_plain_patterns_mean_the_same_to_both_engines(pattern: str, name: str) -> None:
-    if _PLAIN.fullmatch(pattern):
+    if _SIMPLE_PATTERN.fullmatch(pattern):
         assert Pattern(pattern).matches(name) == Pattern(f"(?:{pattern})").matches(name)

@@ -41,13 +41,14 @@ if TYPE_CHECKING:
 # The key of a message whose group header is missing, null or empty. Such messages are never
 # blocked.
 NO_KEY: Final = b""
-# The maximum number of messages blocked in one turn on behalf of a get request.
+# The maximum number of messages that one get request may block in a turn while it searches for a
+# deliverable message.
 BLOCK_BATCH_SIZE: Final = 4096
 
 
 def key_of(message: Message, name: str) -> bytes:
-    """Return a message's group key from the named header. Equal numbers have the same key in any
-    width.
+    """Return a message's group key, read from the header `name`. Equal numbers give the same key,
+    whatever their encoded width.
     """
     header = message.header
     offset = find_value(header, name)
@@ -77,8 +78,8 @@ def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | No
     if groups is not None:
         queue.line.put_back(groups.take_all())
     if header and queue.retries is not None:
-        # Delayed messages hold no slots for the new keys, and may be paged out, so end their
-        # delays.
+        # End all retry delays. Delayed messages hold no slots under the new group header, and their
+        # keys cannot be read if they are paged out.
         queue.make_ready(queue.retries.take_all())
     return MessageGroups(queue, header) if header else None
 
@@ -86,7 +87,8 @@ def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | No
 def key_placeholder(key: bytes) -> Message:
     """Create the placeholder for a message that a local client received from another node.
 
-    It stores only the group key, in its address, because the queue's next leader will need it.
+    The placeholder stores only the group key, in its `address` field, because the queue's next
+    leader will need the key.
     """
     return RELEASED_MESSAGE if key == NO_KEY else Message(0, key, 0, b"", b"", False)
 
@@ -95,9 +97,10 @@ def key_placeholder(key: bytes) -> Message:
 class MessageGroup:
     """The state of one group key.
 
-    `in_flight` counts the messages that hold a slot. `released` counts those that are ready and
-    expected to take one; their indexes are at most `last_released`. Blocked entries refer to the
-    group by its `number`.
+    A group has one slot for each message that may be in flight. `in_flight` counts the messages
+    that hold a slot. `released` counts the messages that have returned to the ready list and are
+    expected to take a slot; `last_released` is an upper bound on their indexes. Blocked entries
+    refer to the group by its `number`.
     """
 
     __slots__ = ("blocked", "in_flight", "key", "last_released", "number", "released")
@@ -123,19 +126,19 @@ class MessageGroups(WaitingMessages):
     """
 
     __slots__ = (
-        "_by_key",
-        "_by_number",
         "_first_grouped_index",
+        "_groups_by_key",
+        "_groups_by_number",
         "_has_warned",
         "_head_index",
         "_head_key",
-        "_last_number",
+        "_last_group_number",
         "_line",
         "_queue",
-        "_released",
+        "_released_groups",
         "_released_indexes",
         "_slot_holders",
-        "_vacated",
+        "_vacated_groups",
         "expiring",
         "header",
         "is_head_deliverable",
@@ -148,19 +151,20 @@ class MessageGroups(WaitingMessages):
         self._line: Line = queue.line
         # Messages below this index may have been delivered before the current grouping took effect.
         self._first_grouped_index: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
-        self._by_key: dict[bytes, MessageGroup] = {}
+        self._groups_by_key: dict[bytes, MessageGroup] = {}
         # The groups with blocked messages.
-        self._by_number: dict[int, MessageGroup] = {}
-        self._last_number: i64 = 0
+        self._groups_by_number: dict[int, MessageGroup] = {}
+        self._last_group_number: i64 = 0
         # The blocked messages that have a TTL.
         self.expiring = SortedEntries(BY_EXPIRY)
-        # The group of each message that holds a slot and of each released message, by index, and a
-        # min-heap of the released indexes.
+        # The group of each message that holds an in-flight slot, by index.
         self._slot_holders: dict[int, MessageGroup] = {}
-        self._released: dict[int, MessageGroup] = {}
+        # The group of each message that was released back to the ready list, by index.
+        self._released_groups: dict[int, MessageGroup] = {}
+        # A min-heap of the released messages' indexes.
         self._released_indexes: list[int] = []
-        # The group of each released message that was dropped since the last `sweep`.
-        self._vacated: list[MessageGroup] = []
+        # The groups whose released message was dropped since the last `sweep`.
+        self._vacated_groups: list[MessageGroup] = []
         # The most recently parsed key, and the index of its message.
         self._head_key = NO_KEY
         self._head_index: i64 = -1
@@ -176,11 +180,11 @@ class MessageGroups(WaitingMessages):
     # Slots.
 
     def block_busy_heads(self, count_max: i64) -> i64:
-        """Block up to `count_max` messages at the head of the ready list whose keys have no free
-        slot.
+        """Block up to `count_max` messages at the head of the ready list whose groups are at their
+        in-flight limit.
 
-        Return the amount of work done. If it is not 0, the ready list has a new head, which the
-        caller must check for expiry.
+        Return the number of steps performed. A nonzero result means that the ready list has a new
+        head, which the caller must check for expiry.
         """
         queue = self._queue
         ready = self._line.ready
@@ -192,7 +196,9 @@ class MessageGroups(WaitingMessages):
             if ready.count == 0 or not self._line.is_loaded() or self._line.is_head_uncommitted():
                 return work
             entry = ready.head()
-            group = self._released.get(entry.index) or self._by_key.get(self._key_of(entry))
+            group = self._released_groups.get(entry.index) or self._groups_by_key.get(
+                self._key_of(entry)
+            )
             if group is None:
                 return work
             if group.in_flight < queue.rules.group_limit:
@@ -220,7 +226,7 @@ class MessageGroups(WaitingMessages):
         return False
 
     def release_oldest(self) -> None:
-        """Release the oldest blocked message if it precedes all ready ones, so that an
+        """Unblock the oldest blocked message if it precedes all ready messages, so that an
         administrator can take it regardless of the group limit.
         """
         oldest = self.entries.first()
@@ -229,12 +235,12 @@ class MessageGroups(WaitingMessages):
 
     def acquire_slot(self, entry: QueueEntry) -> None:
         """Assign a slot to a message that is being taken from the ready list."""
-        is_released = entry.index in self._released
+        is_released = entry.index in self._released_groups
         self.assign_slot(entry, NO_KEY if is_released else self._key_of(entry))
 
     def assign_slot(self, entry: QueueEntry, key: bytes) -> None:
-        """Assign a slot of this key to a message, unless it already has one. This also covers
-        messages that clients received from an earlier leader.
+        """Give a message an in-flight slot in the group `key`, unless it already has a slot. Also
+        used for messages that clients received from an earlier leader.
         """
         if entry.index in self._slot_holders:
             return
@@ -242,18 +248,18 @@ class MessageGroups(WaitingMessages):
         if group is None:
             if key == NO_KEY:
                 return
-            group = self._by_key.get(key)
+            group = self._groups_by_key.get(key)
             if group is None:
                 group = MessageGroup(key)
-                self._by_key[key] = group
+                self._groups_by_key[key] = group
         group.in_flight += 1
         self._slot_holders[entry.index] = group
 
     def retain_slot(self, entry: QueueEntry) -> bool:
-        """Ensure that a message holds a slot while it is delayed.
+        """Ensure that a message holds an in-flight slot of its group while it is delayed.
 
-        Return False if its key is unknown, because an earlier leader delivered it and it is paged
-        out on this node.
+        Return False if the message's key is unknown, because an earlier leader delivered the
+        message and it is paged out on this node.
         """
         if entry.index in self._slot_holders:
             return True
@@ -264,7 +270,9 @@ class MessageGroups(WaitingMessages):
         return True
 
     def mark_requeued(self, entries: list[QueueEntry]) -> None:
-        """Free the slots of messages that are ready again. They count as released."""
+        """Free the in-flight slots of requeued messages, and track the messages as released to the
+        ready list.
+        """
         for entry in entries:
             group = self._slot_holders.pop(entry.index, None)
             if group is not None:
@@ -274,8 +282,8 @@ class MessageGroups(WaitingMessages):
                     self._fill_slots(group, 1)
 
     def free_slot(self, entry: QueueEntry) -> None:
-        """Free the slot of a message that will not be requeued, and release the next message of its
-        key.
+        """Free the in-flight slot of a message that will not be requeued, and unblock the next
+        message of its group.
         """
         if entry.delivery_tag == NEVER_ENQUEUED:
             return
@@ -285,19 +293,20 @@ class MessageGroups(WaitingMessages):
             self._fill_slots(group, 1)
         vacated = self._remove_released(entry.index)
         if vacated is not None:
-            self._vacated.append(vacated)
+            self._vacated_groups.append(vacated)
         if not self.is_head_deliverable or vacated is not None:
             self._queue.wake()
 
     def sweep(self) -> i64:
-        """Release successors for the released messages that left the ready list without taking a
-        slot. Return the number of such messages.
+        """Find the unblocked messages that left the ready list without being delivered, and unblock
+        the next message of each affected group. Return the number of messages found.
         """
-        # Find them all first: a released successor moves the head of the ready list back.
-        vacated = self._vacated
+        # Collect all affected groups before unblocking any message, because unblocking changes the
+        # head of the ready list.
+        vacated = self._vacated_groups
         while self._released_indexes:
             index = self._released_indexes[0]
-            if index in self._released and not self._has_left_ready_list(index):
+            if index in self._released_groups and not self._has_left_ready_list(index):
                 break
             heapq.heappop(self._released_indexes)
             group = self._remove_released(index)
@@ -305,14 +314,14 @@ class MessageGroups(WaitingMessages):
                 vacated.append(group)
         if not vacated:
             return 0
-        self._vacated = []
+        self._vacated_groups = []
         for each in vacated:
             self._fill_slots(each, 1)
         return len(vacated)
 
     def limit_changed(self) -> None:
-        """Release more messages of each key if the limit was raised."""
-        for group in list(self._by_number.values()):
+        """Unblock more messages of each group if the group limit has been raised."""
+        for group in list(self._groups_by_number.values()):
             self._fill_slots(group, self._queue.rules.group_limit)
 
     def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
@@ -325,7 +334,7 @@ class MessageGroups(WaitingMessages):
         if key == NO_KEY:
             return True
         taken: i64 = claimed.get(key, 0)
-        group = self._by_key.get(key)
+        group = self._groups_by_key.get(key)
         in_use = taken if group is None else taken + group.in_flight + group.released
         if in_use >= self._queue.rules.group_limit:
             return False
@@ -333,7 +342,7 @@ class MessageGroups(WaitingMessages):
         return True
 
     def key_at(self, index: i64) -> bytes:
-        """Return the key of the message that holds a slot at this index, or NO_KEY."""
+        """Return the group key of message `index` if it holds an in-flight slot, or else NO_KEY."""
         group = self._slot_holders.get(index)
         return NO_KEY if group is None else group.key
 
@@ -341,7 +350,7 @@ class MessageGroups(WaitingMessages):
         """Return the keys with the most blocked messages, each with its count."""
         sizes = [
             (-int(group.blocked.count), group.key)
-            for group in self._by_number.values()
+            for group in self._groups_by_number.values()
             if group.blocked is not None
         ]
         return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
@@ -362,16 +371,18 @@ class MessageGroups(WaitingMessages):
     # Released messages.
 
     def _fill_slots(self, group: MessageGroup, freed: i64) -> None:
-        """Release a blocked message for each free slot of a group, after up to `freed` slots have
-        become available."""
+        """Unblock one message for each free in-flight slot of a group. `freed` is the maximum
+        number of slots that have just become free.
+        """
         if group.blocked is None:
             self._remove_if_idle(group)
             return
         unused = self._queue.rules.group_limit - group.in_flight
         free = unused - group.released
         if group.released > 0 and group.blocks_before(group.last_released):
-            # A released message must not reserve a slot ahead of an older blocked one. Releasing
-            # too many is harmless, because the excess is blocked again.
+            # A message already released to the ready list must not reserve a slot ahead of an older
+            # blocked message. Unblocking too many messages is harmless, because the excess is
+            # blocked again.
             free = max(free, min(freed, unused))
         if free > 0:
             self._release(group.blocked.first_n(free))
@@ -386,23 +397,24 @@ class MessageGroups(WaitingMessages):
         if group.released == 0 or index > group.last_released:
             group.last_released = index
         group.released += 1
-        self._released[index] = group
+        self._released_groups[index] = group
         heapq.heappush(self._released_indexes, int(index))
 
     def _remove_released(self, index: i64) -> MessageGroup | None:
         """Stop counting a message as released. Return its group, or None if it was not released."""
-        group = self._released.pop(index, None)
+        group = self._released_groups.pop(index, None)
         if group is not None:
             group.released -= 1
-            if not self._released:
+            if not self._released_groups:
                 self._released_indexes = []
         return group
 
     def _remove_if_idle(self, group: MessageGroup) -> None:
         is_idle = group.in_flight == 0 and group.released == 0 and group.blocked is None
-        # A vacated group may have been removed, and its key reused, before the sweep.
-        if is_idle and self._by_key.get(group.key) is group:
-            del self._by_key[group.key]
+        # Check identity, because this group may already have been removed and replaced by a new
+        # group with the same key.
+        if is_idle and self._groups_by_key.get(group.key) is group:
+            del self._groups_by_key[group.key]
 
     # Blocked messages.
 
@@ -427,9 +439,9 @@ class MessageGroups(WaitingMessages):
         if blocked is None:
             blocked = SortedEntries()
             group.blocked = blocked
-            self._last_number += 1
-            group.number = self._last_number
-            self._by_number[group.number] = group
+            self._last_group_number += 1
+            group.number = self._last_group_number
+            self._groups_by_number[group.number] = group
         turn = self._queue.turn
         if self.entries.count == 0:
             turn.blocked_groups[self._queue.id] = self
@@ -441,14 +453,14 @@ class MessageGroups(WaitingMessages):
             self.expiring.add(entry)
 
     def _unblock(self, entry: QueueEntry) -> MessageGroup:
-        """Remove a message from the blocked ones, and return its group."""
-        group = self._by_number[entry.delivery_tag]
+        """Remove a message from the blocked lists, and return its group."""
+        group = self._groups_by_number[entry.delivery_tag]
         blocked = group.blocked
         assert blocked is not None, group.key
         blocked.remove(entry)
         if blocked.count == 0:
             group.blocked = None
-            del self._by_number[group.number]
+            del self._groups_by_number[group.number]
         self.remove_entry(entry)
         if entry.expires_at != 0:
             self.expiring.remove(entry)
@@ -468,10 +480,10 @@ class MessageGroups(WaitingMessages):
 
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all blocked messages."""
-        for group in self._by_number.values():
+        for group in self._groups_by_number.values():
             group.blocked = None
             self._remove_if_idle(group)
-        self._by_number = {}
+        self._groups_by_number = {}
         self.expiring = SortedEntries(BY_EXPIRY)
         turn = self._queue.turn
         turn.blocked_groups.pop(self._queue.id, None)
@@ -480,9 +492,9 @@ class MessageGroups(WaitingMessages):
 
     def release_entries(self) -> None:
         self.take_all()
-        self._by_key = {}
+        self._groups_by_key = {}
         self._slot_holders = {}
-        self._released = {}
+        self._released_groups = {}
         self._released_indexes = []
-        self._vacated = []
+        self._vacated_groups = []
         self._head_index = -1

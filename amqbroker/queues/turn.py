@@ -81,7 +81,6 @@ class Turn:
         # Whether this node is cut off from the cluster. Deliveries are then suspended, because
         # other nodes may have taken over its queues.
         self.is_cut_off = False
-        # The queues that need a delivery pass.
         self.queues: list[Queue] = []
         # A counter that increases whenever a queue delivers, used to serve queues fairly.
         self.served: i64 = 0
@@ -90,9 +89,7 @@ class Turn:
         self.outpaced_at = -1.0
         # Discarded messages that are waiting to be routed to a dead-letter exchange.
         self.discards: list[Discard] = []
-        # The number of entries in `discards`.
         self.discarded: i64 = 0
-        # The total number of dead-lettered messages, by reason.
         self.deaths = [0] * len(REASONS)
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
@@ -119,7 +116,6 @@ class Turn:
         self.skipped: dict[int, Skipped] = {}
         # The limit on a single queue's delayed messages, and separately on its blocked messages.
         self.waiting_per_queue_max: i64 = WAITING_PER_QUEUE_MAX
-        # The node-wide limits on delayed and on blocked messages.
         self.delayed_quota = Quota()
         self.blocked_quota = Quota()
         # Returns every object that holds messages outside the ready lists.

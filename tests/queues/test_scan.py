@@ -259,7 +259,7 @@ def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(
     house.advance(1.0)
     check_accounts(core(house.node))
     assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
-    assert (queue.groups._by_key, queue.turn.blocked_quota.count) == ({}, 0)
+    assert (queue.groups._groups_by_key, queue.turn.blocked_quota.count) == ({}, 0)
 
 
 def test_a_finished_move_leaves_no_message_set_aside():
