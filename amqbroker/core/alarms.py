@@ -17,9 +17,9 @@ from mypy_extensions import i64
 
 MEMORY: Final = "memory"
 DISK: Final = "disk"
-# The memory alarm clears once usage is 1/20 of the watermark below the watermark.
+# The memory alarm clears once usage has fallen 5% (1/20) below the watermark.
 MEMORY_HYSTERESIS_DIVISOR: Final = 20
-# The log names deduplication ids as a cause of the alarm if they exceed 1/10 of the watermark.
+# The alarm's log line blames deduplication ids if they use more than 1/10 of the watermark.
 IDS_DIVISOR: Final = 10
 # The disk alarm clears once free space exceeds the limit by 1/10 of the limit.
 DISK_HYSTERESIS_DIVISOR: Final = 10
@@ -27,7 +27,7 @@ DISK_HYSTERESIS_DIVISOR: Final = 10
 # but not before 2 MiB have arrived.
 DISK_RECHECK_DIVISOR: Final = 2
 DISK_RECHECK_BYTES_MIN: Final = 2 * 1024 * 1024
-# The watermark until the I/O layer reports how much memory is available.
+# The placeholder value of the watermark before the I/O layer has reported the available memory.
 NO_WATERMARK: Final = -1
 
 
@@ -41,41 +41,44 @@ class Alarms:
     def __init__(self) -> None:
         self.memory_bytes: i64 = 0
         self.memory_accounted: i64 = 0
-        # Estimated memory that was freed but is retained by an allocator. It is at most the drop in
-        # accounted memory, and at most the resident memory that is not accounted for.
+        # An estimate of the memory that the broker has freed but the allocator has not returned to
+        # the operating system.
         self.memory_retained: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
         self.memory_is_low = False
-        # Memory used by deduplication ids, and the queue with the largest share (memory_usage.py).
+        # The memory used by the deduplication ids of all queues.
         self.id_bytes: i64 = 0
+        # The queue whose deduplication ids use the most memory.
         self.top_id_queue = ""
         self.disk_free_bytes: i64 = 0
         self.disk_free_limit: i64 = 0
-        # Bytes that were waiting to be written at the last measurement.
+        # The bytes that were waiting to be written when free disk space was last measured.
         self.disk_waiting_bytes: i64 = 0
-        # Bytes written since the last measurement, and the amount that triggers the next one.
+        # The bytes written since free disk space was last measured.
         self._disk_written_bytes: i64 = 0
+        # Free disk space is measured again after this many new bytes.
         self._disk_recheck_bytes: i64 = 0
         self.disk_is_low = False
         self.disk_full = False
-        # Alarms (MEMORY, DISK) that a command has forced on, regardless of the measurements.
+        # The alarms (MEMORY, DISK) that an administrator has forced on, whatever the measurements.
         self.forced: list[str] = []
-        # Names of other nodes whose alarms block publishers cluster-wide. The last list holds nodes
-        # that were excluded from the cluster but may still have the only replica of a queue.
+        # The names of other nodes with a memory or disk alarm, which blocks publishers here too.
         self.nodes_low_on_memory: list[str] = []
         self.nodes_low_on_disk: list[str] = []
+        # Nodes with a disk alarm that were excluded from the cluster but may still have the only
+        # replica of a queue.
         self.excluded_nodes_low_on_disk: list[str] = []
-        # The nodes that the log named as the cause of the alarm; empty if this node is the cause.
+        # A log phrase naming the other nodes that caused the alarm; empty if this node caused it.
         self.causing_nodes = ""
         # Whether the alarms have changed since clients were last notified.
         self.changed = False
 
     def measure_memory(self, resident_bytes: i64, accounted_bytes: i64) -> None:
-        """Record the resident and accounted memory of the process, and update the alarm.
+        """Record the resident and accounted memory of the process, and update the memory alarm.
 
-        Memory that the broker has freed may be retained by an allocator. New messages reuse it
-        first, so it does not count towards the watermark. All other resident memory counts, whether
-        or not it is accounted for.
+        Accounted memory is the broker's own estimate of its usage. Memory that was freed but is
+        retained by the allocator does not count towards the watermark, because new messages reuse
+        it. All other resident memory does count.
         """
         retained = max(
             0, min(self.retained_bytes(accounted_bytes), resident_bytes - accounted_bytes)
@@ -99,7 +102,7 @@ class Alarms:
         return max(0, self.memory_retained + self.memory_accounted - accounted_bytes)
 
     def measure_disk(self, free_bytes: i64, waiting_bytes: i64 = 0) -> None:
-        """Record the free disk space and update the alarm. Pending writes count as used space."""
+        """Record the free disk space, less pending writes, and update the disk alarm."""
         self.disk_free_bytes = free_bytes
         self.disk_waiting_bytes = waiting_bytes
         limit = self.disk_free_limit
@@ -114,13 +117,11 @@ class Alarms:
         )
 
     def disk_written(self, size: i64) -> None:
-        """Count bytes that were written to disk."""
+        """Add `size` to the bytes written since free disk space was last measured."""
         self._disk_written_bytes += size
 
     def needs_disk_check(self, waiting_bytes: i64) -> bool:
-        """Return whether enough data is written or pending that free space must be measured
-        again.
-        """
+        """Return whether free disk space should be measured again because much data has arrived."""
         added = self._disk_written_bytes + waiting_bytes - self.disk_waiting_bytes
         return added > self._disk_recheck_bytes and not self.disk_is_low
 
@@ -138,7 +139,7 @@ class Alarms:
         return f"low on {' & '.join(resources)}" if resources else ""
 
     def advice(self) -> str:
-        """Return a suffix for the log line that explains how to clear this node's alarms."""
+        """Return advice on clearing this node's alarms, to be appended to the alarm's log line."""
         remedies: list[str] = []
         if self.memory_is_low:
             remedies.append("consume messages or raise memory.high_watermark")
@@ -155,11 +156,14 @@ class Alarms:
         return advice
 
     def reply_delay_reason(self) -> str:
-        """Return the alarm that may delay replies, or "" if there is none."""
+        """Return the reason string of any alarm that may delay replies to clients, or ""."""
         return self.reason() or (f"low on {DISK}" if self.excluded_nodes_low_on_disk else "")
 
     def describe_other_nodes(self) -> str:
-        """Describe the other nodes whose alarms block publishers; "" if this node has an alarm."""
+        """Return a log phrase naming the other nodes whose alarms block publishers.
+
+        Return "" if there are no such nodes, or if this node has an alarm itself.
+        """
         if self.memory_is_low or self.is_disk_low_or_full():
             return ""
         names = sorted({*self.nodes_low_on_memory, *self.nodes_low_on_disk})

@@ -87,12 +87,14 @@ EMPTY: Final = definitions.encode({})
 
 
 def is_configured_user(broker: Broker, name: str) -> bool:
-    """Return whether the configuration controls this user. This is never the case in a cluster."""
+    """Return whether the user is defined by the configuration; always False in a cluster."""
     return broker.cluster is None and name in [user.name for user in broker.config.users]
 
 
 def is_configured_vhost(broker: Broker, name: str) -> bool:
-    """Return whether the configuration controls this virtual host."""
+    """Return whether the virtual host is defined by the configuration; always False in a
+    cluster.
+    """
     return broker.cluster is None and name in [vhost.name for vhost in broker.config.vhosts]
 
 
@@ -103,9 +105,10 @@ def guest_has_default_password(broker: Broker) -> bool:
 
 
 def bootstrap_cluster(broker: Broker, node_id: str) -> None:
-    """Make this broker the first node of a cluster.
+    """Make this broker the first node of a new cluster.
 
-    Its stored and configured definitions become the cluster's, and it leads its existing queues.
+    The broker's stored and configured definitions become the cluster's definitions, and this node
+    becomes the leader of all existing queues.
     """
     apply_config(broker)
     for user in broker.config.users:
@@ -123,8 +126,9 @@ def bootstrap_cluster(broker: Broker, node_id: str) -> None:
 
 
 def config_differences(broker: Broker) -> list[tuple[bytes, bytes]]:
-    """Return the configured users and virtual hosts that are missing or different in the
-    cluster.
+    """Return the definition changes that would make the cluster match the configuration.
+
+    Each change is the key and value of a user or virtual host that is missing or differs.
     """
     changes: list[tuple[bytes, bytes]] = []
     for configured in broker.config.vhosts:

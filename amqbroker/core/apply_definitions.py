@@ -21,7 +21,7 @@ from amqbroker.queues.placement import read_placement
 from amqbroker.queues.settings import read_settings
 from amqbroker.wire.tables import decode_table
 
-# Kinds of definitions in dependency order.
+# The kinds of definitions, ordered so that each kind comes after the kinds it depends on.
 ORDER: Final = (
     definitions.VHOST_KIND,
     definitions.USER_KIND,
@@ -84,7 +84,8 @@ def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transie
         else:
             _apply_policy(broker, vhost, name, table, reader.kind)
             return
-    # The kinds that reach this point have not been written to the journal yet.
+    # Users, virtual hosts and parameters are journaled here. The other kinds of definitions
+    # returned early, because their handlers write to the journal.
     if value is None:
         broker.journal.undefine(key)
     else:
@@ -92,7 +93,9 @@ def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transie
 
 
 def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
-    """Create or delete a user, or update it in place, since connections refer to the object."""
+    """Create, update or delete a user. Updates are in place, because connections hold the
+    `User`.
+    """
     user = broker.users.get(name)
     if table is None:
         if user is not None:

@@ -48,9 +48,10 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# The maximum number of entries waiting for the journal, since each batch encodes all of them.
+# Publishers are paused while more entries than this await the next journal write, because a single
+# batch has to encode them all.
 PENDING_COUNT_MAX: Final = 32_768
-# The cost of deleting a queue against the turn's work budget, in queue entries.
+# The work units charged to the turn for deleting a queue. Handling one message costs one unit.
 DELETION_WORK: Final = 8
 
 
@@ -68,7 +69,6 @@ class Broker:
     def __init__(
         self, config: Config, offer: Offer, users: UserStore, journal: Journal, random: Random
     ) -> None:
-        # The node's display name.
         self.name = config.cluster.node
         self.config = config
         self.offer = offer
@@ -80,11 +80,10 @@ class Broker:
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}
-        # JSON values by parameter name.
         self.global_parameters: dict[str, str] = {}
-        # The interface to the cluster, if any, and all queues by id, which is how other nodes refer
-        # to them.
+        # The interface to the rest of the cluster; None on a standalone broker.
         self.cluster: ClusterApi | None = None
+        # In a cluster: all queues by id, because other nodes refer to queues by id.
         self.queues_by_id: dict[int, Queue] = {}
         # The default consumer timeout, used if neither the consumer nor the queue sets one.
         self.consumer_timeout_ms: i64 = config.limits.consumer_timeout_ms or NO_LIMIT
@@ -95,7 +94,7 @@ class Broker:
         self.buffer_pool: list[BytesWriter] = []
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
-        # Leases and moves, which hold unacknowledged messages without a channel.
+        # Leases and message moves, which hold unacknowledged messages but have no channel.
         self.external_holders: list[ExternalHolder] = []
         self.open_connections = 0
         # The number of clients whose consumers wait for space in the output buffer.
@@ -105,29 +104,30 @@ class Broker:
         self.outputs: list[Client] = []
         # Channels with publisher confirms that may be sent now.
         self.channels_to_confirm: list[Channel] = []
-        # Work deferred from earlier turns.
+        # Unfinished jobs, which are resumed in order as the turn's work budget allows.
         self.deferred: list[Work] = []
         # The pending commands of publishers that are paused by backpressure.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
-        # Channels whose reply waits for the journal.
+        # Channels that cannot send a reply until the journal is durable.
         self.awaiting_journal: list[Channel] = []
-        # Clients whose connection.close waits until all nodes have deleted their exclusive queues.
+        # Clients whose close-ok is delayed until all nodes have deleted the client's exclusive
+        # queues.
         self.closing_clients: list[Client] = []
         # Channels whose command waits for another node of the cluster.
         self.awaiting_remote: list[Channel] = []
-        # Channels whose command another node could not execute yet (sessions/remote_sessions.py).
+        # Channels whose forwarded command was bounced by another node and must be retried.
         self.awaiting_retry: list[Channel] = []
-        # Channels with confirms that wait for the journal.
+        # Channels with publisher confirms that cannot be sent until the journal is durable.
         self.unconfirmed: list[Channel] = []
         # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
         self.throttled_clients: list[Client] = []
-        # Paused connections that have missed heartbeats and may be dead.
+        # The ids of connections that are not being read and may have missed their heartbeats.
         self.silent_connections: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
         self.authenticators = Authenticators(users)
-        # The reason why publishers are blocked, cached from `alarms`; empty if they are not.
+        # The cached result of `alarms.reason()`: why publishers are blocked, or "" if they are not.
         self.alarm = ""
         self.alarms = Alarms()
         self.events = Events(self)
@@ -200,11 +200,15 @@ class Broker:
         return [line for queue in self.all_queues() for line in queue.lines()]
 
     def local_clients(self) -> list[Client]:
-        """Return the clients that are connected to this node, excluding proxied ones."""
+        """Return the clients whose sockets are on this node, omitting proxies for remote
+        clients.
+        """
         return [client for client in self.clients.values() if not client.proxy_for]
 
     def holders(self) -> list[Holder]:
-        """Return all objects that may hold messages that are neither ready nor settled."""
+        """Return the channels, leases and other objects that may hold unsettled, non-ready
+        messages.
+        """
         result: list[Holder] = [
             *self.internal_channels,
             *self.closing_channels.values(),
@@ -218,11 +222,16 @@ class Broker:
         return result
 
     def is_durable(self, position: i64) -> bool:
-        """Return whether this journal position is durable, on other nodes too. 0 always is."""
+        """Return whether the journal is durable up to `position` on all required nodes.
+
+        Position 0 is always durable.
+        """
         return position <= self.durable_position()
 
     def durable_position(self) -> i64:
-        """Return the journal position that is on disk here and on every node that needs it."""
+        """Return the highest journal position that is durable on this node and all required
+        nodes.
+        """
         synced = self.journal.synced_position
         return synced if self.cluster is None else min(synced, self.cluster.acked_position)
 
@@ -240,10 +249,10 @@ class Broker:
         )
 
     def must_publishers_wait(self) -> bool:
-        """Return whether messages arrive faster than they can be written or dead-lettered.
+        """Return whether publishers must pause because disk writes or dead-lettering are behind.
 
-        During an alarm this is False: each publisher is then blocked at its next publish, so that
-        it can be notified.
+        Return False during an alarm. Each publisher must then be read until its next publish, which
+        is when it receives connection.blocked.
         """
         if self.alarm:
             return False
@@ -259,10 +268,10 @@ class Broker:
         arguments: Table,
         client_node: str = "",
     ) -> tuple[Queue, int]:
-        """Create a queue, and return it with the journal position at which it is durable.
+        """Create a queue, and return it with the journal position at which it becomes durable.
 
-        The position is 0 for a transient queue. In a cluster, `client_node` is the node of the
-        declaring client, by default this one.
+        The position is 0 for a transient queue. In a cluster, `client_node` is the node to which
+        the declaring client is connected; it defaults to this node.
         """
         queue = type_of(arguments).create_queue(
             self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
@@ -291,7 +300,7 @@ class Broker:
         return position
 
     def targets(self, vhost: VirtualHost, result: RoutingResult) -> list[Queue]:
-        """Return the queues of a routing result, plus a delay queue per delaying exchange."""
+        """Return the queues that a message is routed to, including any delay queues."""
         queues = list(result.queues.values())
         if result.delaying:
             queues.extend(
@@ -336,7 +345,9 @@ class Broker:
         return count, position
 
     def consumer_left(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Handle a cancelled consumer, deleting an auto-delete queue if it was the last one."""
+        """Update a queue that has lost a consumer. An auto-delete queue with none left is
+        deleted.
+        """
         if queue.deleted:
             return
         self.queue_used(vhost, queue)
@@ -346,7 +357,7 @@ class Broker:
             queue.wake()
 
     def queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Reset the queue's idle time. A declare, a passive declare and a get all count as use."""
+        """Reset the queue's idle timeout, for example after queue.declare or basic.get."""
         if queue.idle_timeout is not None:
             queue.idle_timeout.used_at = self.now
 
@@ -363,7 +374,7 @@ class Broker:
                 consumer.rules_changed()
 
     def change_rules(self, vhost: VirtualHost, queue: Queue, rules: Rules) -> None:
-        """Apply new rules to a queue, restarting its idle timeout if that has changed."""
+        """Apply new rules to a queue, and restart the idle timeout if its duration has changed."""
         before = queue.rules
         queue.set_rules(rules)
         if self.cluster is not None:
@@ -374,7 +385,7 @@ class Broker:
             self.start_expiry(vhost, queue)
 
     def start_expiry(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Start or restart the queue's idle timeout, if its rules have one."""
+        """Start or restart the queue's idle timeout (`x-expires`), if one is set."""
         if queue.idle_timeout is not None:
             queue.idle_timeout.cancel()
         if queue.rules.expires_ms != NO_LIMIT:
@@ -383,7 +394,7 @@ class Broker:
 
 @final
 class QueueExpiry(IdleTimeout):
-    """Deletes a queue when its idle timeout elapses."""
+    """The timer that deletes a queue once the queue has been unused for its idle timeout."""
 
     def __init__(self, broker: Broker, vhost: VirtualHost, queue: Queue) -> None:
         super().__init__(queue, broker.now)

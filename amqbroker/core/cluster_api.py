@@ -21,27 +21,31 @@ if TYPE_CHECKING:
 
 POSITION_MAX: Final = 1 << 62
 
-# The redirect target that stands for the current controller, whichever node that is.
+# A special `Redirect` target meaning "whichever node is currently the controller".
 CONTROLLER: Final = ""
 
 
 class Redirect(Exception):
-    """The command must be executed on another node, which has the state that it needs."""
+    """Raised when a command must be executed on another node: the controller or a queue's
+    leader.
+    """
 
     def __init__(self, node: str, queue: Queue | None = None) -> None:
         super().__init__(node)
         self.node = node
-        # The queue concerned, if the command is redirected to a queue's leader.
+        # The queue whose leader must execute the command; None for other redirects.
         self.queue = queue
 
 
 class Publisher:
-    """Receives the outcome of publishes that involve other nodes.
+    """A receiver for the results of publishes that involve other nodes.
 
-    Normally a publish is confirmed when its journal position is reached. If the other node is
-    unhealthy, the publish is confirmed individually instead, so that it does not delay others.
+    Normally a publish is confirmed once its journal position is durable. If the other node is
+    unhealthy, the publish is confirmed individually instead, so that it does not delay later
+    confirms.
 
-    `sequence` is the publish sequence number on the channel, or 0 without confirms.
+    In all methods, `sequence` is the channel's publish sequence number, or 0 if the channel is not
+    in confirm mode.
     """
 
     __slots__ = ("client_id",)
@@ -50,7 +54,7 @@ class Publisher:
         self.client_id = client_id
 
     def defer_confirm(self, sequence: i64) -> None:
-        """Mark this publish as awaiting an individual outcome."""
+        """Withhold the confirm for this publish until the publish is accepted or refused."""
         raise NotImplementedError
 
     def accepted(self, sequence: i64) -> None:
@@ -64,7 +68,7 @@ class Publisher:
 
 @final
 class CommitPart:
-    """The part of a transaction that concerns one queue: its publishes and settled deliveries."""
+    """The publishes and settled deliveries of one transaction that belong to one queue."""
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
@@ -73,14 +77,14 @@ class CommitPart:
 
 
 class Committer:
-    """A channel whose commit waits until the leaders of its queues have agreed."""
+    """A channel whose tx.commit awaits approval from the leaders of the queues involved."""
 
     def __init__(self, client_id: int, channel_number: int) -> None:
         self.client_id = client_id
         self.channel_number = channel_number
 
     def on_verdict(self, verdict: int) -> None:
-        """Receive the leaders' verdict (sessions/transaction_buffer.py)."""
+        """Receive the queue leaders' decision on whether the commit may proceed."""
         raise NotImplementedError
 
 
@@ -88,9 +92,9 @@ class ClusterApi(Forwarder):
     """The operations that a broker needs from the rest of its cluster."""
 
     def __init__(self, node_id: str) -> None:
-        # This node's id.
         self.node_id = node_id
-        # Other nodes have completed all requests up to this journal position.
+        # The journal position up to which other nodes have acknowledged all of this node's
+        # requests.
         self.acked_position: i64 = POSITION_MAX
 
     def is_controller(self) -> bool:
@@ -102,7 +106,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def is_cut_off(self) -> bool:
-        """Return whether clients must wait because this node's state may be stale."""
+        """Return whether this node has lost contact with the cluster, so that clients must wait."""
         raise NotImplementedError
 
     def is_change_abandoned(self, position: i64) -> bool:
@@ -114,7 +118,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def why_unsupported(self, release: int) -> str:
-        """Explain why features of this release cannot be used; "" if all nodes support them."""
+        """Return why the cluster cannot use the features of `release` yet, or "" if it can."""
         raise NotImplementedError
 
     def is_member(self, node: str) -> bool:
@@ -122,19 +126,23 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def can_have_leader(self, queue: Queue) -> bool:
-        """Return whether any cluster member has the queue's messages."""
+        """Return whether any cluster member stores the queue's messages and so could lead it."""
         raise NotImplementedError
 
     def await_mirrors(self, queue: Queue) -> None:
-        """Hold back this turn's position until the queue's mirrors have stored all data sent."""
+        """Keep this turn from becoming durable until the queue's mirrors have stored all sent
+        data.
+        """
         raise NotImplementedError
 
     def decided_settings(self, queue: Queue) -> Settings:
-        """Return the queue's latest settings, even if not yet applied. Controller only."""
+        """Return the queue's latest settings, including unapplied changes. Call on the
+        controller.
+        """
         raise NotImplementedError
 
     def change_settings(self, queue: Queue, settings: Settings) -> None:
-        """Change a queue's settings on all nodes. Controller only."""
+        """Change a queue's settings on all nodes. Call this only on the controller."""
         raise NotImplementedError
 
     def place_queue(self, queue: Queue, leader: str, placement: Placement | None) -> None:
@@ -158,7 +166,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def place(self, client_node: str, queue: Queue) -> None:
-        """Choose the leader and mirrors of a new queue that a client of `client_node` declares."""
+        """Choose the leader and mirrors of a new queue, declared by a client on `client_node`."""
         raise NotImplementedError
 
     def delete_queue(self, queue: Queue) -> i64:
@@ -183,17 +191,20 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
-        """Return how many of these dead letters may be sent now; if none, ask the leader."""
+        """Return how many of these dead letters may be sent to the queue now.
+
+        If the result is 0, capacity is requested from the queue's leader.
+        """
         raise NotImplementedError
 
     def accepts_publishes(self, queue: Queue) -> bool:
-        """Return whether the queue can have a leader and has enough replicas in sync."""
+        """Return whether some node can lead the queue and enough of its replicas are in sync."""
         raise NotImplementedError
 
     def check_commit(self, committer: Committer, parts: list[CommitPart]) -> None:
-        """Ask the leaders of these queues whether a transaction can be committed.
+        """Ask the leader of each queue in `parts` whether the transaction can be committed.
 
-        If the list is empty, the commit is retried at the next tick.
+        If `parts` is empty, the commit is retried at the next cluster timer tick.
         """
         raise NotImplementedError
 
@@ -205,7 +216,10 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
-        """Report to a client's node how long its next command has waited here; 0 if none waits."""
+        """Notify `node` that a local client's input is being executed `delay_ms` late.
+
+        A delay of 0 means that the client has no buffered input.
+        """
         raise NotImplementedError
 
     def reply(self, node: str, key: str, message: Message) -> None:
@@ -217,13 +231,15 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def is_link_full(self, node: str) -> bool:
-        """Return whether the link to a node is so congested that its publishers must wait."""
+        """Return whether the link to `node` is so congested that publishes to that node must
+        wait.
+        """
         raise NotImplementedError
 
     def open_session(
         self, node: str, client_id: int, name: str, host: str, user: str, vhost: str
     ) -> None:
-        """Open a session on another node, which then executes commands for this client."""
+        """Open a session on `node`, so that it can execute commands on behalf of a local client."""
         raise NotImplementedError
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
@@ -231,7 +247,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def grant_credit(self, node: str, client_id: int, size: i64) -> None:
-        """Grant a node credit for `size` bytes of its output that the client has consumed."""
+        """Allow `node` to send `size` more bytes of output for this client (flow control)."""
         raise NotImplementedError
 
     def end_session(self, node: str, client_id: int) -> None:
@@ -246,10 +262,10 @@ def require_controller(cluster: ClusterApi | None) -> None:
 
 
 def require_live_queue(cluster: ClusterApi | None, queue: Queue) -> None:
-    """Raise `Redirect` if the queue may be about to be deleted.
+    """Raise `Redirect` if this node cannot be sure that the queue still exists.
 
-    After the deletion, a declare must create a new queue and a passive declare must fail. A
-    transient queue is lost with its node, so only that node knows whether it still exists.
+    If a deletion is pending, the command is redirected to the controller. A transient queue is lost
+    when its node fails, so commands for a transient queue are redirected to its leader.
     """
     if cluster is not None and cluster.is_being_deleted(queue):
         raise Redirect(CONTROLLER)

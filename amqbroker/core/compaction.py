@@ -21,33 +21,34 @@ def compact_file(broker: Broker, number: int) -> None:
         is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
         if is_long and _has_entries(line, number):
             line.memory.spill(line, 0)
-    broker.journal.rewrite(_entries_in(broker, number, lines))
+    broker.journal.rewrite(_entries_in_file(broker, number, lines))
 
 
 def compact_sparse_file(broker: Broker, number: int) -> None:
-    """Free a journal file that has few live entries by rewriting them, unless they are too large.
+    """Free a mostly dead journal file by rewriting its live entries, if their total size is small.
 
-    The entries of a long, idle queue move to a segment instead, where they need no further
-    rewriting.
+    The entries of a long, idle queue are moved to a segment instead, so that they need not be
+    rewritten again.
     """
     short_or_active: list[Line] = []
     for line in broker.all_lines():
         is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
-        if is_long and _is_only_in(line, number):
+        if is_long and _has_entries_only_in(line, number):
             line.memory.spill(line, 0)
         else:
             short_or_active.append(line)
-    entries = _entries_in(broker, number, short_or_active)
+    entries = _entries_in_file(broker, number, short_or_active)
     journal = broker.journal
     cost = sum([entry.message.cost for entry in entries])
     if cost <= journal.compaction_policy.sparse_bytes(journal.file_bytes_max):
         journal.rewrite(entries)
 
 
-def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
-    """Return the in-memory entries that are stored in this journal file.
+def _entries_in_file(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
+    """Return the in-memory entries that are stored in journal file `number`.
 
-    Ready and replicated entries are collected only from `lines`, all others from the whole broker.
+    Ready and replicated entries are collected only from `lines`. Unacknowledged entries, dead
+    letters and deduplication ids are collected from the whole broker.
     """
     entries: list[Entry] = []
     for line in lines:
@@ -65,18 +66,21 @@ def _entries_in(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:
 
 
 def _replica_entries(line: Line) -> list[Entry]:
-    """Return the journal entries of a replicated line, which on a mirror are not ready or held."""
+    """Return the entries tracked by the line's replica, or [] if the line is not replicated.
+
+    On a mirror, these entries are in neither the ready list nor any channel.
+    """
     observer = None if line.log is None else line.log.observer
     return list(observer.entries.values()) if isinstance(observer, Replica) else []
 
 
 def _has_entries(line: Line, number: int) -> bool:
-    """Return whether the line has live entries in this file."""
+    """Return whether the line has live entries in journal file `number`."""
     return line.log is not None and number in line.log.live
 
 
-def _is_only_in(line: Line, number: int) -> bool:
-    """Return whether this is the only journal file in which the line has live entries."""
+def _has_entries_only_in(line: Line, number: int) -> bool:
+    """Return whether the line has live entries in journal file `number` and in no other file."""
     return line.log is not None and number in line.log.live and len(line.log.live) == 1
 
 

@@ -69,13 +69,14 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.queue import Queue
 
-# Dead-lettering pauses while this many routed entries are waiting for a flush.
+# Dead-lettering pauses while this many messages have dead letters that are not yet on disk.
 UNSYNCED_MAX: Final = 65_536
-# The retry interval for rejected dead letters. A delivery from the target triggers a retry sooner.
+# The interval between retries of dead letters that a full queue has rejected. A retry happens
+# sooner if that queue delivers a message.
 RETRY_S: Final = 1.0
 # The maximum number of dead letters in one capacity request to another node.
 CAPACITY_REQUEST_MAX: Final = 256
-# The `position` of an entry that has been removed from its source queue.
+# The value of `PendingDeadLetter.position` once the entry has left its source queue.
 REMOVED: Final = -1
 # The maximum number of warnings that are remembered to avoid repeating them.
 WARNINGS_MAX: Final = 1_000
@@ -83,11 +84,11 @@ WARNINGS_MAX: Final = 1_000
 
 @final
 class PendingDeadLetter:
-    """An entry that stays in its source queue until all its dead letters are stored.
+    """A discarded entry, which stays in its source queue until all its dead letters are stored.
 
-    `copies_pending` counts the copies that have not reached their target. `position` is the journal
-    position of the other copies, or a negative marker once the entry is removed. `sent` identifies
-    the copies that were sent to other nodes.
+    `copies_pending` is the number of dead letters that have not reached their target queue yet.
+    `position` is the journal position at which the enqueued dead letters are durable, or REMOVED
+    once the entry has left its source queue.
     """
 
     __slots__ = ("copies_pending", "entry", "position", "queue", "sent")
@@ -102,9 +103,10 @@ class PendingDeadLetter:
 
 @final
 class OutgoingLetter:
-    """One copy of a dead letter, addressed to `target`, which may already have received it.
+    """One copy of a dead letter, addressed to the queue `target`.
 
-    If the target rejects it, `may_wait` decides whether it is retried or dropped.
+    If the queue rejects the copy, the copy is retried if `may_wait` is set and dropped otherwise.
+    `may_be_duplicate` is set if the queue may have received the copy before.
     """
 
     __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "target")
@@ -129,31 +131,31 @@ def _needs_replicas(letter: OutgoingLetter) -> bool:
 
 @final
 class DeadLettering(TimerTarget):
-    """Routes a node's dead letters and tracks those in flight."""
+    """The component that routes a node's dead letters and tracks them until they are stored."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._builder = DeadLetterBuilder()
         self._barrier = DeadLetterBarrier(broker)
-        # Dead letters that wait for a full or unreachable target, by the id of that queue.
+        # Dead letters whose target queue is full or unreachable, keyed by the target's id.
         self.blocked: dict[int, list[OutgoingLetter]] = {}
         self._timer_is_set = False
-        # Dead letters rejected by a full target that dead-letters them in turn
-        # (`reject-publish-dlx`).
-        self._overflowed: list[OutgoingLetter] = []
+        # Dead letters rejected by a full `reject-publish-dlx` queue. They must now be routed to
+        # that queue's own dead-letter exchange.
+        self._overflowed_letters: list[OutgoingLetter] = []
         # Entries whose dead letters are not on disk yet, with the journal position to wait for.
-        self._unsynced: list[tuple[int, PendingDeadLetter]] = []
-        # Unconfirmed dead letters sent to other nodes, by message identity and queue id.
-        self._sent: dict[tuple[int, int], OutgoingLetter] = {}
-        self._warned: dict[str, bool] = {}
-        # Whether a full target may have capacity again.
+        self._unsynced_entries: list[tuple[int, PendingDeadLetter]] = []
+        # Unconfirmed dead letters sent to other nodes, keyed by `id(message)` and target queue id.
+        self._sent_letters: dict[tuple[int, int], OutgoingLetter] = {}
+        self._logged_warnings: dict[str, bool] = {}
+        # Whether blocked dead letters should be retried, because a target may have capacity again.
         self.should_retry = False
         self.unsynced_max: i64 = UNSYNCED_MAX
         self.blocked_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.blocked_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
 
     def work(self) -> None:
-        """Route one turn's share of the discarded messages."""
+        """Dead-letter discarded messages, up to the limit for one turn."""
         turn = self._broker.turn
         discards = turn.discards
         budget: i64 = DEAD_LETTERS_PER_TURN
@@ -161,8 +163,8 @@ class DeadLettering(TimerTarget):
             budget -= self._retry_blocked(budget)
         done = 0
         while budget > 0 and not self.waits_for_disk():
-            if self._overflowed:
-                letter = self._overflowed.pop()
+            if self._overflowed_letters:
+                letter = self._overflowed_letters.pop()
                 budget -= self._send(
                     letter.target, letter.message, MAXLEN, letter.pending, letter.may_wait
                 )
@@ -189,21 +191,19 @@ class DeadLettering(TimerTarget):
                 queue.wake()
 
     def has_work(self) -> bool:
-        """Return whether `work` can make progress."""
+        """Return whether any dead letter can be routed or retried now."""
         discards = self._broker.turn.discards
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
         return (
-            self.should_retry or can_send or bool(self._overflowed)
+            self.should_retry or can_send or bool(self._overflowed_letters)
         ) and not self.waits_for_disk()
 
     def waits_for_disk(self) -> bool:
-        """Return whether the disk is so far behind that more dead letters would only fill
-        memory.
-        """
-        return len(self._unsynced) >= self.unsynced_max or self._broker.is_disk_behind()
+        """Return whether dead-lettering must pause until disk writes have caught up."""
+        return len(self._unsynced_entries) >= self.unsynced_max or self._broker.is_disk_behind()
 
     def check_capacity(self, queue: Queue) -> None:
-        """Check whether a queue that was just served can now accept its blocked dead letters."""
+        """Schedule a retry if `queue` can now accept the dead letters that are waiting for it."""
         letters = self.blocked.get(queue.id)
         if (
             letters is not None
@@ -215,28 +215,29 @@ class DeadLettering(TimerTarget):
     def synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
         done = 0
-        for required_position, pending in self._unsynced:
+        for required_position, pending in self._unsynced_entries:
             if required_position > position:
                 break
             if pending.copies_pending == 0 and pending.position == required_position:
                 self._settle_source(pending)
             done += 1
-        del self._unsynced[:done]
+        del self._unsynced_entries[:done]
 
     def entries(self) -> list[QueueEntry]:
-        """Return the in-flight entries that still belong to their source queue; some may repeat."""
-        entries = [pending.entry for _, pending in self._unsynced]
+        """Return the entries that are being dead-lettered. The list may contain duplicates."""
+        entries = [pending.entry for _, pending in self._unsynced_entries]
         for discard in self._broker.turn.discards:
             entries.extend(discard.entries[discard.position :])
-        entries.extend([letter.pending.entry for letter in self._overflowed])
+        entries.extend([letter.pending.entry for letter in self._overflowed_letters])
         for letters in self.blocked.values():
             entries.extend([letter.pending.entry for letter in letters])
         return entries
 
     def abandon(self, queue: Queue) -> list[QueueEntry]:
-        """Cancel and return the in-flight entries of a queue that another node now leads.
+        """Stop dead-lettering from a queue that another node now leads; return the affected
+        entries.
 
-        The new leader dead-letters them again.
+        The new leader will dead-letter those entries again.
         """
         entries: list[QueueEntry] = []
         turn = self._broker.turn
@@ -250,13 +251,13 @@ class DeadLettering(TimerTarget):
             else:
                 kept.append(discard)
         turn.discards = kept
-        unsynced = self._unsynced
-        self._unsynced = [item for item in unsynced if item[1].queue is not queue]
+        unsynced = self._unsynced_entries
+        self._unsynced_entries = [item for item in unsynced if item[1].queue is not queue]
         for _, pending in unsynced:
             if pending.queue is queue:
                 entries.append(pending.entry)
                 self._forget_sent(pending)
-        for letters in [self._overflowed, *self.blocked.values()]:
+        for letters in [self._overflowed_letters, *self.blocked.values()]:
             entries.extend(
                 [letter.pending.entry for letter in letters if letter.pending.queue is queue]
             )
@@ -269,12 +270,12 @@ class DeadLettering(TimerTarget):
     def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked = {}
-        self._overflowed = []
-        self._unsynced = []
+        self._overflowed_letters = []
+        self._unsynced_entries = []
         self._broker.turn.discards = []
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Retry rejected dead letters. Nothing else signals that a target was purged or deleted."""
+        """Schedule a retry of blocked dead letters, in case a target was purged or deleted."""
         self._timer_is_set = False
         self.should_retry = True
 
@@ -288,13 +289,13 @@ class DeadLettering(TimerTarget):
         pending: PendingDeadLetter,
         may_wait: bool,
     ) -> i64:
-        """Route a message that `queue` discarded, on behalf of the original entry `pending`.
+        """Route a message that `queue` discarded. `pending` tracks the originally discarded entry.
 
-        If a target refuses the dead letter, it waits if `may_wait`, and is dropped otherwise. That
-        depends on why the original entry was discarded, also after a `reject-publish-dlx` queue
-        has passed the letter on.
+        If a target rejects the dead letter, the letter is kept for a retry if `may_wait` is set,
+        and dropped otherwise. `may_wait` reflects why the original entry was discarded, even if the
+        letter has since overflowed a `reject-publish-dlx` queue.
 
-        Return the work done: the number of targets, and at least 1.
+        Return the work units used, which is the number of targets but at least 1.
         """
         if queue.is_delay_queue:
             return self._send_delayed(queue, message, pending)
@@ -335,7 +336,7 @@ class DeadLettering(TimerTarget):
         return max(len(targets), 1)
 
     def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
-        """Forward a message from a delay queue. Unlike `_send`, this records no death."""
+        """Forward a message from a delay queue, without adding an `x-death` record."""
         message, queues = self._next_hop(queue, message)
         position: i64 = 0
         for target in queues:
@@ -387,8 +388,10 @@ class DeadLettering(TimerTarget):
     def _without_cycles(
         self, vhost: VirtualHost, letter: DeadLetter, targets: list[Queue]
     ) -> list[Queue]:
-        """Drop targets that have dead-lettered this message, unless a consumer rejected it
-        since.
+        """Return the targets that would not form a dead-letter cycle.
+
+        A target forms a cycle if it has dead-lettered this message before and no consumer has
+        rejected the message since.
         """
         allowed: list[Queue] = []
         for target in targets:
@@ -409,7 +412,8 @@ class DeadLettering(TimerTarget):
     ) -> i64:
         """Offer a dead letter to one queue, and return the journal position to wait for.
 
-        Return 0 if the queue does not accept it; it is then dead-lettered again, held or dropped.
+        Return 0 if the queue does not accept the letter. The letter is then dead-lettered again,
+        kept for a retry, or dropped.
         """
         letter = OutgoingLetter(pending, message, target, may_wait)
         under_replicated = self._is_under_replicated(target)
@@ -433,23 +437,23 @@ class DeadLettering(TimerTarget):
         dead_letters_overflow = (
             rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
         )
-        # `reject-publish-dlx` applies only if the target is really full, not if it lacks a leader
-        # or earlier dead letters are still waiting for it.
+        # `reject-publish-dlx` applies only if the target is really full. A missing leader or a
+        # backlog of earlier dead letters does not trigger it.
         if dead_letters_overflow and (not may_wait or target.refuses(message)):
             pending.copies_pending += 1
-            self._overflowed.append(letter)
+            self._overflowed_letters.append(letter)
         elif may_wait:
             pending.copies_pending += 1
             self._warn_and_block(letter)
         return 0
 
     def _needs_grant(self, target: Queue) -> bool:
-        """Return whether only another node knows if the queue has capacity."""
+        """Return whether the target's remote leader must grant capacity for dead letters."""
         cluster = self._broker.cluster
         return cluster is not None and cluster.needs_capacity_grant(target)
 
     def _is_under_replicated(self, target: Queue) -> bool:
-        """Return whether the queue can have a leader but has too few replicas in sync."""
+        """Return whether some node can lead the queue but too few of its replicas are in sync."""
         cluster = self._broker.cluster
         if cluster is None or target.placement is None:
             return False
@@ -469,9 +473,9 @@ class DeadLettering(TimerTarget):
     def _enqueue(self, letter: OutgoingLetter) -> i64:
         """Enqueue a dead letter in a target that has capacity, and return the journal position.
 
-        It is marked as redelivered if a previous leader may also have sent it. In a cluster, a
-        message keeps that flag from queue to queue, unless the flag stems from a consumer's
-        requeue.
+        The dead letter is marked as redelivered if a previous leader may also have sent it. In a
+        cluster, it also inherits the redelivered flag of the source entry, unless that flag was set
+        because a consumer requeued the message.
         """
         turn = self._broker.turn
         pending, message, target = letter.pending, letter.message, letter.target
@@ -487,7 +491,7 @@ class DeadLettering(TimerTarget):
         turn.may_be_refused = False
         if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
-            self._sent[key] = letter
+            self._sent_letters[key] = letter
             pending.sent.append(key)
         if turn.may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
@@ -495,10 +499,10 @@ class DeadLettering(TimerTarget):
         return position
 
     def _copy_arrived(self, pending: PendingDeadLetter, position: i64) -> None:
-        """Record that one copy has reached its target.
+        """Record that one copy of a dead letter has reached its target queue.
 
-        After the last copy, the entry is settled in its source queue. The settlement never reaches
-        the disk before the copies do.
+        Once all copies have arrived, the original entry is settled in its source queue. That
+        settlement is never written to disk before the copies are.
         """
         pending.position = max(pending.position, position)
         pending.copies_pending -= 1
@@ -508,25 +512,26 @@ class DeadLettering(TimerTarget):
         position = pending.position
         is_unwritten = entry.state == PENDING and self._broker.cluster is None
         if position == 0 or is_unwritten or self._broker.is_durable(position):
-            # An entry that is still unwritten cannot be in an earlier batch than its copies. This
-            # shortcut is unsafe in a cluster, where other nodes may see only the settlement.
+            # An unwritten entry can be settled at once, because its settlement cannot reach the
+            # disk before its copies. That does not hold in a cluster, where a node could receive
+            # the settlement without the copies.
             self._settle_source(pending)
         else:
-            self._unsynced.append((position, pending))
+            self._unsynced_entries.append((position, pending))
 
     def _settle_source(self, pending: PendingDeadLetter) -> None:
-        """Settle the entry in its source queue, now that all copies are safe."""
+        """Settle the original entry in its source queue, now that its dead letters are stored."""
         self._forget_sent(pending)
         pending.entry.line.settle(pending.entry)
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED
         for key in pending.sent:
-            self._sent.pop(key, None)
+            self._sent_letters.pop(key, None)
 
     def on_rejected(self, message: Message, target: Queue) -> None:
         """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
-        letter = self._sent.pop((id(message), int(target.id)), None)
+        letter = self._sent_letters.pop((id(message), int(target.id)), None)
         if letter is not None and letter.may_wait:
             letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
@@ -548,7 +553,8 @@ class DeadLettering(TimerTarget):
         queue = letter.pending.queue
         target = letter.target
         if queue.groups is not None:
-            # The capacity that it waits for may be occupied by blocked messages of its own group.
+            # Release the entry's slot in its message group. Otherwise the dead letter could wait
+            # forever, if the target is full of messages that are blocked behind this entry.
             queue.groups.free_slot(letter.pending.entry)
         queue.ensure_dead_letters().block(letter.message)
         if self._must_suspend(queue):
@@ -609,7 +615,7 @@ class DeadLettering(TimerTarget):
         return delivered
 
     def _granted_count(self, target: Queue, letters: list[OutgoingLetter]) -> int:
-        """Return how many of these dead letters the target's leader currently allows."""
+        """Return how many of these dead letters the target's leader has granted capacity for."""
         cluster = self._broker.cluster
         if cluster is None or target.deleted or not cluster.needs_capacity_grant(target):
             return len(letters)
@@ -632,8 +638,8 @@ class DeadLettering(TimerTarget):
 
     def _warn_once(self, key: str, text: str) -> None:
         """Log a warning unless one with the same key was already logged."""
-        if key not in self._warned:
-            if len(self._warned) >= WARNINGS_MAX:
-                self._warned = {}
-            self._warned[key] = True
+        if key not in self._logged_warnings:
+            if len(self._logged_warnings) >= WARNINGS_MAX:
+                self._logged_warnings = {}
+            self._logged_warnings[key] = True
             self._broker.log(log.WARNING, text)

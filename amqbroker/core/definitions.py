@@ -50,9 +50,10 @@ PARAMETER_KIND: Final = b"r"
 GLOBAL_PARAMETER_KIND: Final = b"g"
 NODE_KIND: Final = b"n"
 
-# The field that holds the first release to support the whole definition.
+# The name of the field that records the oldest release able to use a definition.
 NEEDS: Final = "needs"
-# Records that the default user and virtual host were created, so that they are never recreated.
+# The name of a marker stored once the default user and virtual host have been created, so that they
+# are not created again.
 DEFAULTS_CREATED: Final = "defaults"
 
 
@@ -90,9 +91,10 @@ def queue_key(vhost: str, name: str) -> bytes:
 def queue_value(
     queue: Queue, placement: Placement | None = None, settings: Settings | None = None
 ) -> bytes:
-    """Encode a queue's definition. `placement` and `settings` override the queue's current ones.
+    """Encode a queue's definition. `placement` and `settings`, if given, override the queue's own.
 
-    The leader is recorded only in a cluster. The owner tells other nodes that a queue is exclusive.
+    The leader is included only in a cluster. The owning connection is included so that other nodes
+    know that the queue is exclusive.
     """
     table: Table = {
         "id": int(queue.id),
@@ -111,7 +113,7 @@ def queue_value(
 
 
 def binding_key(vhost: str, source: str, binding: Binding) -> bytes:
-    """Return a binding's key, which contains the whole binding because bindings have no name."""
+    """Return a binding's journal key. Bindings have no name, so the key holds all their fields."""
     destination = binding.destination
     return b"".join(
         (
@@ -139,7 +141,7 @@ def vhost_value(vhost: VirtualHost) -> bytes:
             "default_queue_type": vhost.default_queue_type,
             "max_connections": vhost.max_connections,
             "max_queues": vhost.max_queues,
-            **_publish_limit(vhost.publish_limit),
+            **_publish_limit_fields(vhost.publish_limit),
         }
     )
 
@@ -171,12 +173,12 @@ def user_value(user: User) -> bytes:
             },
             "max_connections": user.max_connections,
             "max_channels": user.max_channels,
-            **_publish_limit(user.publish_limit),
+            **_publish_limit_fields(user.publish_limit),
         }
     )
 
 
-def _publish_limit(limit: PublishLimit) -> Table:
+def _publish_limit_fields(limit: PublishLimit) -> Table:
     if not limit.is_limited():
         return {}
     return {
@@ -187,7 +189,7 @@ def _publish_limit(limit: PublishLimit) -> Table:
 
 
 def node_key(name: str) -> bytes:
-    """Return the key of an item of node-local state."""
+    """Return the journal key for a record that is not replicated to other nodes."""
     return NODE_KIND + short(name)
 
 
@@ -197,7 +199,7 @@ def policy_key(vhost: str, name: str, operator: bool) -> bytes:
 
 
 def policy_value(policy: Policy) -> bytes:
-    """Encode a policy, with the release that it requires, if any."""
+    """Encode a policy, including the minimum release that its definition requires."""
     table: Table = {
         "pattern": policy.pattern,
         "apply_to": policy.apply_to,
@@ -225,28 +227,28 @@ def parameter_value(text: str) -> bytes:
 
 @final
 class KeyReader:
-    """Decodes the parts of a definition key in sequence."""
+    """A cursor that decodes the fields of a definition key in order."""
 
     def __init__(self, key: bytes) -> None:
         self.kind = key[:1]
         self._key = key
-        self._position: i64 = 1
+        self._offset: i64 = 1
 
     def name(self) -> str:
         """Read the next short string."""
-        start: i64 = self._position + 1
-        end: i64 = start + i64(self._key[self._position])
-        self._position = end
+        start: i64 = self._offset + 1
+        end: i64 = start + i64(self._key[self._offset])
+        self._offset = end
         return self._key[start:end].decode("utf-8", "surrogateescape")
 
     def byte(self) -> int:
         """Read the next byte."""
-        self._position += 1
-        return self._key[self._position - 1]
+        self._offset += 1
+        return self._key[self._offset - 1]
 
     def table(self) -> Table:
         """Read the field table at the end of the key."""
-        return dict(decode_table(self._key, self._position))
+        return dict(decode_table(self._key, self._offset))
 
 
 def read_binding(reader: KeyReader) -> tuple[str, Binding]:

@@ -23,7 +23,7 @@ from amqbroker.queues.queue import Queue
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-# Ids from this value upwards belong to queues that are local to one cluster node.
+# Queue ids at or above this value are reserved for delay queues that exist on only one node.
 LOCAL_ID_MIN: Final = 1 << 60
 # The TTLs of the cluster-wide delay queues: 10, 20, 50, 100, ... ms.
 SHARED_TTLS_MS: Final = tuple(
@@ -34,15 +34,15 @@ SHARED_TTLS_MS: Final = tuple(
         if step * 10**power <= DELAY_MS_MAX
     ]
 )
-# An exchange that predates the cluster gets its cluster-wide delay queues shortly afterwards. Until
-# then, its messages cycle through a local queue with this TTL.
+# The TTL of the local delay queue that is used while an exchange has no cluster-wide delay queues
+# yet. This happens briefly for exchanges that were declared before the cluster was formed.
 INTERIM_TTL_MS: Final = 25
 
 
 def delay_queue_for(
     broker: Broker, vhost: VirtualHost, exchange: Exchange, remaining_ms: int
 ) -> Queue:
-    """Return the delay queue for this remaining delay, creating it if necessary."""
+    """Return the delay queue for a message due in `remaining_ms`, creating the queue if needed."""
     if broker.cluster is None or not exchange.durable:
         ttl_ms = round_delay(remaining_ms)
     else:
@@ -57,14 +57,14 @@ def delay_queue_for(
         queue = _new_queue(broker, exchange, _next_local_id(broker), ttl_ms)
         vhost.add_delay_queue(queue)
         if queue.durable:
-            # The definition precedes the first message in the journal, so that message's confirm
-            # covers it too.
+            # There is no need to wait: the definition is journaled before the queue's first
+            # message, so it is durable by the time that message is confirmed.
             _persist(broker, vhost, queue)
     return queue
 
 
 def create_shared(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
-    """Create an exchange's missing cluster-wide delay queues. Controller only.
+    """Create an exchange's missing cluster-wide delay queues. Call this only on the controller.
 
     Return the journal position to wait for.
     """
@@ -95,7 +95,7 @@ def add_shared(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
 
 
 def is_shared(name: str) -> bool:
-    """Return whether all nodes know this queue, which is true except for local delay queues."""
+    """Return whether the named queue is defined on all nodes. Only local delay queues are not."""
     return (
         not name.startswith(DELAY_QUEUE_PREFIX)
         or int(name[len(DELAY_QUEUE_PREFIX) :]) < LOCAL_ID_MIN

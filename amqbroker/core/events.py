@@ -30,11 +30,12 @@ PERSISTENT: Final = 2
 
 @final
 class Events:
-    """Publishes an event for each change in the broker."""
+    """The publisher of broker events, such as `queue.created`, to the event exchange."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        # Set while applying another node's changes, because that node publishes the events.
+        # Suppresses events while this node applies changes made on another node, which has already
+        # published the events.
         self.is_muted = False
 
     # Topology events.
@@ -62,7 +63,9 @@ class Events:
             self.emit("binding.created", _binding_fields(vhost, source, binding))
 
     def binding_deleted(self, vhost: str, source: str, binding: Binding) -> None:
-        """Publish `binding.deleted`, after an unbind or the deletion of either endpoint."""
+        """Publish `binding.deleted`, after an unbind or the deletion of the source or
+        destination.
+        """
         if self.has_listeners():
             self.emit("binding.deleted", _binding_fields(vhost, source, binding))
 
@@ -83,12 +86,8 @@ class Events:
     def queue_deleted(self, vhost: str, queue: Queue) -> None:
         self.emit("queue.deleted", {"name": queue.name, "vhost": vhost})
 
-    # Shared by all events.
-
     def emit(self, name: str, fields: Table) -> None:
-        """Publish an event. `fields` become headers with RabbitMQ's names; None values are
-        omitted.
-        """
+        """Publish the event `name` with `fields` as its headers, omitting fields that are None."""
         if not self.has_listeners():
             return
         vhost = self._broker.vhosts[EVENT_VHOST]

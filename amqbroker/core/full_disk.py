@@ -1,8 +1,9 @@
 """Handles a full disk: publishers are blocked, consumers free space, and writes are retried.
 
 The journal keeps the data that could not be written. Records that free space are written
-immediately where possible. The rest is retried every second if the measured free space is
-sufficient, and occasionally regardless, because the measurement does not reflect quotas.
+immediately where possible. All other data is retried every second if the measured free space is
+sufficient. It is also retried occasionally when free space seems insufficient, because the
+measurement can be misleading under disk quotas.
 """
 
 from __future__ import annotations
@@ -18,33 +19,33 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
 RETRY_S: Final = 1.0
-# Every fifth retry ignores the measured free space.
+# Every fifth retry attempts all writes, even if the measured free space seems insufficient.
 FORCED_RETRY_INTERVAL: Final = 5
-# A margin for file system overhead.
+# Extra free space required before writes are retried, to allow for file system overhead.
 SPARE_BYTES: Final = 64 * 1024
 
 
 @final
 class WriteRetryTimer(TimerTarget):
-    """Retries the failed writes every second until all have succeeded."""
+    """A timer that retries failed journal writes every second until the disk is no longer full."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._retries = 0
+        self._retry_count = 0
 
     def on_timer(self, kind: int, now: float) -> None:
         broker = self._broker
         journal = broker.journal
         if not journal.is_disk_full():
             return
-        self._retries += 1
+        self._retry_count += 1
         fits = broker.alarms.disk_free_bytes >= journal.needed_disk_bytes() + SPARE_BYTES
-        journal.retry(tries_all=fits or self._retries % FORCED_RETRY_INTERVAL == 0)
+        journal.retry(tries_all=fits or self._retry_count % FORCED_RETRY_INTERVAL == 0)
         broker.timers.set(now + RETRY_S, self, kind)
 
 
 def on_disk_full(broker: Broker, reason: str) -> None:
-    """Handle a batch that failed because the disk is full."""
+    """Handle a journal write that failed because the disk is full, and raise the disk alarm."""
     broker.journal.on_disk_full(reason)
     if broker.journal.broken or broker.alarms.disk_full:
         return
@@ -61,11 +62,14 @@ def on_disk_full(broker: Broker, reason: str) -> None:
 
 
 def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
-    """Serve reads of unwritten data from memory, and return the remaining read requests."""
+    """Serve read requests from memory where the full disk has prevented writing the data.
+
+    Return the requests that must still be read from disk.
+    """
     memory = broker.memory
     outbox = memory.outbox
     remaining: list[ReadRequest] = []
-    # Serving a request may append another one to this list.
+    # Serving a request may append a new request to `memory.reads` during this loop.
     for request in memory.reads:
         data = outbox.read_refused(request.name, request.offset, request.length)
         if data is None:

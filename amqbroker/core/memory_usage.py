@@ -20,17 +20,16 @@ if TYPE_CHECKING:
     from amqbroker.queues.deduplication import DeduplicationCache
 
 CONNECTION_BYTES: Final = 4_500
-# OpenSSL's state for one connection.
+# The memory that OpenSSL uses for one TLS connection.
 TLS_BYTES: Final = 24_000
 CHANNEL_BYTES: Final = 600
 CONSUMER_BYTES: Final = 600
 QUEUE_BYTES: Final = 1_600
-# The extra cost of a durable queue: its journal log and its definition.
+# The additional memory that a durable queue uses for journal bookkeeping and its definition.
 DURABLE_BYTES: Final = 1_300
 BINDING_BYTES: Final = 900
 ROUTE_BYTES: Final = 400
-# The slot of an unacknowledged delivery in its channel's list. The message itself is counted
-# separately.
+# The memory that a channel uses to track one unacknowledged delivery, excluding the message.
 UNACKED_BYTES: Final = 10
 
 
@@ -42,8 +41,9 @@ class MemoryUsage:
         self.base: i64 = base
         self.messages: i64 = 0
         self.unacked: i64 = 0
-        # Deduplication ids, and the queue whose ids use the most memory.
+        # The memory used by the deduplication ids of all queues.
         self.ids: i64 = 0
+        # The queue whose deduplication ids use the most memory.
         self.top_id_queue = ""
         self._top_id_bytes: i64 = 0
         self.queues: i64 = 0
@@ -52,24 +52,29 @@ class MemoryUsage:
         self.connections: i64 = 0
         self.channels: i64 = 0
         self.consumers: i64 = 0
-        # Unsent output, incomplete frames, input queued after pending replies, and unwritten data.
+        # Buffered data: unsent output, incomplete frames, deferred commands and pending disk
+        # writes.
         self.buffers: i64 = 0
         # Freed memory that allocators probably retain for reuse.
         self.unused: i64 = 0
 
     def add_connection(self, tls: bool, buffered: i64) -> None:
-        """Count one connection and its buffered bytes."""
+        """Add the memory of one connection, which has `buffered` bytes in its buffers."""
         self.connections += CONNECTION_BYTES + TLS_BYTES if tls else CONNECTION_BYTES
         self.buffers += buffered
 
     def add_channel(self, consumers: i64, unacked: i64) -> None:
-        """Count one channel with its consumers and unacknowledged deliveries."""
+        """Add the memory of one channel, its consumers and its unacknowledged deliveries."""
         self.channels += CHANNEL_BYTES
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
     def add_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
-        """Count one queue's deduplication ids, moving their log out of the `messages` total."""
+        """Add the memory of one queue's deduplication ids.
+
+        The id records were already counted as messages, so their size is subtracted from
+        `messages`.
+        """
         size = cache.log_bytes + cache.index_bytes()
         self.messages -= cache.log_bytes
         self.ids += size
@@ -98,7 +103,7 @@ class MemoryUsage:
         return sum(self.parts().values())
 
     def used(self) -> int:
-        """Return the total without the memory that allocators merely retain."""
+        """Return the total usage, excluding freed memory that the allocator retains."""
         return self.total() - int(self.unused)
 
 

@@ -10,11 +10,12 @@ import base64
 from random import Random
 from typing import Final
 
-# The pseudo-queue for direct reply-to (sessions/reply_to.py), and the prefix of the addresses that
-# replace it in `reply_to`.
+# The pseudo-queue that clients consume from to use direct reply-to (sessions/reply_to.py).
 REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
+# The prefix of the generated addresses that replace REPLY_QUEUE in the `reply_to` property.
 REPLY_PREFIX: Final = REPLY_QUEUE + "."
-# The routing key starts at byte 2 of an address, after the empty exchange name and a length byte.
+# An address is the encoded exchange name and routing key. With the default exchange, the routing
+# key starts at byte 2, after the two length bytes.
 REPLY_PREFIX_BYTES: Final = REPLY_PREFIX.encode()
 REPLY_KEY_OFFSET: Final = 2 + len(REPLY_PREFIX_BYTES)
 

@@ -26,26 +26,28 @@ from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.queues.types import CLASSIC_TYPE, type_named, type_of
 from amqbroker.spelling import did_you_mean
 
-# Bounds the cached hints and logged warnings, because clients can send any number of unknown
-# arguments.
+# The limit on cached spelling hints, and on logged warnings. A limit is needed because clients can
+# send any number of unknown arguments.
 SPELLING_WARNINGS_MAX: Final = 100
 
 
 @final
 class SpellingWarnings:
-    """Warns about unknown queue arguments that resemble known ones.
+    """A source of log warnings about queue arguments that appear to be misspelled.
 
-    As in RabbitMQ, such arguments are accepted and ignored, so the log is the only place to report
-    them.
+    As in RabbitMQ, unknown arguments are accepted and ignored, so they can be reported only in the
+    log.
     """
 
     def __init__(self) -> None:
         # The spelling suggestion for each unknown argument.
         self._hints: dict[str, str] = {}
-        self._logged: set[str] = set()
+        self._logged_warnings: set[str] = set()
 
     def new_warnings(self, resource: str, arguments: Table) -> list[str]:
-        """Return the warnings for these arguments that have not been logged for this queue yet."""
+        """Return warnings about misspelled arguments, omitting any already logged for this
+        queue.
+        """
         lines: list[str] = []
         for key in arguments:
             if not key.startswith("x-") or key in ARGUMENTS:
@@ -54,8 +56,12 @@ class SpellingWarnings:
                 self._hints[key] = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
             hint = self._hints.get(key, "")
             line = f"{resource}: the argument '{key}' is unknown and has no effect{hint}"
-            if hint and line not in self._logged and len(self._logged) < SPELLING_WARNINGS_MAX:
-                self._logged.add(line)
+            if (
+                hint
+                and line not in self._logged_warnings
+                and len(self._logged_warnings) < SPELLING_WARNINGS_MAX
+            ):
+                self._logged_warnings.add(line)
                 lines.append(line)
         return lines
 
@@ -63,9 +69,12 @@ class SpellingWarnings:
 def add_queue_type(
     vhost: VirtualHost, arguments: Table, durable: bool, exclusive: bool, auto_delete: bool
 ) -> None:
-    """Default `x-queue-type` to the virtual host's queue type, if the flags allow that type."""
+    """Set a missing `x-queue-type` argument to the virtual host's default queue type.
+
+    The default is not applied if it conflicts with `durable`, `exclusive` or `auto_delete`.
+    """
     default = type_named(vhost.default_queue_type)
-    # Classic is implied by the absence of the argument.
+    # A queue without `x-queue-type` is a classic queue, so that default need not be added.
     if default is not CLASSIC_TYPE and not default.invalid_property(
         durable, exclusive, auto_delete
     ):
@@ -82,7 +91,7 @@ def check_new_queue(
     auto_delete: bool,
     arguments: Table,
 ) -> None:
-    """Raise 406 for an invalid declaration, or 403 if the user lacks a permission that it needs."""
+    """Raise 406 if the declaration is invalid, or 403 if the user lacks a required permission."""
     resource = queue_resource(name, vhost.name)
     _check_dead_letter_exchange(user, vhost.name, name, arguments)
     check_queue_arguments(resource, arguments)
@@ -102,9 +111,10 @@ def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
 
 
 def _check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Table) -> None:
-    """Check that the dead-letter exchange argument is a string and that the user may use it.
+    """Validate the `x-dead-letter-exchange` argument, if present.
 
-    This requires read permission on the queue and write permission on the exchange.
+    The value must be a string. The user needs read permission on the queue and write permission on
+    the dead-letter exchange.
     """
     if "x-dead-letter-exchange" not in arguments:
         return

@@ -21,9 +21,9 @@ from amqbroker.wire.tables import decode_table
 if TYPE_CHECKING:
     from amqbroker.core.cluster_api import ClusterApi
 
-# The encoded field name, for a quick search without decoding the definition.
-_FIELD: Final = b"\x05needs"
-_KINDS: Final = {
+# The `needs` field name as encoded in a field table, for searching definitions without decoding.
+_ENCODED_NEEDS_FIELD: Final = b"\x05needs"
+_KIND_NAMES: Final = {
     definitions.EXCHANGE_KIND: "exchange",
     definitions.QUEUE_KIND: "queue",
     definitions.POLICY_KIND: "policy",
@@ -32,9 +32,9 @@ _KINDS: Final = {
 
 
 def first_unsupported_feature(cluster: ClusterApi | None, names: Iterable[str]) -> tuple[str, str]:
-    """Return the first of these features (releases.py) that a node may not support, and why.
+    """Return the first feature in `names` that some node may not support, and the reason.
 
-    Return two empty strings if all nodes support all of them.
+    Return two empty strings if every node supports every feature.
     """
     for name in names:
         reason = _unsupported_reason(cluster, release_for([name]))
@@ -58,18 +58,18 @@ def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
 
 
 def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release: int) -> str:
-    """Describe the first of these definitions that `release` does not support; "" if none."""
+    """Describe the first stored definition that `release` does not support, or return ""."""
     for key, value in stored:
-        if _FIELD in value:
+        if _ENCODED_NEEDS_FIELD in value:
             needed = decode_table(value, 0).get(NEEDS)
             if isinstance(needed, int) and needed > release:
-                return _describe(key)
+                return _describe_definition(key)
     return ""
 
 
-def _describe(key: bytes) -> str:
+def _describe_definition(key: bytes) -> str:
     reader = KeyReader(key)
     name = reader.name()
-    if reader.kind in _KINDS:
-        return f"{_KINDS[reader.kind]} '{reader.name()}' in vhost '{name}'"
+    if reader.kind in _KIND_NAMES:
+        return f"{_KIND_NAMES[reader.kind]} '{reader.name()}' in vhost '{name}'"
     return f"{'user' if reader.kind == definitions.USER_KIND else 'vhost'} '{name}'"

@@ -28,29 +28,33 @@ BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 def reduce_memory(broker: Broker) -> None:
-    """Reduce the memory used by messages. On a full disk, evict only those already stored."""
+    """Page out messages to reduce memory use.
+
+    If disk space is low, only messages that are already on disk are evicted.
+    """
     memory = broker.memory
     can_write = not broker.alarms.is_disk_low_or_full()
     lines = broker.all_lines()
     excess = memory.spill_longest_tails(lines)
     if excess > 0:
-        excess -= _evict_stored(broker, can_write)
+        excess -= _evict_stored_messages(broker, can_write)
     if excess > 0:
         memory.page_out_heads(lines, excess, _held_indexes(broker, broker.holders()), can_write)
     memory.end_paging_round()
 
 
-def _evict_stored(broker: Broker, can_write: bool) -> i64:
+def _evict_stored_messages(broker: Broker, can_write: bool) -> i64:
     """Evict the unacknowledged messages that are already on disk.
 
-    Return the bytes freed, plus those that will be freed once the rest has been written.
+    Return the bytes freed, plus the bytes that will be freed once the remaining unacknowledged
+    messages have been written and evicted.
     """
     memory = broker.memory
     before = memory.bytes
     unwritten_bytes: i64 = 0
-    for entries in _loaded_by_line(_evictable_holders(broker)).values():
+    for entries in _loaded_entries_by_line(_evictable_holders(broker)).values():
         line = entries[0].line
-        # Check a limited number of entries here; the rest are checked while batches are prepared.
+        # Limit the number of entries scanned now. `page_out_unacked` scans the remaining ones.
         budget: i64 = memory.unacked_scan_max if can_write else len(entries)
         for entry in entries:
             if budget <= 0 or not line.unload(entry):
@@ -63,19 +67,20 @@ def _evict_stored(broker: Broker, can_write: bool) -> i64:
 
 
 def page_out_unacked(broker: Broker) -> None:
-    """Add some unacknowledged messages to the next batch, so that they can be evicted."""
+    """Add unacknowledged messages to the next disk write, so that they can then be evicted."""
     memory = broker.memory
     before = memory.bytes
     held_indexes = _held_indexes(broker, list(broker.internal_channels))
     budget = min(BATCH_BYTES_MAX, memory.disk_budget)
     stored: i64 = 0
-    for line_id, entries in _loaded_by_line(_evictable_holders(broker)).items():
+    for line_id, entries in _loaded_entries_by_line(_evictable_holders(broker)).items():
         line = entries[0].line
         candidates: list[Entry] = []
         skipped = held_indexes.get(line_id, [])
         for entry in entries[: memory.unacked_scan_max]:
-            # Skip transient entries that a transaction has settled: nothing would keep their
-            # segment alive after the batch, so they would be rewritten endlessly.
+            # Skip transient entries that an uncommitted transaction has settled. Their segment
+            # would be deleted right after it was written, so they would be paged out again and
+            # again.
             if not line.unload(entry) and (entry.outstanding or entry.state != VOLATILE):
                 candidates.append(entry)
             else:
@@ -92,12 +97,15 @@ def page_out_unacked(broker: Broker) -> None:
 
 
 def _evictable_holders(broker: Broker) -> list[Holder]:
-    """Return all holders except administrators' channels, which need the message bodies."""
+    """Return the message holders whose messages may be evicted.
+
+    Internal channels are excluded, because administrative commands need the message bodies.
+    """
     return [holder for holder in broker.holders() if holder not in broker.internal_channels]
 
 
-def _loaded_by_line(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
-    """Return the holders' in-memory entries by line id, unordered."""
+def _loaded_entries_by_line(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
+    """Return the holders' entries whose messages are in memory, grouped by line id."""
     by_line: dict[int, list[QueueEntry]] = {}
     line: Line | None = None
     entries: list[QueueEntry] = []
@@ -111,12 +119,12 @@ def _loaded_by_line(holders: list[Holder]) -> dict[int, list[QueueEntry]]:
 
 
 def _held_indexes(broker: Broker, holders: list[Holder]) -> dict[int, list[int]]:
-    """Return, by line id, the indexes of in-memory entries that are held or being dead-lettered."""
+    """Return the indexes of in-memory entries that `holders` or dead-lettering hold, by line id."""
     by_line: dict[int, list[int]] = {}
     entries = broker.dead_letters.entries()
     for queue in broker.all_queues():
         entries.extend(queue.loading_dead_letters())
-    for loaded in _loaded_by_line(holders).values():
+    for loaded in _loaded_entries_by_line(holders).values():
         entries.extend(loaded)
     for entry in entries:
         by_line.setdefault(int(entry.line.id), []).append(int(entry.index))

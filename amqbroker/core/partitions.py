@@ -91,7 +91,11 @@ def partitions_of(vhost: VirtualHost, exchange: Exchange) -> list[Queue]:
 
 
 def in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
-    """Return whether the exchange has bindings besides its partitions, or these have consumers."""
+    """Return whether the exchange is in use, as exchange.delete with `if-unused` defines it.
+
+    An exchange is in use if it has a binding to anything other than its own partitions, or if one
+    of its partitions has a consumer.
+    """
     if not exchange.partitions:
         return exchange.has_bindings()
     names = {queue.name: True for queue in partitions_of(vhost, exchange)}

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 
-# The maximum number of queues to check in one turn.
+# The maximum number of queues that a policy change is applied to in one turn.
 QUEUES_PER_TURN: Final = 4096
 
 
@@ -60,7 +60,7 @@ def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) 
 
 
 def apply_all(broker: Broker, vhost: VirtualHost) -> None:
-    """Apply the restored policies to all queues and exchanges of a virtual host."""
+    """Apply the policies loaded at startup to all queues and exchanges of a virtual host."""
     for queue in vhost.queues.values():
         broker.change_rules(vhost, queue, vhost.rules_for(queue))
     vhost.apply_alternates()
@@ -68,9 +68,9 @@ def apply_all(broker: Broker, vhost: VirtualHost) -> None:
 
 @final
 class PolicyChange(Work):
-    """Applies a new, replaced or removed policy to the queues of a virtual host.
+    """A job that updates the queues of a virtual host after a policy is set or cleared.
 
-    With many queues this takes several turns. Changes are applied one at a time, in order.
+    With many queues, the job takes several turns. Jobs run one at a time, in order.
     """
 
     def __init__(
@@ -84,13 +84,13 @@ class PolicyChange(Work):
         self._broker = broker
         self._vhost = vhost
         self._policy = policy
-        self._removed = removed
-        self._operator = operator
+        self._old_policy = removed
+        self._is_operator_policy = operator
         self._queues = list(vhost.queues.values())
-        self._cursor = 0
+        self._next_queue_index = 0
 
     def begin(self) -> None:
-        """Start now, or after the changes that are already in progress."""
+        """Start this job now, or queue it behind the policy changes that are still in progress."""
         changes = self._vhost.policy_changes
         changes.append(self)
         if len(changes) == 1:
@@ -98,12 +98,12 @@ class PolicyChange(Work):
 
     def resume(self) -> None:
         """Update the next batch of queues."""
-        end = min(self._cursor + QUEUES_PER_TURN, len(self._queues))
-        for queue in self._queues[self._cursor : end]:
+        end = min(self._next_queue_index + QUEUES_PER_TURN, len(self._queues))
+        for queue in self._queues[self._next_queue_index : end]:
             if not queue.deleted:
                 self._update_queue(queue)
-        self._broker.turn.work += end - self._cursor
-        self._cursor = end
+        self._broker.turn.work += end - self._next_queue_index
+        self._next_queue_index = end
         changes = self._vhost.policy_changes
         if end == len(self._queues):
             del changes[0]
@@ -113,9 +113,11 @@ class PolicyChange(Work):
     def _update_queue(self, queue: Queue) -> None:
         policy = self._policy
         rules = queue.rules
-        current = rules.operator_policy if self._operator else rules.policy
-        if current is not None and current is self._removed:
-            effective = _policies(self._vhost, self._operator).for_queue(queue.name, queue.type)
+        current = rules.operator_policy if self._is_operator_policy else rules.policy
+        if current is not None and current is self._old_policy:
+            effective = _policies(self._vhost, self._is_operator_policy).for_queue(
+                queue.name, queue.type
+            )
         elif (
             policy is not None
             and (current is None or policy.precedes(current))
@@ -124,7 +126,7 @@ class PolicyChange(Work):
             effective = policy
         else:
             return
-        if self._operator:
+        if self._is_operator_policy:
             changed = Rules(queue.arguments, rules.policy, effective)
         else:
             changed = Rules(queue.arguments, effective, rules.operator_policy)

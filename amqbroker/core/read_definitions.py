@@ -21,23 +21,23 @@ from amqbroker.queues.types import type_of
 def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
     """Update a virtual host from its stored definition."""
     vhost.description = str(table["description"])
-    vhost.tags = _strings(table["tags"])
+    vhost.tags = _as_strings(table["tags"])
     vhost.default_queue_type = str(table["default_queue_type"])
-    vhost.max_connections = _number(table["max_connections"])
-    vhost.max_queues = _number(table["max_queues"])
+    vhost.max_connections = _as_int(table["max_connections"])
+    vhost.max_queues = _as_int(table["max_queues"])
     _read_publish_limit(broker, vhost.publish_limit, table)
 
 
 def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) -> Queue:
-    """Build an empty queue from its stored definition, without registering it."""
+    """Build an empty queue from its stored definition, without adding it to a virtual host."""
     settings = read_settings(table)
     queue = type_of(settings.arguments).create_queue(
         broker.turn,
-        _number(table["id"]),
+        _as_int(table["id"]),
         name,
         durable,
         table["auto_delete"] is True,
-        _number(table.get("owner", 0)),
+        _as_int(table.get("owner", 0)),
         settings.arguments,
     )
     queue.set_settings(settings)
@@ -52,39 +52,39 @@ def read_policy(broker: Broker, name: str, table: Table) -> Policy:
     priority = table["priority"]
     assert isinstance(definition, dict), name
     assert isinstance(priority, int), name
-    (pattern,) = _patterns(broker, f"policy '{name}'", [table["pattern"]])
+    (pattern,) = _read_patterns(broker, f"policy '{name}'", [table["pattern"]])
     return Policy(name, pattern, str(table["apply_to"]), priority, definition)
 
 
 def read_user(broker: Broker, name: str, table: Table) -> User:
     """Build a user from the table that `definitions.user_value` encodes."""
-    stored = _password_hash(broker, name, table["password_hash"])
+    stored = _read_password_hash(broker, name, table["password_hash"])
     permissions: dict[str, Permissions] = {}
-    for vhost, patterns in _table(table["permissions"]).items():
-        configure, write, read = _patterns(broker, f"user '{name}'", patterns)
+    for vhost, patterns in _as_table(table["permissions"]).items():
+        configure, write, read = _read_patterns(broker, f"user '{name}'", patterns)
         permissions[vhost] = Permissions(configure, write, read)
-    user = User(name, stored, _strings(table["tags"]), permissions)
-    for vhost, exchanges in _table(table["topic_permissions"]).items():
+    user = User(name, stored, _as_strings(table["tags"]), permissions)
+    for vhost, exchanges in _as_table(table["topic_permissions"]).items():
         allowed: dict[str, TopicPermission] = {}
-        for exchange, patterns in _table(exchanges).items():
-            write, read = _patterns(broker, f"user '{name}'", patterns)
+        for exchange, patterns in _as_table(exchanges).items():
+            write, read = _read_patterns(broker, f"user '{name}'", patterns)
             allowed[exchange] = TopicPermission(write, read, name, vhost)
         user.topic_permissions[vhost] = allowed
-    user.max_connections = _number(table["max_connections"])
-    user.max_channels = _number(table["max_channels"])
+    user.max_connections = _as_int(table["max_connections"])
+    user.max_channels = _as_int(table["max_channels"])
     _read_publish_limit(broker, user.publish_limit, table)
     return user
 
 
 def _read_publish_limit(broker: Broker, limit: PublishLimit, table: Table) -> None:
-    messages = _number(table.get("max_publish_rate", NO_LIMIT))
-    broker.limit_publishes(limit, messages, _number(table.get("max_publish_byte_rate", NO_LIMIT)))
+    messages = _as_int(table.get("max_publish_rate", NO_LIMIT))
+    broker.limit_publishes(limit, messages, _as_int(table.get("max_publish_byte_rate", NO_LIMIT)))
 
 
-def _patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...]:
+def _read_patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...]:
     """Return the stored patterns, replacing each invalid one with a pattern that never matches."""
     texts: list[str] = []
-    for text in _strings(stored):
+    for text in _as_strings(stored):
         try:
             Pattern(text)
             texts.append(text)
@@ -98,9 +98,10 @@ def _patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...]:
     return tuple(texts)
 
 
-def _password_hash(broker: Broker, name: str, stored: object) -> str | None:
-    """Return the stored hash, or None if it is unusable, for example too costly for this
-    release.
+def _read_password_hash(broker: Broker, name: str, stored: object) -> str | None:
+    """Return the stored password hash, or None if the hash is missing or unusable.
+
+    A hash is unusable if, for example, its cost parameters exceed this release's limits.
     """
     if stored is None:
         return None
@@ -116,16 +117,16 @@ def _password_hash(broker: Broker, name: str, stored: object) -> str | None:
     return str(stored)
 
 
-def _table(value: object) -> Table:
+def _as_table(value: object) -> Table:
     assert isinstance(value, dict), value
     return value
 
 
-def _strings(value: object) -> tuple[str, ...]:
+def _as_strings(value: object) -> tuple[str, ...]:
     assert isinstance(value, list), value
     return tuple([str(text) for text in value])
 
 
-def _number(value: object) -> int:
+def _as_int(value: object) -> int:
     assert isinstance(value, int), value
     return value

@@ -1,7 +1,7 @@
 """Restores durable definitions and messages at startup.
 
-A virtual host without a record of its own (older versions wrote none) is recreated from the queues
-in it.
+Older versions did not store virtual host definitions. A virtual host without a stored definition is
+therefore created when a queue or exchange refers to it.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from amqbroker.wire.tables import decode_table
 
 # The virtual host for messages whose queue definition is lost.
 LOST_VHOST: Final = "lost+found"
-# The kinds of definitions that all others depend on.
+# The kinds of definitions that are restored first, because other definitions depend on them.
 BASE_KINDS: Final = (definitions.VHOST_KIND, definitions.USER_KIND, definitions.NODE_KIND)
 
 
@@ -41,13 +41,13 @@ def restore(broker: Broker, recovered: Recovered) -> None:
     messages. Raise `DiskError` for a definition that cannot be decoded.
     """
     queues: list[Queue] = []
-    _restore_all(broker, recovered, _restore_base, queues)
-    _restore_all(broker, recovered, _restore_definition, queues)
+    _restore_each_definition(broker, recovered, _restore_base_definition, queues)
+    _restore_each_definition(broker, recovered, _restore_definition, queues)
     for vhost in broker.vhosts.values():
         if vhost.policies.by_name or vhost.operator_policies.by_name:
             apply_all(broker, vhost)
-    _restore_all(broker, recovered, _restore_binding, queues)
-    # The journal has seen the queue ids of all stored messages and definitions.
+    _restore_each_definition(broker, recovered, _restore_binding, queues)
+    # Avoid reusing any queue id that the journal found in a stored message or definition.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)
     if recovered.problems:
         _recover_orphans(broker, recovered, queues)
@@ -66,11 +66,12 @@ def restore(broker: Broker, recovered: Recovered) -> None:
 
 
 def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) -> None:
-    """Recover messages whose queue definition was in a damaged file.
+    """Recover messages whose queue definition was lost in a damaged file.
 
-    They are placed in queues with generated names, in a virtual host where no user has permissions.
-    Messages of deleted queues are skipped. A queue counts as deleted if its id predates the
-    snapshot or its removed definition was found.
+    The messages are placed in new queues in the `lost+found` virtual host, where no user has
+    permissions by default. Messages of deleted queues are skipped. A queue is assumed to be deleted
+    if its id is older than the definitions snapshot, or if the journal shows that its definition
+    was removed.
     """
     deleted: list[tuple[int, int]] = []
     for key, value in recovered.superseded:
@@ -101,7 +102,7 @@ def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) 
         )
 
 
-def _restore_all(
+def _restore_each_definition(
     broker: Broker,
     recovered: Recovered,
     restore_one: Callable[[Broker, definitions.KeyReader, bytes, list[Queue]], None],
@@ -111,7 +112,8 @@ def _restore_all(
         try:
             restore_one(broker, definitions.KeyReader(key), value, queues)
         except Exception as error:
-            # A record with a valid CRC can still be malformed, and the decoders raise many types.
+            # A record with a valid CRC can still be malformed, and decoding it can raise almost any
+            # exception type.
             raise DiskError(
                 f"a definition in the data directory is invalid, {key!r}: {error!r}. Another "
                 "version may have written it: start that version, or restore a backup"
@@ -152,10 +154,10 @@ def _restore_binding(
         vhost.restore_binding(source, binding)
 
 
-def _restore_base(
+def _restore_base_definition(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
-    """Restore a definition that others depend on: a virtual host, a user or node-local state."""
+    """Restore the definition if it is a virtual host, a user or node-local state."""
     if reader.kind == definitions.VHOST_KIND:
         _restore_vhost(broker, reader.name(), dict(decode_table(value, 0)))
     elif reader.kind == definitions.USER_KIND:

@@ -38,16 +38,16 @@ def apply_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
     assert queue.vhost is not None, queue.name
     vhost, before = broker.vhosts[queue.vhost.name], queue.settings()
     if settings.is_same(before):
-        return vhost.last_change_position(_key(queue))
+        return vhost.last_change_position(_definition_key(queue))
     queue.set_settings(settings)
     if settings.arguments != before.arguments:
         broker.change_rules(vhost, queue, vhost.rules_for(queue))
     queue.wake()
     if not queue.durable:
         return 0
-    return broker.journal.define(_key(queue), definitions.queue_value(queue))
+    return broker.journal.define(_definition_key(queue), definitions.queue_value(queue))
 
 
-def _key(queue: Queue) -> bytes:
+def _definition_key(queue: Queue) -> bytes:
     assert queue.vhost is not None, queue.name
     return definitions.queue_key(queue.vhost.name, queue.name)

@@ -44,9 +44,9 @@ if TYPE_CHECKING:
 
 # The virtual host that contains the event exchange (events.py).
 EVENT_VHOST: Final = "/"
-# Bounds the route cache, because clients can use any number of routing keys.
+# The size limit of the route cache, needed because clients can use any number of routing keys.
 ROUTES_MAX: Final = 20_000
-# A deleted queue or exchange with more bindings than this is unbound over several turns.
+# The maximum number of bindings removed in one turn when a queue or exchange is deleted.
 UNBINDS_PER_TURN: Final = 2048
 # The name prefix of the internal queues that hold delayed messages.
 DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
@@ -54,10 +54,10 @@ DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
 
 @final
 class Route:
-    """The cached target queues of one address.
+    """The cached target queues for one combination of exchange and routing key (an address).
 
-    If `by_headers` is set, each message must be routed individually. If `is_reply` is set, the
-    routing key is a direct reply-to address.
+    If `by_headers` is set, `queues` cannot be used and each message must be routed individually. If
+    `is_reply` is set, the routing key is a direct reply-to address.
     """
 
     __slots__ = ("address", "by_headers", "exchange", "is_reply", "queues", "routing_key")
@@ -101,15 +101,17 @@ class VirtualHost(QueueHost):
         self._events = events
         self.description = ""
         self.tags: tuple[str, ...] = ()
-        # The type of queues that are declared without `x-queue-type`.
+        # The queue type used when a declaration has no `x-queue-type` argument.
         self.default_queue_type = CLASSIC_TYPE.name
         self.max_connections: int = NO_LIMIT
         self.max_queues: int = NO_LIMIT
         self.publish_limit = PublishLimit()
-        # Connection counts on this node and on the other cluster nodes.
+        # The number of connections to this virtual host on this node.
         self.connections = 0
+        # The number of connections to this virtual host on all other nodes.
         self.remote_connections = 0
-        # The counters of closed channels. Its history samples also include the open channels.
+        # The combined traffic counters of channels that have closed. The samples in
+        # `traffic.history` cover open channels as well.
         self.traffic = Traffic()
         self.exchanges: dict[str, Exchange] = {}
         self.queues: dict[str, Queue] = {}
@@ -118,19 +120,19 @@ class VirtualHost(QueueHost):
         self.delay_queues: dict[tuple[str, int], Queue] = {}
         self.policies = Policies()
         self.operator_policies = Policies()
-        # Policy changes that have not reached all queues yet, oldest first.
+        # Policy changes that have not been applied to all queues yet, oldest first.
         self.policy_changes: list[Work] = []
         # JSON values of runtime parameters, by component and name.
         self.parameters: dict[tuple[str, str], str] = {}
         # Whether all messages are copied to the trace exchange.
         self.traced = False
         self.routes: dict[bytes, Route] = {}
-        # Incremented whenever a route may have changed, so that channels can validate cached
-        # routes.
+        # Incremented whenever a route may have changed. A channel discards its cached route when
+        # this number changes.
         self.version: i64 = 0
-        self._alternates_by_policy = False
+        self._has_policy_alternates = False
         # For each destination, the number of bindings from each source exchange.
-        self._sources: dict[Destination, dict[str, int]] = {}
+        self._binding_counts: dict[Destination, dict[str, int]] = {}
         for exchange in predeclared_exchanges():
             self.exchanges[exchange.name] = exchange
         if name == EVENT_VHOST:
@@ -154,7 +156,7 @@ class VirtualHost(QueueHost):
         """Add a new exchange, and return the journal position to wait for (0 if none)."""
         self.exchanges[exchange.name] = exchange
         if self.policies.by_name:
-            exchange.alternate = self._alternate(exchange)
+            exchange.alternate = self._alternate_name(exchange)
         self.invalidate_routes()
         if self._events is not None:
             self._events.exchange_created(self.name, exchange)
@@ -188,7 +190,7 @@ class VirtualHost(QueueHost):
             )
             self.invalidate_routes()
             if exchange.delays:
-                # Its delayed messages are deleted with it.
+                # Deleting an exchange also deletes the messages that it is delaying.
                 for queue in self.delay_queues_of(exchange):
                     position = max(position, self.drop_delay_queue(queue))
             if self._events is not None:
@@ -262,14 +264,14 @@ class VirtualHost(QueueHost):
     def last_change_position(self, key: bytes) -> int:
         """Return the journal position of the last unflushed change to this definition, or 0.
 
-        A request that changes nothing must still wait for it, because another client may have just
-        made the same change.
+        Even a request that changes nothing must wait for this position, because another client may
+        have just made the same change.
         """
         journal = self.journal
         return 0 if journal is None or journal.broken else journal.change_positions.get(key, 0)
 
     def bind(self, source: Exchange, binding: Binding) -> int:
-        """Add a binding unless it exists, and return the journal position to wait for.
+        """Add a binding if it does not exist yet, and return the journal position to wait for.
 
         Raise 406 if the exchange rejects the binding.
         """
@@ -277,7 +279,7 @@ class VirtualHost(QueueHost):
             return self.last_change_position(
                 definitions.binding_key(self.name, source.name, binding)
             )
-        sources = self._sources.setdefault(binding.destination, {})
+        sources = self._binding_counts.setdefault(binding.destination, {})
         sources[source.name] = sources.get(source.name, 0) + 1
         self.invalidate_routes()
         if self._events is not None:
@@ -294,7 +296,7 @@ class VirtualHost(QueueHost):
         """Add a binding from the journal. Both endpoints must have been restored already."""
         source = self.exchanges[source_name]
         source.bind(binding.destination, binding.key, binding.arguments)
-        sources = self._sources.setdefault(binding.destination, {})
+        sources = self._binding_counts.setdefault(binding.destination, {})
         sources[source_name] = sources.get(source_name, 0) + 1
 
     def unbind(self, source: Exchange, binding: Binding) -> int:
@@ -305,7 +307,7 @@ class VirtualHost(QueueHost):
                 definitions.binding_key(self.name, source.name, binding)
             )
         source.unbind(stored.destination, stored.key, stored.arguments)
-        # The journal key encodes the original arguments, so use the stored binding.
+        # Use the stored binding, because the journal key was built from that binding's arguments.
         position = self._record_unbind(source, stored)
         self.invalidate_routes()
         if _should_auto_delete(source):
@@ -313,20 +315,20 @@ class VirtualHost(QueueHost):
         return position
 
     def unbind_exchange_batch(self, source: Exchange) -> None:
-        """Remove one batch of bindings from an exchange that has too many to delete in one turn.
+        """Remove one batch of an exchange's bindings if there are too many to delete in one turn.
 
-        If a batch was removed, raise so that the delete command is retried in the next turn.
+        After removing a batch, raise TurnExhausted so that the delete is retried in the next turn.
         """
         if source.binding_count() > UNBINDS_PER_TURN:
             self._unbind_batch(source, source.bindings())
 
     def unbind_queue_batch(self, queue: Queue) -> None:
-        """Remove one batch of bindings from a queue that has too many to delete in one turn.
+        """Remove one batch of a queue's bindings if there are too many to delete in one turn.
 
-        If a batch was removed, raise so that the delete command is retried in the next turn.
+        After removing a batch, raise TurnExhausted so that the delete is retried in the next turn.
         """
         destination = Destination(QUEUE, queue.name)
-        for name, count in self._sources.get(destination, {}).items():
+        for name, count in self._binding_counts.get(destination, {}).items():
             if count > UNBINDS_PER_TURN:
                 source = self.exchanges[name]
                 self._unbind_batch(source, source.bindings_to(destination))
@@ -343,7 +345,7 @@ class VirtualHost(QueueHost):
 
         Auto-delete exchanges that lose their last binding are added to `to_remove`.
         """
-        sources = self._sources.pop(destination, None)
+        sources = self._binding_counts.pop(destination, None)
         if sources is None:
             return 0
         position = 0
@@ -365,22 +367,24 @@ class VirtualHost(QueueHost):
                 to_remove.append(source)
         self.invalidate_routes()
         if self._events is not None:
-            # Emit events last, so that none is routed to the deleted destination.
+            # Emit the events last, so that they cannot be routed to the deleted destination.
             for name, binding in removed:
                 self._events.binding_deleted(self.name, name, binding)
         return position
 
     def _record_unbind(self, source: Exchange, binding: Binding) -> int:
-        """Update the source index and the journal after a binding was removed."""
+        """Record a removed binding: emit its event, and update the binding counts and the
+        journal.
+        """
         if self._events is not None:
             self._events.binding_deleted(self.name, source.name, binding)
-        sources = self._sources.get(binding.destination)
+        sources = self._binding_counts.get(binding.destination)
         if sources is not None and source.name in sources:
             sources[source.name] -= 1
             if sources[source.name] == 0:
                 del sources[source.name]
                 if not sources:
-                    del self._sources[binding.destination]
+                    del self._binding_counts[binding.destination]
         if self.journal is None:
             return 0
         durable = self.is_durable(source, binding.destination)
@@ -417,15 +421,18 @@ class VirtualHost(QueueHost):
     def apply_alternates(self) -> None:
         """Recompute the alternate exchanges after a policy change."""
         sets_alternates = self.policies.sets_alternates()
-        if not sets_alternates and not self._alternates_by_policy:
+        if not sets_alternates and not self._has_policy_alternates:
             return
-        self._alternates_by_policy = sets_alternates
+        self._has_policy_alternates = sets_alternates
         for exchange in self.exchanges.values():
-            exchange.alternate = self._alternate(exchange)
+            exchange.alternate = self._alternate_name(exchange)
         self.invalidate_routes()
 
-    def _alternate(self, exchange: Exchange) -> str | None:
-        """Return the alternate exchange set by argument, or else by (non-operator) policy."""
+    def _alternate_name(self, exchange: Exchange) -> str | None:
+        """Return the name of the exchange's alternate exchange, or None.
+
+        The exchange's argument takes precedence over a policy. Operator policies do not apply.
+        """
         declared = exchange.arguments.get(ALTERNATE_EXCHANGE)
         if isinstance(declared, str):
             return declared
@@ -437,7 +444,7 @@ class VirtualHost(QueueHost):
         """Return all bindings to this destination, each with the name of its source exchange."""
         return [
             (name, binding)
-            for name in self._sources.get(destination, {})
+            for name in self._binding_counts.get(destination, {})
             for binding in self.exchanges[name].bindings_to(destination)
         ]
 

@@ -1,8 +1,8 @@
-"""Work that is spread over several turns.
+"""Work that is spread over several turns (iterations of the event loop).
 
-An incremental operation first calls `Turn.connection_work_limit` to learn its budget. A command
-that exhausts the budget raises `TurnExhausted` and is called again in the next turn, where it
-continues. Background work, for which no caller waits, subclasses `Work`.
+A long operation first calls `Turn.connection_work_limit` to get its work budget. A command that
+exhausts the budget raises `TurnExhausted`, and is called again in the next turn to continue.
+Background jobs, which no caller waits for, subclass `Work`.
 """
 
 from __future__ import annotations
@@ -13,12 +13,10 @@ class TurnExhausted(Exception):
 
 
 class Work:
-    """A deferred task. `Node.end_turn` runs such tasks in order until its work budget is used
-    up.
-    """
+    """The base class of deferred jobs, which `Node.end_turn` runs as the work budget allows."""
 
     __slots__ = ()
 
     def resume(self) -> None:
-        """Do the next part of the work. An unfinished task must reschedule itself."""
+        """Run the next step of the job. A job that is still unfinished must reschedule itself."""
         raise NotImplementedError

@@ -39,7 +39,8 @@ def check(client: Client, permission: str, kind: str, name: str) -> None:
 def check_topic(client: Client, permission: str, exchange: Exchange | None, key: str) -> None:
     """Raise 403 unless the user's topic permissions allow this routing key or binding key.
 
-    Only topic exchanges are checked. A missing exchange passes; the caller reports it later.
+    Only topic exchanges are checked. If `exchange` is None, nothing is raised, because the caller
+    reports the missing exchange later.
     """
     if exchange is not None and exchange.type_name == TOPIC and client.user.topic_permissions:
         client.user.check_topic(permission, exchange.name, key, client.vhost_name)

@@ -45,7 +45,7 @@ ACTION_CLOSE: Final = "close"
 
 CHECKPOINTS_PER_TIMEOUT: Final = 16
 INTERVAL_S_MIN: Final = 0.05
-# Allows for floating-point error when intervals are added up.
+# A tolerance for the floating-point error that accumulates when timer intervals are summed.
 TOLERANCE_S: Final = 0.000_001
 
 
@@ -85,7 +85,7 @@ def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | Non
 
 
 def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> i64:
-    """Return how long a delivery may stay unacknowledged, or NO_LIMIT."""
+    """Return how many milliseconds a delivery may stay unacknowledged, or NO_LIMIT."""
     if consumer is not None:
         requested = consumer.arguments.get(TIMEOUT_ARGUMENT)
         if isinstance(requested, int):
@@ -104,16 +104,18 @@ class AckWatch(TimerTarget):
         self.queue = queue
         self.consumer = consumer
         self._timer: Timer | None = None
-        # Checkpoints, oldest first. Each is a time and the next delivery tag at that time.
-        self._times: list[float] = []
-        self._tags: list[int] = []
-        # On a proxy: tags that must not time out, because a commit is about to settle them
-        # (commit_checks.py).
+        # Parallel lists of checkpoints, oldest first: the time of each checkpoint, and the
+        # channel's next delivery tag at that time.
+        self._checkpoint_times: list[float] = []
+        self._checkpoint_tags: list[int] = []
+        # Delivery tags that must not time out, because a remote client's commit is about to settle
+        # them (commit_checks.py).
         self.exempt_tags: dict[int, bool] = {}
 
     def checkpoint(self) -> None:
-        """Record a checkpoint and schedule the next, or remove the watch if it is no longer
-        needed.
+        """Record the current time and next delivery tag, and schedule the next timeout check.
+
+        If there is no timeout or nothing left to track, remove this watch from the channel instead.
         """
         self.stop()
         limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
@@ -121,8 +123,8 @@ class AckWatch(TimerTarget):
         if limit_ms == NO_LIMIT or self._is_idle():
             self.channel.ack_watches.remove(self)
             return
-        self._times.append(broker.now)
-        self._tags.append(self.channel.next_delivery_tag)
+        self._checkpoint_times.append(broker.now)
+        self._checkpoint_tags.append(self.channel.next_delivery_tag)
         interval_s = max(limit_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
         self._timer = broker.timers.set(broker.now + interval_s, self, 0)
 
@@ -147,7 +149,8 @@ class AckWatch(TimerTarget):
         """Return whether no unacknowledged deliveries remain to be tracked."""
         consumer = self.consumer
         if consumer is None:
-            # A rollback would make the transaction's settled deliveries unacknowledged again.
+            # Keep watching while a transaction has uncommitted settlements, because a rollback
+            # would make those deliveries unacknowledged again.
             transaction = self.channel.transaction
             is_settled = transaction is None or not transaction.settlements
             return is_settled and self.channel.unacked.count == 0
@@ -156,19 +159,20 @@ class AckWatch(TimerTarget):
     def _take_overdue(self, until: float) -> list[QueueEntry]:
         """Remove and return the unacknowledged deliveries that were made before `until`."""
         passed: i64 = 0
-        while passed < len(self._times) and self._times[passed] <= until:
+        while passed < len(self._checkpoint_times) and self._checkpoint_times[passed] <= until:
             passed += 1
         if passed == 0:
             return []
-        limit = self._tags[passed - 1]
-        self._times = self._times[passed:]
-        self._tags = self._tags[passed:]
+        limit = self._checkpoint_tags[passed - 1]
+        self._checkpoint_times = self._checkpoint_times[passed:]
+        self._checkpoint_tags = self._checkpoint_tags[passed:]
         overdue: list[QueueEntry] = []
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit:
                 break
             if entry.file == ON_REMOTE_NODE:
-                # A placeholder for a message on another node, which cannot be requeued here.
+                # The entry is a placeholder for a message on another node; only that node can
+                # requeue it.
                 continue
             is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
             if is_watched and entry.delivery_tag not in self.exempt_tags:

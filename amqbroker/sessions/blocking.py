@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# The interval between checks. A reply is overdue if it is pending at two checks in a row.
+# The interval between checks for overdue replies. A reply is overdue if it is still pending at two
+# consecutive checks.
 CHECK_INTERVAL_S: Final = 1.0
 
 
@@ -56,11 +57,13 @@ def _log(client: Client, level: int, text: str) -> None:
 
 @final
 class PendingReplies:
-    """A snapshot of the command reply and the oldest confirm that a channel is waiting for."""
+    """A snapshot of a channel's pending command reply and of its progress in sending confirms."""
 
     def __init__(self, channel: Channel) -> None:
         confirms = channel.confirms
-        self._position = channel.waiting_position if channel.waiting_position != ON_DISK else 0
+        self._awaited_position = (
+            channel.waiting_position if channel.waiting_position != ON_DISK else 0
+        )
         self._remote_command = channel.remote_command
         self._completed_confirms = -1
         if confirms is not None and confirms.has_pending():
@@ -68,11 +71,13 @@ class PendingReplies:
 
     def is_waiting(self) -> bool:
         """Return whether the channel is waiting for a reply or a confirm."""
-        return self._position != 0 or self._completed_confirms >= 0
+        return self._awaited_position != 0 or self._completed_confirms >= 0
 
     def is_overdue(self, before: PendingReplies) -> bool:
-        """Return whether the same reply or confirm was already pending in the snapshot `before`."""
-        if self._position != 0 and self._position == before._position:
+        """Return whether a reply or confirm has been pending since the earlier snapshot
+        `before`.
+        """
+        if self._awaited_position != 0 and self._awaited_position == before._awaited_position:
             return self._remote_command is before._remote_command
         return (
             self._completed_confirms >= 0 and self._completed_confirms == before._completed_confirms
@@ -88,8 +93,8 @@ class AlarmNotifier(TimerTarget):
         self._timer: Timer | None = None
         # Snapshots from the previous check, by connection id and channel number.
         self._snapshots: dict[tuple[int, int], PendingReplies] = {}
-        # Whether this node was cut off from the cluster at the previous check. No client is read in
-        # that state.
+        # Whether this node was cut off from the cluster at the previous check. A node that is cut
+        # off does not read from its clients.
         self._is_cut_off = False
 
     def alarms_changed(self) -> None:
@@ -97,15 +102,17 @@ class AlarmNotifier(TimerTarget):
         broker = self._broker
         broker.alarms.changed = False
         if not broker.alarm and self._resume_reading() and self._check_clients():
-            # Check again at once: most clients that are still blocked get their replies in this
-            # turn.
+            # Check again without delay, because most clients that are still blocked will receive
+            # their pending replies in this turn.
             self._set_timer(broker.now)
         elif self._timer is None and broker.alarms.reply_delay_reason():
             self._check_clients()
             self._set_timer(broker.now + CHECK_INTERVAL_S)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Check the clients, and repeat while an alarm lasts or a client is still blocked."""
+        """Check for overdue replies, and rearm the timer while an alarm or a blocked client
+        remains.
+        """
         self._timer = None
         if self._check_clients() or self._broker.alarms.reply_delay_reason():
             self._set_timer(now + CHECK_INTERVAL_S)
@@ -119,7 +126,10 @@ class AlarmNotifier(TimerTarget):
         self._timer = timers.set(at, self, 0)
 
     def _resume_reading(self) -> bool:
-        """Resume reading from blocked publishers. Return whether any client is marked blocked."""
+        """Resume reading from blocked publishers.
+
+        Return whether any client has yet to be notified that it is unblocked.
+        """
         any_blocked = False
         for client in self._broker.clients.values():
             if client.reading_blocked:
@@ -156,7 +166,7 @@ class AlarmNotifier(TimerTarget):
     def _has_overdue_reply(
         self, client: Client, before: dict[tuple[int, int], PendingReplies]
     ) -> bool:
-        """Snapshot the client's channels, and return whether any of them has an overdue reply."""
+        """Snapshot the client's channels, and return whether any channel has an overdue reply."""
         is_overdue = False
         for number, channel in client.channels.items():
             snapshot = PendingReplies(channel)

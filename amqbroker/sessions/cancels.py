@@ -23,7 +23,7 @@ class CancelNotifier:
         self._client = client
         # The (channel, consumer tag) pairs to notify after the current command; None unless
         # notifications are being deferred.
-        self._deferred: list[tuple[Channel, str]] | None = None
+        self._deferred_cancels: list[tuple[Channel, str]] | None = None
 
     def is_supported(self) -> bool:
         """Return whether the client advertised support for basic.cancel from the broker."""
@@ -32,22 +32,23 @@ class CancelNotifier:
 
     def defer(self) -> None:
         """Defer notifications while executing a command that may cancel the client's consumers."""
-        self._deferred = []
+        self._deferred_cancels = []
 
     def flush(self) -> None:
-        """Send the deferred notifications, now that the command has its reply."""
-        deferred = self._deferred or []
-        self._deferred = None
+        """Send the deferred notifications. Call this after replying to the command."""
+        deferred = self._deferred_cancels or []
+        self._deferred_cancels = None
         for channel, tag in deferred:
             self.notify(channel, tag)
 
     def notify(self, channel: Channel, tag: str) -> None:
-        """Send basic.cancel for a consumer if the client supports it.
+        """Send basic.cancel for a consumer, if the client supports that notification.
 
-        If the channel has a reply waiting for the journal, the notification follows that reply.
+        If the channel has a reply that is waiting for the journal, basic.cancel is sent after the
+        reply.
         """
-        if self._deferred is not None:
-            self._deferred.append((channel, tag))
+        if self._deferred_cancels is not None:
+            self._deferred_cancels.append((channel, tag))
         elif self.is_supported():
             data = self._client.encode(int(channel.number), m.BasicCancel(tag, True))
             if channel.waiting_position > 0:

@@ -103,39 +103,43 @@ class Channel(Holder):
         self.traffic = Traffic()
         self.next_delivery_tag: i64 = 1
         self.unacked = Unacked()
-        # Sampled delivery times of the unacknowledged messages; None if there are none.
+        # Samples for estimating the age of unacknowledged deliveries; None if all are acknowledged.
         self.delivery_times: Arrivals | None = None
         self.consumers: dict[str, ChannelConsumer] = {}
         # Consumers whose queue has no reachable leader (leader_changes.py).
         self.detached: dict[str, ChannelConsumer] = {}
-        # On a proxy: the tags of deliveries made by a previous leader, by line id and index.
+        # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
+        # keyed by (line id, message index).
         self.claimed: dict[tuple[int, int], int] = {}
-        # Consumer timeout trackers, and the tags of revoked deliveries. The client may still settle
-        # those tags, without effect.
+        # The trackers that enforce consumer timeouts on this channel.
         self.ack_watches: list[AckWatch] = []
+        # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
         self.revoked_tags: dict[int, None] = {}
-        # The last delivery tag to requeue while a basic.recover spans several turns; otherwise 0.
+        # The highest delivery tag that an unfinished basic.recover must requeue; 0 if none is
+        # running.
         self.recover_last_tag: i64 = 0
-        # basic.qos limits: the prefetch count for new consumers (global=false), and the limit for
-        # the whole channel (global=true).
+        # The prefetch count for new consumers (basic.qos with global=false).
         self.prefetch_default: i64 = 0
+        # The prefetch limit for the whole channel (basic.qos with global=true).
         self.prefetch_global: i64 = 0
         self.unacked_global: i64 = 0
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
-        # Incremented whenever a consumer is blocked, to record the order of blocking.
+        # A counter incremented whenever a consumer is blocked, so that consumers can be unblocked
+        # in the same order.
         self.block_count: i64 = 0
         self.confirms: Confirms | None = None
         self.confirms_due = False
         self.confirms_waiting = False
-        # Receives the results of this channel's publishes from other nodes.
+        # The object that other nodes' results for this channel's publishes are reported to.
         self.publisher: Publisher | None = None
         self.transaction: Transaction | None = None
-        # The most recently declared queue, which an empty queue name refers to.
+        # The name of the most recently declared queue, used when a command's queue name is empty.
         self.last_queue = ""
         # The channel's direct reply-to consumer, if any.
         self.reply_consumer: ReplyConsumer | None = None
-        # The cached route of the last publish, valid until the virtual host's version changes.
+        # The address and route of the last publish, cached until the virtual host's version
+        # changes.
         self.last_address = b""
         self.last_route: Route | None = None
         self.last_version: i64 = -1
@@ -156,7 +160,7 @@ class Channel(Holder):
         self.client.send(self.number, frame)
 
     def sample_delivery_ages(self, now: float) -> None:
-        """Record a periodic sample from which the age of unacknowledged deliveries is estimated."""
+        """Take a periodic sample for estimating the age of unacknowledged deliveries."""
         if self.unacked.count == 0:
             self.delivery_times = None
             return
@@ -177,8 +181,9 @@ class Channel(Holder):
         self._wait(position, self.client.encode(self.number, frame))
 
     def wait_until_replicated(self, position: i64) -> None:
-        """Defer later commands until the effect of a no-wait command has reached the other
-        nodes.
+        """Defer later commands until the journal is durable up to `position` across the cluster.
+
+        This is used after no-wait commands, and does nothing on a standalone broker.
         """
         broker = self.client.broker
         is_replicated = broker.cluster is None or broker.is_durable(position)
@@ -208,8 +213,8 @@ class Channel(Holder):
     def find_queue(self, name: str) -> Queue:
         """Return the queue with this name, or raise 404.
 
-        On a proxy, an unknown name raises Redirect to the controller instead. This node may not
-        have learned of the queue yet, whereas the controller knows all queues.
+        On a proxy channel, an unknown name redirects the command to the controller instead, because
+        this node may not have learned of the queue yet.
         """
         if self.client.proxy_for and name not in self.vhost.queues:
             require_controller(self.client.broker.cluster)
@@ -218,7 +223,8 @@ class Channel(Holder):
     def confirm(self, position: i64) -> None:
         """Schedule the confirm for the latest publish, to be sent once `position` is durable.
 
-        Position 0 confirms at the end of the turn. REFUSED sends a nack, because a queue was full.
+        If `position` is 0, the confirm is sent at the end of the turn. If it is REFUSED, because a
+        queue was full, a nack is sent.
         """
         confirms = self.confirms
         if confirms is None:
@@ -235,7 +241,8 @@ class Channel(Holder):
     def on_settled(self, entry: QueueEntry) -> None:
         """Release the prefetch capacity that a settled delivery was using.
 
-        The consumer's limit is released before the channel's, so its own queue is served first.
+        The consumer's capacity is released before the channel's, so that the consumer's queue gets
+        the first chance to deliver.
         """
         self.release_delivery(entry)
         if entry.counts_in_global_prefetch:
@@ -258,7 +265,7 @@ class Channel(Holder):
             if self.prefetch_global == 0:
                 consumer.unblock()
             else:
-                # Like RabbitMQ, retry all of this channel's blocked consumers on the queue.
+                # As in RabbitMQ, unblock all of this channel's consumers of the queue.
                 self._unblock(queue)
 
     def release(self, count: i64) -> None:
@@ -273,7 +280,7 @@ class Channel(Holder):
         return self.prefetch_global != 0 and self.unacked_global >= self.prefetch_global
 
     def mark_revoked(self, entries: list[QueueEntry]) -> None:
-        """Remember the tags of revoked deliveries, so that settling them later is not an error."""
+        """Remember the tags of revoked deliveries, so that a late ack or nack is not an error."""
         for entry in entries:
             self.revoked_tags[entry.delivery_tag] = None
         while len(self.revoked_tags) > REVOKED_TAGS_MAX:
@@ -307,8 +314,8 @@ class Channel(Holder):
     def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
         """Requeue deliveries at their original positions. `failed` is passed to `Queue.requeue`.
 
-        If the channel's prefetch limit was blocking a queue, consumers on other channels are
-        offered the messages first. This matches RabbitMQ, whose channel notifies its limiter last.
+        If a queue was stalled by this channel's prefetch limit, the requeued messages are offered
+        to consumers on other channels first, as in RabbitMQ.
         """
         by_queue: dict[int, list[QueueEntry]] = {}
         queues: list[Queue] = []
@@ -356,7 +363,7 @@ class Channel(Holder):
         return entries
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
-        """Replace the channel's entries with `entries`, which are keyed by delivery tag."""
+        """Replace unacknowledged entries with the entries that have the same tag in `entries`."""
         if not entries:
             return
         self.unacked.replace(entries)

@@ -72,18 +72,19 @@ HANDSHAKE_TIMER: Final = 0
 DROP_TIMER: Final = 1
 EXPIRY_TIMER: Final = 2
 
-# RabbitMQ's timeouts: the delay before closing the socket after a handshake or framing error, and
-# the maximum wait for close-ok.
+# The delay before the socket is closed after a handshake or framing error, as in RabbitMQ.
 SILENT_CLOSE_S: Final = 3.0
+# The maximum time to wait for connection.close-ok, as in RabbitMQ.
 CLOSE_OK_S_MAX: Final = 30.0
 # The socket is not read while a connection's deferred commands exceed this size.
 DEFERRED_BYTES_MAX: Final = 1_048_576
-# The socket is not read while unsent replies exceed this many bytes. Deliveries are not counted,
-# because many clients do not read while they write and would deadlock.
+# The socket is not read while unsent replies exceed this many bytes. Deliveries are excluded from
+# the limit: many clients do not read while they are writing, so the connection would deadlock.
 UNREAD_REPLY_BYTES_MAX: Final = 4_194_304
-# RabbitMQ's log text, which monitoring tools search for.
+# The same text as in RabbitMQ's log, because monitoring tools search for it.
 CLOSED_BY_PEER: Final = "client unexpectedly closed TCP connection"
-# The cost of closing a connection or a channel, in the work units of a turn (queue entries).
+# The work units charged to the turn for closing a connection or a channel. Handling one message
+# costs one unit.
 CLOSING_WORK: Final = 16
 # The payload limit when no frame size limit was negotiated. Each body is sent as one frame.
 UNLIMITED_PAYLOAD: Final = 0x7FFFFFFF
@@ -105,8 +106,9 @@ class Client(TimerTarget):
         limits = broker.config.limits
         self.broker = broker
         self.id = connection_id
-        # On a proxy (proxies.py): the node that owns the socket, and the bytes in flight to it.
+        # If this object is a proxy for a remote client (proxies.py), the id of the client's node.
         self.proxy_for = ""
+        # On a proxy: the bytes sent to the client's node for which no credit has been returned.
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
@@ -126,39 +128,38 @@ class Client(TimerTarget):
         self.credentials: Credentials | None = None
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
-        # Channels closed by the broker. Settlements still in flight for them are ignored.
+        # The numbers of channels closed by the broker. Late acks and nacks on them are ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
         self.cancels = CancelNotifier(self)
         self.pending = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
-        # The job that deletes the exclusive queues once the connection closes.
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
         self.has_output = False
-        # Whether consumers are waiting for output buffer space now, and were at the last drain.
+        # Whether any consumer is waiting for space in the output buffer.
         self.awaits_buffer_space = False
+        # Whether any consumer was waiting for space when the output buffer was last drained.
         self.is_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max
         self.payload_size_max: i64 = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         self.channel_max = limits.channel_max
-        # The total size of the deferred commands on all channels.
         self.deferred_bytes: i64 = 0
-        # Whether publishing is paused by an alarm, or by a publish limit (publish_limits.py).
+        # Whether reading has stopped because the client published during an alarm.
         self.reading_blocked = False
+        # Whether the client is throttled by a publish rate limit (publish_limits.py).
         self.is_over_limit = False
         self.notified_blocked = False
         self.has_published = False
         # The remote node that the client most recently published to.
         self.last_publish_node = ""
         self.heartbeat_s = 0
-        self._received_any = False
+        self._has_received_data = False
         self._heartbeat: Heartbeat | None = None
-        # The reason the connection ended, and whether it has been logged.
         self.close_reason = ""
-        self._end_logged = False
+        self._close_logged = False
         # Whether the broker has given up on an unresponsive client. No more output is sent to it.
         self.is_hung = False
         timeout_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
@@ -203,7 +204,7 @@ class Client(TimerTarget):
         self.mark_output()
 
     def take_output(self) -> list[Piece]:
-        """Drain the output buffer and return its contents as a list of pieces.
+        """Drain the output buffer and return its contents as a list of byte chunks.
 
         Consumers that were waiting for buffer space resume in the next turn.
         """
@@ -256,7 +257,7 @@ class Client(TimerTarget):
 
     def receive(self, data: bytes) -> None:
         """Process bytes from the peer. Malformed input closes the connection and does not raise."""
-        self._received_any = True
+        self._has_received_data = True
         self.byte_counters.received += len(data)
         self.byte_counters.reads += 1
         if self._heartbeat is not None:
@@ -275,7 +276,9 @@ class Client(TimerTarget):
             self.run(self.parse(data))
 
     def parse(self, data: bytes) -> list[object]:
-        """Return the commands that `data` completes. A parse error is included as a list item."""
+        """Parse `data` and return all complete commands. A parse error is returned as a list
+        item.
+        """
         commands = self.parser.receive(data)
         if self.parser.error is not None:
             commands.append(self.parser.error)
@@ -284,11 +287,11 @@ class Client(TimerTarget):
         return commands
 
     def run(self, commands: list[object]) -> None:
-        """Execute commands in order until the turn's budget is used up.
+        """Execute commands in order until the turn's work budget is used up.
 
-        Execution also pauses during a password check, and at a publish during an alarm. The
-        remaining commands go to the front of the pending list, because commands that a channel
-        deferred are older than anything already on it.
+        Execution also stops while a password is being checked, and at a publish during an alarm.
+        Unexecuted commands are put at the front of the pending list, because they were received
+        before the commands that are already in the list.
         """
         turn = self.broker.turn
         work_max = turn.connection_work_limit()
@@ -309,10 +312,10 @@ class Client(TimerTarget):
             except Redirect as redirect:
                 self._forward_command(command, redirect)
             except ChannelException as error:
-                self._channel_error(command, error)
+                self._handle_channel_error(command, error)
             except AmqpError as fatal:  # mypyc allows only one type per variable name
                 set_failing_method(fatal, command)
-                self._connection_error(fatal, CLOSE_OK_S_MAX)
+                self._handle_connection_error(fatal, CLOSE_OK_S_MAX)
             if self.state == DONE:
                 return
             if self.credentials is not None:
@@ -331,9 +334,9 @@ class Client(TimerTarget):
         try:
             remote_sessions.forward_command(self, command, redirect)
         except ChannelException as error:
-            self._channel_error(command, error)
+            self._handle_channel_error(command, error)
         except AmqpError as fatal:
-            self._connection_error(fatal, CLOSE_OK_S_MAX)
+            self._handle_connection_error(fatal, CLOSE_OK_S_MAX)
 
     def _handle(self, command: object) -> None:
         if isinstance(command, Message):
@@ -356,16 +359,17 @@ class Client(TimerTarget):
             if command.channel == 0:
                 connection_methods.handle(self, command.frame)
             else:
-                self._channel_method(command)
+                self._handle_channel_method(command)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
             # The parser reported malformed input.
             timeout_s = SILENT_CLOSE_S if self.parser.framing_lost else CLOSE_OK_S_MAX
-            self._connection_error(command, timeout_s)
+            self._handle_connection_error(command, timeout_s)
 
     def _find_channel(self, number: i64, command: object) -> Channel | None:
-        """Return the channel that should execute the command, or None if it is deferred or dropped.
+        """Return the channel on which to execute the command.
 
-        Raises 504 if the channel does not exist or is in the middle of a commit.
+        Return None if the command was deferred or must be dropped. Raises 504 if the channel does
+        not exist or is in the middle of a commit.
         """
         if self.state != RUNNING:
             return None
@@ -397,7 +401,7 @@ class Client(TimerTarget):
             return isinstance(command.frame, (m.BasicNack, m.BasicReject))
         return isinstance(command, Ack)
 
-    def _channel_method(self, command: Method) -> None:
+    def _handle_channel_method(self, command: Method) -> None:
         frame = command.frame
         number = int(command.channel)
         if self.handshake.state != handshake.RUNNING:
@@ -408,11 +412,11 @@ class Client(TimerTarget):
         existing = self.channels.get(number)
         is_known = existing is not None or number in self._closed_channels
         if is_known and isinstance(frame, m.BasicCancelOk):
-            # This replies to the broker's basic.cancel, so it can arrive during a commit or after a
-            # close.
+            # cancel-ok is the client's reply to a basic.cancel from the broker, so it may
+            # legitimately arrive during a commit or after the channel has closed.
             return
         if existing is not None and existing.closing:
-            self._closing_channel_method(existing, frame)
+            self._handle_method_while_closing(existing, frame)
             return
         channel = self._find_channel(command.channel, command)
         if channel is None:
@@ -434,22 +438,22 @@ class Client(TimerTarget):
             raise channel_error("second 'channel.open' seen")
         text = connection_methods.channel_limit_error(self)
         if text:
-            # RabbitMQ does not name a method in this error.
-            self._connection_error(not_allowed(text), CLOSE_OK_S_MAX)
+            # Bypass the usual error path, because RabbitMQ sends this error without a method id.
+            self._handle_connection_error(not_allowed(text), CLOSE_OK_S_MAX)
             return
         assert self.vhost is not None
         self._closed_channels.pop(number, None)
         self.channels[number] = Channel(self, number, self.vhost)
-        self._count_channels(1)
+        self._adjust_channel_count(1)
         events.channel_created(self.channels[number])
         self.send(number, m.ChannelOpenOk())
 
-    def _closing_channel_method(self, channel: Channel, frame: Frame) -> None:
+    def _handle_method_while_closing(self, channel: Channel, frame: Frame) -> None:
         """Handle a method on a channel for which the broker has sent channel.close.
 
-        close-ok completes the close, and a simultaneous channel.close is answered with close-ok.
-        Other methods are ignored. After a simultaneous close, a proxy does not wait for close-ok,
-        because it will not receive one.
+        close-ok completes the close. If the client sent channel.close at the same time, the broker
+        replies with close-ok. A proxy then removes the channel at once, because the client's node
+        will send no close-ok. All other methods are ignored.
         """
         number = int(channel.number)
         is_simultaneous = isinstance(frame, m.ChannelClose)
@@ -461,7 +465,7 @@ class Client(TimerTarget):
 
     def _remove_channel(self, channel: Channel) -> None:
         del self.channels[int(channel.number)]
-        self._count_channels(-1)
+        self._adjust_channel_count(-1)
         if self._channel is channel:
             self._channel = None
         self.parser.forget_channel(channel.number)
@@ -477,14 +481,14 @@ class Client(TimerTarget):
 
     # Errors and shutdown.
 
-    def _channel_error(self, command: object, error: ChannelException) -> None:
-        """Close the command's channel with `error`, or the connection if there is no such
-        channel.
+    def _handle_channel_error(self, command: object, error: ChannelException) -> None:
+        """Close the command's channel with `error`. If the channel is gone, close the
+        connection.
         """
         set_failing_method(error, command)
         channel = self.channels.get(channel_of(command))
         if channel is None or self.state != RUNNING:
-            self._connection_error(error, CLOSE_OK_S_MAX)
+            self._handle_connection_error(error, CLOSE_OK_S_MAX)
             return
         self.fail_channel(channel, error)
 
@@ -511,7 +515,7 @@ class Client(TimerTarget):
         # The deferred commands may include the client's own channel.close, which needs a reply.
         self.run(deferred)
 
-    def _connection_error(self, error: AmqpError, timeout_s: float) -> None:
+    def _handle_connection_error(self, error: AmqpError, timeout_s: float) -> None:
         """Close the connection with `error`. Most errors during the handshake are only logged."""
         if self.handshake.state != handshake.RUNNING and error.code != NOT_ALLOWED:
             self.log_refusal(
@@ -550,7 +554,7 @@ class Client(TimerTarget):
         channels = list(self.channels.values())
         self.channels = {}
         self._channel = None
-        self._count_channels(-len(channels))
+        self._adjust_channel_count(-len(channels))
         self.broker.turn.work += CLOSING_WORK * (1 + len(channels))
         for channel in channels:
             channel.tear_down()
@@ -569,7 +573,7 @@ class Client(TimerTarget):
             self.vhost = None
             events.connection_closed(self)
 
-    def _count_channels(self, delta: int) -> None:
+    def _adjust_channel_count(self, delta: int) -> None:
         if not self.proxy_for:
             self.user.channels += delta
 
@@ -590,7 +594,8 @@ class Client(TimerTarget):
         self._notify_io_layer()
 
     def _notify_io_layer(self) -> None:
-        # Notify the I/O layer again even if it has not yet drained earlier output.
+        # Clear the flag so that the I/O layer is notified even if earlier output is still
+        # undrained.
         self.has_output = False
         self.mark_output()
 
@@ -616,9 +621,9 @@ class Client(TimerTarget):
     def closed_by_peer(self, code: int, text: str) -> None:
         """Handle connection.close from the client.
 
-        close-ok is sent only after the client's exclusive queues are deleted on all nodes. Raises
-        TurnExhausted while this node still has some to delete. Every connection.close gets a reply,
-        because each thread of a client may send its own. The client then closes the socket.
+        close-ok is sent only after the client's exclusive queues have been deleted on all nodes.
+        Raises TurnExhausted while this node is still deleting them. A repeated connection.close
+        also gets a reply, because each thread of a client may send one.
         """
         if self.state == RUNNING and not self.close_reason:
             self.close_reason = "closed by the client" + (f": {code} {text}" if text else "")
@@ -630,7 +635,7 @@ class Client(TimerTarget):
             self._await_disconnect(CLOSE_OK_S_MAX)
 
     def _await_disconnect(self, timeout_s: float) -> None:
-        """Wait for the client to disconnect, and close the socket if it has not done so in time."""
+        """Wait up to `timeout_s` seconds for the client to disconnect, then close the socket."""
         self.state = CLOSING
         if 0 < self.heartbeat_s < timeout_s:
             timeout_s = float(self.heartbeat_s)
@@ -643,9 +648,10 @@ class Client(TimerTarget):
     def log_disconnect(self, reason: str) -> None:
         """Log that the socket was closed. `reason` is empty if the client closed it.
 
-        A missing connection.close is not a warning, because many libraries never send it.
+        A disconnect without connection.close is not logged as a warning, because many client
+        libraries never send that method.
         """
-        if not self._received_any:
+        if not self._has_received_data:
             self.log_end(log.DEBUG, "closed before sending any data")
         elif self.close_reason:
             self.log_end(log.INFO, self.close_reason)
@@ -661,10 +667,10 @@ class Client(TimerTarget):
             self.log_end(log.INFO, description)
 
     def log_end(self, level: int, description: str) -> None:
-        """Log how the connection ended, unless that has been logged already."""
-        if self._end_logged:
+        """Log how the connection ended. Only the first call has an effect."""
+        if self._close_logged:
             return
-        self._end_logged = True
+        self._close_logged = True
         fields: dict[str, object] = {"connection": self.name}
         if self.user.name:
             fields["user"] = self.user.name
@@ -728,13 +734,13 @@ class Client(TimerTarget):
             usage.add_channel(len(channel.consumers), channel.unacked.count)
 
     def skip_handshake(self) -> None:
-        """Cancel the handshake timeout of a proxy, whose client has already logged in on its own
-        node.
+        """Cancel the handshake timeout. A proxy needs no handshake: its client is already logged
+        in.
         """
         self.stop_timers()
 
     def report_idle_time(self, seconds: float) -> None:
-        """Report how many seconds ago data last arrived on a socket that is not being read."""
+        """Pass a paused socket's idle time, measured by the I/O layer, to the heartbeat check."""
         if self._heartbeat is not None:
             self._heartbeat.report_idle_time(seconds)
 
@@ -754,9 +760,7 @@ class Client(TimerTarget):
         self._timer = self.broker.timers.set(self.broker.now + seconds, self, kind)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Close the connection when the handshake or close times out, or the certificate
-        expires.
-        """
+        """Close the connection after a handshake timeout, a close timeout or certificate expiry."""
         self._timer = None
         if kind == EXPIRY_TIMER:
             self.force_close("credential expired")

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
 
-# The first release number that supports commit check requests.
+# The number of the first release whose nodes can respond to commit checks.
 CHECKS_SINCE: Final = 4
 REVOKED_TEXT: Final = (
     "transaction not committed: a delivery that it settles was returned to its queue, after a "
@@ -48,9 +48,10 @@ REVOKED_TEXT: Final = (
 
 
 def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
-    """Return whether the commit can start now. Raises 406 if it must fail.
+    """Return whether the commit can start now. Raises 406 if the commit must fail.
 
-    If the result is False, the channel waits for other nodes and then executes `frame` again.
+    If the result is False, the channel waits for approval from other nodes and then executes the
+    tx.commit `frame` again.
     """
     if transaction.verdict == DELIVERY_REVOKED:
         raise precondition_failed(REVOKED_TEXT)
@@ -64,7 +65,8 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
     if cluster is None or transaction.verdict == ACCEPTED:
         return True
     checks: list[CommitPart] = []
-    # A node that is cut off may have stalled and not yet know that its deliveries were requeued.
+    # If this node is cut off from the cluster, the transaction's deliveries may have been requeued
+    # without its knowledge. `checks` then stays empty, so that the commit is retried later.
     if not (transaction.settlements and cluster.is_cut_off()):
         checks = _remote_checks(channel, transaction, cluster, parts)
         if not checks:
@@ -91,7 +93,10 @@ def current_targets(channel: Channel, publish: BufferedPublish) -> list[Queue]:
 
 
 def can_accept_all(queue: Queue, messages: list[Message]) -> bool:
-    """Return whether a locally led queue can accept all the messages, ignoring duplicates."""
+    """Return whether a queue led by this node has capacity for all the messages.
+
+    Messages that deduplication would drop need no capacity.
+    """
     if not messages or not _rejects_when_full(queue):
         return True
     cache = queue.deduplication
@@ -133,11 +138,12 @@ def _part_for_queue(checks: dict[int, CommitPart], queue: Queue) -> CommitPart:
 def _remote_checks(
     channel: Channel, transaction: Transaction, cluster: ClusterApi, parts: list[CommitPart]
 ) -> list[CommitPart]:
-    """Return the checks that other nodes must perform.
+    """Return the parts of the transaction that queue leaders on other nodes must approve.
 
     Raises 406 if a queue is not accepting publishes or a delivery is known to be revoked.
     """
-    # A single message needs no check: if it is rejected, there is no partial commit.
+    # A transaction with a single publish needs no capacity check, because a rejection cannot leave
+    # it partly committed.
     is_single = len(parts) == 1 and len(parts[0].messages) == 1
     if not is_single and not all(cluster.accepts_publishes(part.queue) for part in parts):
         raise partial_commit_error()
@@ -157,7 +163,8 @@ def _remote_checks(
             queue = entry.line.queue
             if entry.file != ON_REMOTE_NODE or queue.deleted:
                 continue
-            # The delivery's tag on the leader is cleared when the session or term ends.
+            # In a placeholder, `deliveries` holds the delivery tag on the leader. That tag is reset
+            # to 0 when the remote session or the leader's term ends.
             was_interrupted = entry.deliveries == 0
             if queue.role != REMOTE_LEADER or (was_interrupted and not supports_claims(queue)):
                 # Either this node became the leader and could not restore the delivery to this
@@ -171,9 +178,9 @@ def _remote_checks(
 
 
 def exempt_from_timeout(channel: Channel, tags: list[int]) -> bool:
-    """Exempt a proxy's deliveries from the consumer timeout, because a commit will settle them.
+    """Exempt a remote client's deliveries from the consumer timeout while its commit proceeds.
 
-    Return False if any of them has already timed out.
+    Return False if any of the deliveries has already timed out.
     """
     outstanding = {int(entry.delivery_tag): True for entry in channel.unacked.entries()}
     exempt = dict.fromkeys(tags, True)
@@ -184,7 +191,7 @@ def exempt_from_timeout(channel: Channel, tags: list[int]) -> bool:
 
 @final
 class WaitingCommit(Committer):
-    """A commit that is waiting for other nodes to approve it."""
+    """A tx.commit that is waiting for approval from queue leaders on other nodes."""
 
     def __init__(self, channel: Channel, transaction: Transaction) -> None:
         super().__init__(channel.client.id, int(channel.number))
@@ -196,7 +203,8 @@ class WaitingCommit(Committer):
         channel = self._channel
         if channel.transaction is not self._transaction:
             return
-        # Keep a negative verdict from a delivery that was revoked in the meantime.
+        # Do not overwrite a failure that was recorded because a delivery was revoked during the
+        # wait.
         if self._transaction.verdict == UNDECIDED:
             self._transaction.verdict = verdict
         channel.committing = False

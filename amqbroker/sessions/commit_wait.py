@@ -1,4 +1,4 @@
-"""Orders commands on a queue after the publishes that preceded them.
+"""Makes commands on a queue wait until earlier publishes to that queue are committed.
 
 A client that publishes and then sends basic.get expects to receive its message, but a queue
 delivers only committed messages (queues/watermark.py). A command that takes, counts or redirects
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 def defer_until_committed(channel: Channel, queue: Queue | None, frame: Frame) -> bool:
-    """Defer the command if the queue has uncommitted messages, and return whether it was deferred.
+    """Defer the command if the queue has uncommitted messages, and return True if deferred.
 
-    A deferred command is later executed from the beginning. It waits only once, so that a steady
-    flow of publishes cannot starve it. Administrative commands have no connection and never wait.
+    A deferred command is later executed again from the start. A command is deferred at most once,
+    so that a steady flow of publishes cannot starve it. Administrative commands are never deferred.
     """
     previous_wait = channel.waiting_get
     if isinstance(previous_wait, CommitWait) and previous_wait.frame is frame:
@@ -53,7 +53,7 @@ class CommitWait(WaitingGet):
         return self.channel.waiting_get is self
 
     def complete(self) -> None:
-        """Execute the command and those deferred after it."""
+        """Execute the waiting command and any commands that were deferred after it."""
         channel = self.channel
         channel.waiting_position = 0
         channel.client.run(channel.take_deferred())

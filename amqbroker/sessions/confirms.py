@@ -27,7 +27,10 @@ from amqbroker.wire.writer import write_ack, write_nack
 
 @final
 class Run:
-    """Consecutive publishes, up to sequence number `last`, that wait for one journal position."""
+    """A run of consecutive publishes that all wait for the same journal position.
+
+    The run stores only the sequence number of its final publish.
+    """
 
     __slots__ = ("last", "position")
 
@@ -40,32 +43,44 @@ class Run:
 class Confirms:
     """The unconfirmed publishes of a channel in confirm mode."""
 
-    __slots__ = ("_confirmed", "_held", "_late", "_refused", "_runs", "first_nacked", "publish_seq")
+    __slots__ = (
+        "_held_publishes",
+        "_last_confirmed_seq",
+        "_late_results",
+        "_refused_seqs",
+        "_runs",
+        "first_nacked",
+        "publish_seq",
+    )
 
     def __init__(self) -> None:
         # The sequence number of the last publish.
         self.publish_seq: i64 = 0
-        # All publishes up to this sequence number have been acked or nacked, except held ones.
-        self._confirmed: i64 = 0
-        # `_held` maps each held publish to the number of queues it is waiting for. `_late` maps
-        # each formerly held publish whose result has not been sent yet to True (ack) or False
-        # (nack).
-        self._held: dict[int, int] = {}
-        self._late: dict[int, bool] = {}
+        # All publishes up to this sequence number have been acked or nacked, except for publishes
+        # that are confirmed individually.
+        self._last_confirmed_seq: i64 = 0
+        # Publishes that will be confirmed individually ("held" publishes). Maps each sequence
+        # number to the number of queues that have yet to accept the message.
+        self._held_publishes: dict[int, int] = {}
+        # Results of formerly held publishes that are ready to send: True to ack, False to nack.
+        self._late_results: dict[int, bool] = {}
         self._runs: list[Run] = []
         # The sequence numbers to nack, in ascending order.
-        self._refused: list[int] = []
+        self._refused_seqs: list[int] = []
         # The lowest sequence number that was nacked, or 0.
         self.first_nacked: i64 = 0
 
     def add(self, position: i64) -> None:
-        """Add a publish that waits for `position`. Pass 0 for no wait, or REFUSED to nack it."""
+        """Add a publish that will be confirmed once the journal is durable up to `position`.
+
+        Pass 0 if the publish need not wait for the journal, or REFUSED to nack it.
+        """
         seq = self.publish_seq + 1
         self.publish_seq = seq
         if position < 0:
             position = 0
-            self._refused.append(seq)
-            self._held.pop(seq, None)
+            self._refused_seqs.append(seq)
+            self._held_publishes.pop(seq, None)
         runs = self._runs
         if runs:
             last = runs[-1]
@@ -76,29 +91,30 @@ class Confirms:
 
     def refuse(self, seq: i64) -> None:
         """Nack a publish that another node has rejected."""
-        is_held = self._held.pop(seq, 0) > 0
-        if seq > self._confirmed:
-            if seq not in self._refused:
-                insort(self._refused, int(seq))
+        is_held = self._held_publishes.pop(seq, 0) > 0
+        if seq > self._last_confirmed_seq:
+            if seq not in self._refused_seqs:
+                insort(self._refused_seqs, int(seq))
         elif is_held:
-            self._late[seq] = False
+            self._late_results[seq] = False
 
     def hold(self, seq: i64) -> None:
-        """Hold a publish for one more queue, so that it is confirmed individually.
+        """Withhold the confirm for publish `seq` until one more queue has accepted the message.
 
-        `seq` may belong to the next publish, which has not been added yet.
+        The publish is then confirmed individually. This may be called before `add` for that
+        publish.
         """
-        self._held[seq] = self._held.get(seq, 0) + 1
+        self._held_publishes[seq] = self._held_publishes.get(seq, 0) + 1
 
     def release(self, seq: i64) -> None:
-        """Record that one of the queues a held publish was waiting for has accepted it."""
-        count = self._held.get(seq, 0)
+        """Record that one queue has accepted publish `seq`, whose confirm is being withheld."""
+        count = self._held_publishes.get(seq, 0)
         if count > 1:
-            self._held[seq] = count - 1
+            self._held_publishes[seq] = count - 1
         elif count == 1:
-            del self._held[seq]
-            if seq <= self._confirmed:
-                self._late[seq] = True
+            del self._held_publishes[seq]
+            if seq <= self._last_confirmed_seq:
+                self._late_results[seq] = True
 
     def last_position(self) -> i64:
         """Return the journal position that the latest publish is waiting for, or 0."""
@@ -106,54 +122,59 @@ class Confirms:
 
     def has_pending_nacks(self) -> bool:
         """Return whether any rejected publish is waiting to be nacked."""
-        return bool(self._refused)
+        return bool(self._refused_seqs)
 
     def has_pending(self) -> bool:
         """Return whether any publish is still unconfirmed."""
-        return self._confirmed < self.publish_seq or bool(self._held) or bool(self._late)
+        return (
+            self._last_confirmed_seq < self.publish_seq
+            or bool(self._held_publishes)
+            or bool(self._late_results)
+        )
 
     def completed_count(self) -> i64:
         """Return the number of publishes that have been acked or nacked."""
-        unsent: i64 = len(self._late)
-        for seq in self._held:
-            if seq <= self._confirmed:
+        unsent: i64 = len(self._late_results)
+        for seq in self._held_publishes:
+            if seq <= self._last_confirmed_seq:
                 unsent += 1
-        return self._confirmed - unsent
+        return self._last_confirmed_seq - unsent
 
     def pending_count(self) -> i64:
         """Return the number of unconfirmed publishes."""
         return self.publish_seq - self.completed_count()
 
     def flush(self, out: Outbox, channel: i64, synced_position: i64) -> bool:
-        """Write the confirms that are due at `synced_position`. Return whether any were due."""
+        """Write the confirms for publishes that are durable up to `synced_position`.
+
+        Return whether any confirms were due.
+        """
         runs = self._runs
         done: i64 = 0
-        upto = self._confirmed
+        upto = self._last_confirmed_seq
         while done < len(runs) and runs[done].position <= synced_position:
             upto = runs[done].last
             done += 1
-        if self._late:
-            self._write_late(out, channel)
+        if self._late_results:
+            self._write_late_results(out, channel)
         elif done == 0:
             return False
         if done == len(runs):
             self._runs = []
         else:
             del runs[:done]
-        if self._held:
+        if self._held_publishes:
             self._write_individually(out, channel, upto)
-        if self._refused:
+        if self._refused_seqs:
             self._nack_refused(out, channel, upto)
-        if upto > self._confirmed:
-            write_ack(out, channel, upto, upto - self._confirmed > 1)
-            self._confirmed = upto
+        if upto > self._last_confirmed_seq:
+            write_ack(out, channel, upto, upto - self._last_confirmed_seq > 1)
+            self._last_confirmed_seq = upto
         return True
 
     def _nack_refused(self, out: Outbox, channel: i64, upto: i64) -> None:
-        """Nack the rejected publishes up to `upto`, and ack the publishes that precede each of
-        them.
-        """
-        refused = self._refused
+        """Nack the rejected publishes up to sequence number `upto`, acking the ones in between."""
+        refused = self._refused_seqs
         count: i64 = len(refused)
         index: i64 = 0
         while index < count and refused[index] <= upto:
@@ -163,49 +184,51 @@ class Confirms:
             while index < count and refused[index] <= upto and refused[index] == last + 1:
                 last += 1
                 index += 1
-            if first - 1 > self._confirmed:
-                write_ack(out, channel, first - 1, first - 1 - self._confirmed > 1)
+            if first - 1 > self._last_confirmed_seq:
+                write_ack(out, channel, first - 1, first - 1 - self._last_confirmed_seq > 1)
             self._record_nack(first)
             write_nack(out, channel, last, last > first)
-            self._confirmed = last
+            self._last_confirmed_seq = last
         del refused[:index]
 
     def _record_nack(self, seq: i64) -> None:
         if self.first_nacked == 0 or seq < self.first_nacked:
             self.first_nacked = seq
 
-    def _write_late(self, out: Outbox, channel: i64) -> None:
-        """Write the acks and nacks of formerly held publishes whose result is now known."""
-        for seq, is_ack in self._late.items():
+    def _write_late_results(self, out: Outbox, channel: i64) -> None:
+        """Write the acks and nacks that were withheld until other nodes reported their results."""
+        for seq, is_ack in self._late_results.items():
             if is_ack:
                 write_ack(out, channel, seq, False)
             else:
                 self._record_nack(seq)
                 write_nack(out, channel, seq, False)
-        self._late = {}
+        self._late_results = {}
 
     def _write_individually(self, out: Outbox, channel: i64, upto: i64) -> None:
-        """Ack or nack each publish up to `upto` individually, skipping held ones."""
-        refused = dict.fromkeys(self._refused)
-        seq = self._confirmed + 1
+        """Ack or nack each publish up to `upto` in its own frame, skipping withheld confirms."""
+        refused = dict.fromkeys(self._refused_seqs)
+        seq = self._last_confirmed_seq + 1
         while seq <= upto:
             if seq in refused:
                 self._record_nack(seq)
                 write_nack(out, channel, seq, False)
-            elif seq not in self._held:
+            elif seq not in self._held_publishes:
                 write_ack(out, channel, seq, False)
             seq += 1
-        self._refused = [seq for seq in self._refused if seq > upto]
-        self._confirmed = upto
+        self._refused_seqs = [seq for seq in self._refused_seqs if seq > upto]
+        self._last_confirmed_seq = upto
 
     def nack_pending(self, out: Outbox, channel: i64) -> None:
         """Nack all unconfirmed publishes after a disk failure."""
         if self.has_pending():
-            self._record_nack(min([*self._held, self._confirmed + 1]))
-            is_multiple = bool(self._held) or self.publish_seq - self._confirmed > 1
+            self._record_nack(min([*self._held_publishes, self._last_confirmed_seq + 1]))
+            is_multiple = (
+                bool(self._held_publishes) or self.publish_seq - self._last_confirmed_seq > 1
+            )
             write_nack(out, channel, self.publish_seq, is_multiple)
-            self._held = {}
-            self._late = {}
-            self._confirmed = self.publish_seq
+            self._held_publishes = {}
+            self._late_results = {}
+            self._last_confirmed_seq = self.publish_seq
             self._runs = []
-            self._refused = []
+            self._refused_seqs = []

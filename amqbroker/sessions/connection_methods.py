@@ -41,11 +41,11 @@ def receive_header(client: Client, data: bytes) -> bytes:
 def handle(client: Client, frame: Frame) -> None:
     """Execute a method on channel 0. Raises 504 if it is not valid in the current state."""
     if isinstance(frame, m.ConnectionStartOk):
-        _start_ok(client, frame)
+        _handle_start_ok(client, frame)
     elif isinstance(frame, m.ConnectionTuneOk):
-        _tune_ok(client, frame)
+        _handle_tune_ok(client, frame)
     elif isinstance(frame, m.ConnectionOpen):
-        _open(client, frame)
+        _handle_open(client, frame)
     elif isinstance(frame, m.ConnectionCloseOk) and client.is_closing():
         client.finish()
     elif client.handshake.state != handshake.RUNNING:
@@ -53,14 +53,14 @@ def handle(client: Client, frame: Frame) -> None:
     elif isinstance(frame, m.ConnectionClose):
         client.closed_by_peer(frame.reply_code or 0, frame.reply_text)
     elif isinstance(frame, m.ConnectionUpdateSecret) and not client.is_closing():
-        # Only expiring tokens need a new secret. Like RabbitMQ, accept any value from a password
-        # user.
+        # A new secret matters only for expiring tokens. For a password login, accept and ignore any
+        # value, as RabbitMQ does.
         client.send(0, m.ConnectionUpdateSecretOk())
     elif not client.is_closing():
         raise client.handshake.out_of_order(frame)
 
 
-def _start_ok(client: Client, frame: Frame) -> None:
+def _handle_start_ok(client: Client, frame: Frame) -> None:
     client.hello = client.handshake.start_ok_received(frame)
     mechanism = client.hello.mechanism
     if mechanism == EXTERNAL:
@@ -68,12 +68,12 @@ def _start_ok(client: Client, frame: Frame) -> None:
         return
     credentials = read_response(mechanism, client.hello.response, decode_table)
     authenticators = client.broker.authenticators
-    # A loopback-only user who connects remotely always goes through the full password check, so
-    # that timing does not reveal whether the password was correct.
+    # Skip the login cache if a loopback-only user connects from another host. A fast refusal would
+    # otherwise reveal that the password was correct.
     if client.broker.users.may_connect_from(credentials.user, client.host):
         user = authenticators.cached_user(credentials)
         if user is not None:
-            _login_accepted(client, user)
+            _accept_login(client, user)
             return
     client.credentials = credentials
     check = authenticators.create_check(credentials, client.id)
@@ -81,21 +81,21 @@ def _start_ok(client: Client, frame: Frame) -> None:
 
 
 def _log_in_by_certificate(client: Client) -> None:
-    """Authenticate with SASL EXTERNAL, using the verified certificate and ignoring the response."""
+    """Log in with SASL EXTERNAL, taking the user name from the verified client certificate."""
     assert client.tls is not None
     assert client.tls.has_certificate
     credentials = Credentials(client.tls.user, b"")
     users = client.broker.users
     user = users.get(credentials.user)
     if not credentials.user:
-        _login_refused(client, credentials, "the client's certificate contains no user name")
+        _refuse_login(client, credentials, "the client's certificate contains no user name")
     elif not users.may_connect_from(credentials.user, client.host):
-        _login_refused(client, credentials, _loopback_only_error(credentials.user))
+        _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     elif user is None:
-        _login_refused(client, credentials, f"user '{credentials.user}' does not exist")
+        _refuse_login(client, credentials, f"user '{credentials.user}' does not exist")
     else:
         client.credential_expires_at = client.broker.now + client.tls.valid_s
-        _login_accepted(client, user)
+        _accept_login(client, user)
 
 
 def _loopback_only_error(user: str) -> str:
@@ -103,42 +103,42 @@ def _loopback_only_error(user: str) -> str:
 
 
 def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None:
-    """Continue the handshake or refuse the login, depending on the result of the check."""
+    """Continue the handshake if the password check passed, and refuse the login otherwise."""
     credentials = client.credentials
     client.credentials = None
     if credentials is None or client.is_closing():
         return
     users = client.broker.users
     if not users.may_connect_from(credentials.user, client.host):
-        _login_refused(client, credentials, _loopback_only_error(credentials.user))
+        _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     elif passed:
         _complete_login(client, credentials, check)
     else:
-        _login_refused(client, credentials, f"user '{credentials.user}' - invalid credentials")
+        _refuse_login(client, credentials, f"user '{credentials.user}' - invalid credentials")
     client.pending.run()
 
 
 def _complete_login(client: Client, credentials: Credentials, check: PasswordCheck) -> None:
     user = client.broker.authenticators.complete(credentials, check)
     if user is not None:
-        _login_accepted(client, user)
+        _accept_login(client, user)
     elif check.source == INTERNAL:
-        _login_refused(client, credentials, f"user '{credentials.user}' was deleted")
+        _refuse_login(client, credentials, f"user '{credentials.user}' was deleted")
     else:
         reason = (
             f"the user from back end '{check.source}' was deleted or has an internal user's name"
         )
-        _login_refused(client, credentials, reason)
+        _refuse_login(client, credentials, reason)
 
 
-def _login_accepted(client: Client, user: User) -> None:
+def _accept_login(client: Client, user: User) -> None:
     client.user = user
     events.login(client, user.name)
     client.send(0, client.handshake.authenticated())
 
 
-def _login_refused(client: Client, credentials: Credentials, reason: str) -> None:
-    """Refuse a login, sending 403 if the client supports it and nothing otherwise."""
+def _refuse_login(client: Client, credentials: Credentials, reason: str) -> None:
+    """Refuse a login. The 403 error is sent only to clients that advertise support for it."""
     hello = client.hello
     assert hello is not None
     client.log_refusal(f"login with {hello.mechanism} refused: {reason}")
@@ -149,12 +149,12 @@ def _login_refused(client: Client, credentials: Credentials, reason: str) -> Non
     client.drop_silently()
 
 
-def _tune_ok(client: Client, frame: Frame) -> None:
+def _handle_tune_ok(client: Client, frame: Frame) -> None:
     tuning = client.handshake.tune_ok_received(frame)
     client.apply_tuning(tuning.frame_max, tuning.channel_max, tuning.heartbeat_s)
 
 
-def _open(client: Client, frame: Frame) -> None:
+def _handle_open(client: Client, frame: Frame) -> None:
     name = client.handshake.open_received(frame)
     try:
         vhost = _authorize_vhost(client, name)

@@ -39,8 +39,8 @@ class ChannelConsumer(Consumer):
     ) -> None:
         super().__init__(queue, tag, no_ack, exclusive, priority, prefetch, arguments)
         self.channel = channel
-        # The channel's block counter when this consumer was blocked. Consumers are unblocked in
-        # this order.
+        # The value of the channel's `block_count` when this consumer was blocked. Consumers with
+        # lower values are unblocked first.
         self.blocked_at: i64 = 0
         self.prefix = deliver_prefix(tag)
 
@@ -52,23 +52,21 @@ class ChannelConsumer(Consumer):
     def leave(self) -> None:
         """Remove the consumer from its queue."""
         self.queue.consumers.remove(self)
-        # Emit the event last, because publishing it may trigger a delivery from this queue.
+        # Emit the event last, because publishing the event may trigger a delivery from this queue.
         events.consumer_deleted(self)
 
     def can_take(self) -> bool:
         channel = self.channel
         if not channel.client.has_buffer_space():
             return False
-        # A no-ack consumer has no unacknowledged messages, but other consumers may have used up the
-        # channel's limit.
+        # The channel's prefetch limit applies even to a no-ack consumer, because other consumers on
+        # the channel may have reached it.
         if self.prefetch != 0 and self.unacked >= self.prefetch:
             return False
         return channel.prefetch_global == 0 or channel.unacked_global < channel.prefetch_global
 
     def available_credit(self) -> i64:
-        """Return how many messages can be sent now if the channel's other consumers receive
-        none.
-        """
+        """Return how many messages this consumer can take now, ignoring competing consumers."""
         credit = super().available_credit()
         channel = self.channel
         if channel.prefetch_global != 0:
@@ -78,15 +76,15 @@ class ChannelConsumer(Consumer):
     def must_wait(self, publisher: int) -> bool:
         """Return whether delivery of a newly published message must wait until the end of the turn.
 
-        It must if `publisher` is this consumer's own connection, or if other queues may have been
-        waiting longer for the channel's prefetch limit or for a contended output buffer.
+        Delivery waits if `publisher` is the id of this consumer's own connection. It also waits if
+        other queues may be competing for the channel's prefetch limit or for the output buffer.
         """
         channel = self.channel
         client = channel.client
         return client.id == publisher or channel.prefetch_global != 0 or client.is_contended
 
     def send(self, entry: QueueEntry) -> None:
-        """Deliver a queue entry. In no-ack mode it is settled immediately."""
+        """Deliver a queue entry. In no-ack mode, the entry is settled immediately."""
         channel = self.channel
         entry.line.record_latency(entry)
         original = entry.message
@@ -149,7 +147,7 @@ class ChannelConsumer(Consumer):
         return self.prefetch != 0 and self.unacked >= self.prefetch
 
     def became_blocked(self) -> None:
-        """Record which limit blocked the consumer, so that it can be unblocked later."""
+        """Record when and why the consumer was blocked, so that it can be unblocked later."""
         channel = self.channel
         channel.block_count += 1
         self.blocked_at = channel.block_count

@@ -59,9 +59,9 @@ def consume(channel: Channel, frame: Frame) -> None:
     # queue type does not support.
     priority = _consumer_priority(resource, arguments)
     if "x-cancel-on-ha-failover" in queue.type.consumer_arguments:
-        _check_failover(resource, arguments)
+        _check_failover_argument(resource, arguments)
     check_consumer_arguments(resource, queue.type, arguments)
-    _check_timeout(resource, arguments)
+    _check_timeout_argument(resource, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (
         method.exclusive and (consumers.all or consumers.single_active)
@@ -78,7 +78,7 @@ def consume(channel: Channel, frame: Frame) -> None:
         channel.prefetch_default,
         arguments,
     )
-    # Offer messages that were published earlier to the existing consumers first.
+    # Let the existing consumers take earlier messages before the new consumer is added.
     queue.catch_up()
     channel.consumers[tag] = consumer
     queue.consumers.had_consumer = True
@@ -100,8 +100,8 @@ def _consumer_priority(resource: str, arguments: Table) -> int:
     )
 
 
-def _check_failover(resource: str, arguments: Table) -> None:
-    """Raise 406 unless x-cancel-on-ha-failover is a boolean. This applies on a single node too."""
+def _check_failover_argument(resource: str, arguments: Table) -> None:
+    """Raise 406 unless x-cancel-on-ha-failover is a boolean, even on a standalone broker."""
     value = arguments.get("x-cancel-on-ha-failover", False)
     if not isinstance(value, bool):
         raise precondition_failed(
@@ -110,7 +110,7 @@ def _check_failover(resource: str, arguments: Table) -> None:
         )
 
 
-def _check_timeout(resource: str, arguments: Table) -> None:
+def _check_timeout_argument(resource: str, arguments: Table) -> None:
     """Raise 406 if x-consumer-timeout is present and is not a valid duration."""
     if TIMEOUT_ARGUMENT not in arguments:
         return
@@ -135,7 +135,7 @@ def _consume_replies(channel: Channel, method: m.BasicConsume) -> None:
     tag = method.consumer_tag or generate_name("amq.ctag", broker.random)
     key = generate_name("g", broker.random)
     if broker.cluster is not None:
-        # The prefix tells the replier's node where the requester is connected.
+        # Prefix the key with this node's id, so that other nodes know where to send replies.
         key = f"{broker.cluster.node_id}.{key}"
     channel.reply_consumer = ReplyConsumer(channel, tag, key, deliver_prefix(tag))
     broker.reply_consumers[key] = channel.reply_consumer
@@ -208,7 +208,7 @@ class PendingGet(WaitingGet):
         return self.channel.waiting_get is self
 
     def ignores_group_limits(self) -> bool:
-        """Return whether the request comes from an administrative command."""
+        """Return True for administrative requests, which are exempt from message group limits."""
         return self.channel.client.id == 0
 
     def complete(self) -> None:
@@ -282,10 +282,10 @@ def count_get(channel: Channel, queue: Queue, no_ack: bool, redelivered: bool) -
 
 
 def qos(channel: Channel, frame: Frame) -> None:
-    """Handle basic.qos: set the prefetch count for new consumers, or with `global` for the channel.
+    """Handle basic.qos, which sets the prefetch count of new consumers or of the whole channel.
 
     As in RabbitMQ, setting the per-consumer count clears the channel limit. A client that wants
-    both must set the per-consumer count first.
+    both limits must set the per-consumer count first.
     """
     method = cast("m.BasicQos", frame)
     if method.prefetch_size:
@@ -301,10 +301,10 @@ def qos(channel: Channel, frame: Frame) -> None:
 
 
 def _set_channel_prefetch(channel: Channel, limit: int) -> None:
-    """Set the channel's prefetch limit; 0 removes it.
+    """Set the channel's prefetch limit, or remove the limit if `limit` is 0.
 
-    A newly introduced limit also counts existing unacknowledged deliveries, including those from
-    basic.get and those settled in an uncommitted transaction.
+    Existing unacknowledged deliveries count towards a new limit. They include deliveries from
+    basic.get and deliveries that were settled in an uncommitted transaction.
     """
     was_full = channel.is_full()
     if limit == 0 or channel.prefetch_global == 0:

@@ -67,7 +67,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         position = max(position, delay_queues.create_shared(channel.client.broker, vhost, exchange))
         _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
-    # Report an unknown type as such, not as a mismatch with the existing exchange.
+    # Check the type first, so that an unknown type is not reported as a mismatch.
     check_type(method.exchange_type)
     resource = exchange_resource(name, vhost.name)
     check_equivalent_flag("type", resource, method.exchange_type, existing.type_name)
@@ -85,10 +85,10 @@ def declare(channel: Channel, frame: Frame) -> None:
 
 
 def _check_alternate(channel: Channel, name: str, arguments: Table) -> None:
-    """Validate the alternate-exchange argument.
+    """Validate the alternate-exchange argument, if present.
 
-    It must be a string, and the user needs read access to this exchange and write access to the
-    alternate.
+    The value must be a string. The user needs read permission on the declared exchange and write
+    permission on the alternate exchange.
     """
     if ALTERNATE not in arguments:
         return
@@ -164,9 +164,7 @@ def unbind(channel: Channel, frame: Frame) -> None:
 
 
 def _check_binding(channel: Channel, source: str, destination: str, key: str) -> tuple[str, str]:
-    """Check the permissions for a binding, and return the normalized source and destination
-    names.
-    """
+    """Check the permissions for a binding, and return the normalized exchange names."""
     source = strip_line_ends(source)
     destination = strip_line_ends(destination)
     check_not_default(source)

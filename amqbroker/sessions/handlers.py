@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
-def _flow(channel: Channel, frame: Frame) -> None:
-    """Handle channel.flow. As in RabbitMQ, clients cannot pause deliveries with it."""
+def _channel_flow(channel: Channel, frame: Frame) -> None:
+    """Handle channel.flow. As in RabbitMQ, a request to pause deliveries is rejected."""
     if not cast("m.ChannelFlow", frame).active:
         raise not_implemented("active=false")
     channel.send(m.ChannelFlowOk(True))
@@ -41,7 +41,7 @@ def _access_request(channel: Channel, frame: Frame) -> None:
 
 
 HANDLERS: Final[dict[type[Frame], Callable[[Channel, Frame], None]]] = {
-    m.ChannelFlow: _flow,
+    m.ChannelFlow: _channel_flow,
     m.AccessRequest: _access_request,
     m.ExchangeDeclare: exchange_methods.declare,
     m.ExchangeDelete: exchange_methods.delete,

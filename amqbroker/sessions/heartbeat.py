@@ -25,7 +25,7 @@ SILENT_CHECKS_MAX: Final = 2
 
 @final
 class Heartbeat(TimerTarget):
-    """The heartbeat send and check timers of an open connection.
+    """The two timers of an open connection that send heartbeats and detect missed heartbeats.
 
     The connection sets `received` whenever input arrives.
     """
@@ -36,7 +36,7 @@ class Heartbeat(TimerTarget):
         self._interval_s = interval_s
         self._silent_checks = 0
         self.received = False
-        # When bytes were last handed to the socket.
+        # The time at which output was last passed to the socket.
         self.sent_at = now
         self._send_timer: Timer = timers.set(now + interval_s / 2, self, SEND)
         self._check_timer: Timer = timers.set(now + interval_s, self, CHECK)
@@ -49,17 +49,17 @@ class Heartbeat(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Send a heartbeat or check for input, depending on which timer fired."""
         if kind == SEND:
-            self._send(now)
+            self._send_if_idle(now)
         else:
-            self._check(now)
+            self._check_for_input(now)
 
-    def _send(self, now: float) -> None:
+    def _send_if_idle(self, now: float) -> None:
         if self.sent_at + self._interval_s / 2 <= now:
             self.sent_at = now
             self._client.send_bytes(HEARTBEAT_FRAME)
         self._send_timer = self._timers.set(self.sent_at + self._interval_s / 2, self, SEND)
 
-    def _check(self, now: float) -> None:
+    def _check_for_input(self, now: float) -> None:
         self._check_timer = self._timers.set(now + self._interval_s, self, CHECK)
         if self.received or self._client.pending.is_runnable():
             self.received = False
@@ -70,7 +70,9 @@ class Heartbeat(TimerTarget):
             self._record_silence()
 
     def report_idle_time(self, seconds: float) -> None:
-        """Complete a check on a paused socket whose last data arrived `seconds` ago."""
+        """Complete the heartbeat check of a paused socket, which last received data `seconds`
+        ago.
+        """
         if seconds <= self._interval_s:
             self._silent_checks = 0
         else:

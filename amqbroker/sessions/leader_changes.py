@@ -30,9 +30,9 @@ CANCEL_ON_FAILOVER: Final = "x-cancel-on-ha-failover"
 
 @final
 class Claim:
-    """A consumer and its unacknowledged deliveries, in tag order, to restore on a new leader.
+    """A request to restore a consumer and its unacknowledged deliveries on a new queue leader.
 
-    `consumer` is None for deliveries from basic.get.
+    `deliveries` is in delivery tag order. `consumer` is None for deliveries from basic.get.
     """
 
     def __init__(self, channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
@@ -56,10 +56,11 @@ def create_placeholder(entry: QueueEntry) -> QueueEntry:
 
 
 def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
-    """Collect and return a queue's non-ready entries when this node stops leading it.
+    """Detach all consumers from a queue that this node no longer leads.
 
-    Local clients keep placeholders for their deliveries. Proxies and administrative commands lose
-    their consumers and deliveries of the queue.
+    Return the queue's entries that were not ready, such as unacknowledged deliveries. Local clients
+    keep placeholders for their deliveries. Proxies and administrative commands lose both their
+    consumers and their deliveries.
     """
     entries: list[QueueEntry] = []
     for client in broker.clients.values():
@@ -108,12 +109,12 @@ def _detach_channel(
     for entry in deliveries:
         channel.unacked.take(entry.delivery_tag)
         entry.outstanding = False
-    # Ignore late settlements: the client's own node now reports them to the new leader.
+    # Ignore late acks and nacks here, because the client's node now sends them to the new leader.
     channel.mark_revoked(deliveries)
 
 
 def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
-    """Return the claims of local clients on queues that have a new leader.
+    """Return the consumers and deliveries that local clients must restore on new queue leaders.
 
     After a failover, consumers with x-cancel-on-ha-failover are cancelled instead.
     """
@@ -154,7 +155,8 @@ def _collect_channel_claims(
         queue = entry.line.queue
         if entry.file != ON_REMOTE_NODE or queue.id not in queues:
             continue
-        # The delivery's tag on the old leader is no longer valid.
+        # Clear the delivery tag assigned by the old leader, which placeholders keep in
+        # `deliveries`.
         entry.deliveries = 0
         tag = "" if entry.consumer is None else entry.consumer.tag
         claim = claims.get((int(queue.id), tag))
@@ -167,8 +169,8 @@ def _collect_channel_claims(
 def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
     """Restore a claim's consumer and deliveries now that this node leads the queue.
 
-    `delivered` holds the queue's unacknowledged entries by line id and index. The entries that
-    belong to this claim are removed from it.
+    `delivered` holds the queue's unacknowledged entries by line id and index. The restored entries
+    are removed from `delivered`.
     """
     channel = claim.channel
     if channel.closing or channel.client.is_closing():
@@ -197,13 +199,13 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
 
 
 def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
-    """Retry on the new leader a basic.get that was waiting for a local page-in."""
+    """Retry a basic.get after its queue's leader changed while it was waiting for a disk read."""
     command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
     channel.client.run([command, *channel.take_deferred()])
 
 
 def detach(claim: Claim) -> None:
-    """Detach the claim's consumer again until a leader is reachable."""
+    """Mark the claim's consumer as detached until its queue has a reachable leader."""
     if claim.consumer is not None and not claim.channel.closing:
         claim.channel.detached[claim.consumer.tag] = claim.consumer
 

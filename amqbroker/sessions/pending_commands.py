@@ -12,10 +12,10 @@ if TYPE_CHECKING:
 
 @final
 class PendingCommands(Work):
-    """A connection's commands that are waiting for the next turn, a password check or an alarm.
+    """A connection's commands that have been received but cannot be executed yet.
 
-    The socket is not read while commands are pending, unless the connection is over a publish limit
-    (read_ahead.py).
+    Commands may wait for the next turn, for a password check, or for an alarm to clear. The socket
+    is not read in the meantime, unless the connection is over a publish limit (read_ahead.py).
     """
 
     __slots__ = ("_client", "_is_scheduled", "commands", "input_time")
@@ -39,10 +39,10 @@ class PendingCommands(Work):
             self._client.broker.deferred.append(self)
 
     def is_runnable(self) -> bool:
-        """Return whether commands are waiting only for the broker to get to them.
+        """Return whether commands are pending and nothing but the broker's workload delays them.
 
-        Such a client has not missed a heartbeat: its socket may be full because it is not being
-        read.
+        The heartbeat check treats such a client as alive. Its socket is not being read, so it may
+        be unable to send heartbeats.
         """
         return bool(self.commands) and self._client.can_resume()
 
@@ -54,8 +54,8 @@ class PendingCommands(Work):
         must_wait = (
             client.has_published and not client.is_closing() and broker.must_publishers_wait()
         )
-        # Do not wait for the disk while an atomic commit holds the journal. The commit may be among
-        # these commands, which would deadlock.
+        # Do not wait for the disk while an atomic commit has suspended journal writes. That commit
+        # may be among the pending commands, so waiting could deadlock.
         if must_wait and not broker.journal.is_held():
             broker.deferred_publishers.append(self)
         elif client.can_resume():

@@ -18,16 +18,18 @@ from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.handshake import ClientHello
 
-# The flow control window: the maximum number of unacknowledged bytes sent to the client's node.
+# The flow control window: a proxy stops sending once this many bytes await credit from the client's
+# node.
 WINDOW_BYTES: Final = 1024 * 1024
 
 
 def open_proxy(
     broker: Broker, node: str, client_id: int, name: str, host: str, user_name: str, vhost: str
 ) -> Client | None:
-    """Open the proxy of a client that is connected to `node`. `user_name` is a qualified name.
+    """Open a proxy for a client that is connected to `node`.
 
-    Return None if the user or the virtual host is unknown on this node.
+    `user_name` is in the format of `User.qualified_name`. Return None if the user or the virtual
+    host is unknown on this node.
     """
     virtual_host = broker.vhosts.get(vhost)
     if virtual_host is None:
@@ -52,7 +54,7 @@ def open_proxy(
 
 
 def take_output(proxy: Client) -> bytes:
-    """Drain the proxy's output for the client's node. Return b"" while the window is full."""
+    """Drain and return the proxy's output, or return b"" if the flow control window is full."""
     if proxy.bytes_in_flight >= WINDOW_BYTES:
         proxy.has_output = False
         return b""
@@ -62,7 +64,7 @@ def take_output(proxy: Client) -> bytes:
 
 
 def grant_credit(proxy: Client, size: i64) -> None:
-    """Reopen the flow control window by `size` bytes that the client's node has passed on."""
+    """Allow the proxy to send `size` more bytes to the client's node."""
     was_full = proxy.bytes_in_flight >= WINDOW_BYTES
     proxy.bytes_in_flight -= size
     if was_full and proxy.bytes_in_flight < WINDOW_BYTES and proxy.output.size() > 0:

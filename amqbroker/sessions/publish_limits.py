@@ -25,7 +25,10 @@ CHECK_INTERVAL_S: Final = 0.01
 
 
 def may_publish(broker: Broker, user: User, vhost: VirtualHost, size: i64) -> bool:
-    """Return whether a message of this size may be published now, and charge the limits if so."""
+    """Return whether the publish rate limits allow a message of `size` bytes now.
+
+    If they do, the message is charged against the limits of both the user and the virtual host.
+    """
     now = broker.now
     if not user.publish_limit.is_due(now):
         _warn_once(broker, user.publish_limit, f"user '{user.name}'")
@@ -47,7 +50,10 @@ def _warn_once(broker: Broker, limit: PublishLimit, subject: str) -> None:
 
 
 def throttle_if_needed(client: Client, size: i64) -> bool:
-    """Charge a publish to the client's limits, or throttle the client and return True."""
+    """Throttle the client and return True if it is over a publish rate limit.
+
+    Otherwise, charge the message against the limits and return False.
+    """
     broker = client.broker
     assert client.vhost is not None, client.name
     if may_publish(broker, client.user, client.vhost, size):
@@ -74,7 +80,7 @@ class ThrottleTimer(TimerTarget):
         for client in throttled:
             if _can_resume(client, now):
                 client.is_over_limit = False
-                # If the client is throttled again, it rejoins the list at the back.
+                # If the client is throttled again, it is appended to `broker.throttled_clients`.
                 client.pending.resume()
             else:
                 waiting.append(client)

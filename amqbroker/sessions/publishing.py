@@ -113,7 +113,7 @@ def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
 
 
 def _handle_unroutable(channel: Channel, message: Message) -> None:
-    """Return an unroutable message to its publisher if it is mandatory, otherwise drop it."""
+    """Send an unroutable message back to its publisher if `mandatory` is set, or else drop it."""
     if message.bits & MANDATORY == 0:
         channel.traffic.dropped += 1
         return
@@ -126,7 +126,7 @@ def _handle_unroutable(channel: Channel, message: Message) -> None:
 
 
 def _find_route(channel: Channel, address: bytes) -> Route:
-    """Look up the route for an address, check permissions, and cache it on the channel."""
+    """Look up the route for an address, check permissions, and cache the route on the channel."""
     end: i64 = 1 + i64(address[0])
     name = address[1:end].decode("utf-8", "surrogateescape")
     access.check(channel.client, access.WRITE, access.EXCHANGE, name)
@@ -186,7 +186,8 @@ def _route_by_headers(
 ) -> list[Queue]:
     """Route a message by its headers and all its routing keys, and return the target queues.
 
-    CC and BCC keys are appended to `keys`. The BCC header is kept only in enqueued messages.
+    The CC and BCC keys are appended to `keys`. If the message is unroutable, its BCC header is
+    removed.
     """
     headers: Table = dict(properties.headers_of(message.header) or {})
     keys.extend(cc_keys(headers, "CC"))
@@ -221,7 +222,7 @@ def cc_keys(headers: Table, name: str) -> list[str]:
 
 
 def check_expiration(text: str) -> None:
-    """Raise 406 unless this is a whole number of milliseconds from 0 to ten years."""
+    """Raise 406 unless `text` is a whole number of milliseconds between 0 and ten years."""
     digits = text[1:] if text[:1] in ("-", "+") else text
     length = 0
     while length < len(digits) and digits[length] in "0123456789":
@@ -244,7 +245,9 @@ def check_expiration(text: str) -> None:
 
 
 def _check_user_id(channel: Channel, user_id: str) -> None:
-    """Raise 406 unless user-id matches the authenticated user or that user is an impersonator."""
+    """Raise 406 if `user_id` is not the logged-in user, unless that user has the impersonator
+    tag.
+    """
     user = channel.client.user
     if user_id != user.name and "impersonator" not in user.tags:
         raise precondition_failed(

@@ -53,10 +53,10 @@ def declare(channel: Channel, frame: Frame) -> None:
     if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), frame):
         return
     if not channel.client.proxy_for or not channel.client.id:
-        # A proxied client's declaration has already been counted on its own node.
+        # Do not count a remote client's declaration, which the client's own node has counted.
         channel.client.broker.churn.queues_declared += 1
     if name == REPLY_QUEUE or name.startswith(REPLY_PREFIX):
-        _declare_reply(channel, name, method.nowait)
+        _declare_reply_queue(channel, name, method.nowait)
         return
     if method.passive:
         queue = channel.find_queue(name)
@@ -130,8 +130,9 @@ def _check_equivalent(
 ) -> None:
     """Raise an error unless the declaration is equivalent to the existing queue.
 
-    The order is RabbitMQ's: exclusive, durable, auto_delete, then the arguments that the queue type
-    supports. As in RabbitMQ, the consumer timeout is not compared, and the first declaration wins.
+    Properties are compared in RabbitMQ's order: exclusive, durable, auto_delete, then the arguments
+    that the queue type supports. As in RabbitMQ, the consumer timeout is not compared, so the queue
+    keeps the timeout from its first declaration.
     """
     if exclusive != (queue.owner != 0):
         raise access.locked_error(queue.name, channel.vhost.name)
@@ -155,10 +156,10 @@ def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int)
         channel.reply_when_durable(position, frame)
 
 
-def _declare_reply(channel: Channel, name: str, nowait: bool) -> None:
+def _declare_reply_queue(channel: Channel, name: str, nowait: bool) -> None:
     """Handle queue.declare for a direct reply-to name.
 
-    Declaring a requester's address tests whether the requester is still connected. Declaring
+    Declaring a requester's reply address succeeds only while the requester is connected. Declaring
     amq.rabbitmq.reply-to itself always succeeds.
     """
     broker = channel.client.broker
@@ -194,8 +195,8 @@ def bind(channel: Channel, frame: Frame) -> None:
 def unbind(channel: Channel, frame: Frame) -> None:
     """Handle queue.unbind.
 
-    A missing binding, queue or exchange is not an error, even if the queue is exclusive to another
-    connection.
+    A missing binding, queue or exchange is not an error. The queue's exclusivity is checked only if
+    the binding exists.
     """
     method = cast("m.QueueUnbind", frame)
     name, source, key = _check_binding(channel, method.queue, method.exchange, method.routing_key)

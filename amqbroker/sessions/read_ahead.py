@@ -39,18 +39,19 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# All buffers together may use the memory watermark divided by this number.
+# The read-ahead buffers of all connections may together use 1/8 of the memory watermark.
 WATERMARK_DIVISOR: Final = 8
-# The estimated memory overhead of a chunk, and of each command other than a publish.
+# The estimated memory overhead of one buffered chunk, and of one command that is not a publish.
 OVERHEAD_BYTES: Final = 200
-# The maximum number of parsed commands in a chunk. It is small because each throttled publish
-# copies the rest of its chunk.
+# The maximum number of parsed commands in a chunk. The limit is small because the remainder of a
+# chunk is copied each time a publish is throttled.
 CHUNK_COMMANDS: Final = 256
 CHECK_INTERVAL_S: Final = 0.05
-# After reading was paused, input counts as delayed until reading has run for this long.
+# After a pause in reading, new input may have been waiting in the socket. It is dated to the start
+# of the pause until reading has continued for this many seconds.
 CATCH_UP_S: Final = 1.0
-# A flush stops after this many attempts without progress, because the command must then be waiting
-# for other work.
+# `ReadAhead.flush` gives up after this many attempts without progress, since the next command must
+# then be waiting for something other than the publish limit.
 ATTEMPTS_MAX: Final = 1024
 
 
@@ -72,17 +73,18 @@ class Chunk:
 
 @final
 class ReadAhead(TimerTarget):
-    """The input buffer of one connection. It exists only while the connection has a backlog."""
+    """The buffer for a connection's unexecuted input. It is discarded once the backlog is gone."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._chunks: deque[Chunk] = deque()
         self.size: i64 = 0
-        # The time since which the socket may have had unread bytes (0 if it has none), and the last
-        # time reading was seen to be paused.
+        # The time from which input may have been waiting unread in the socket; 0 if none is
+        # waiting.
         self._unread_since = 0.0
+        # The most recent time at which reading was found to be paused.
         self._paused_at = 0.0
-        # Set once the peer has stopped sending.
+        # The state for finishing the buffered input after the peer has stopped sending; else None.
         self.drain: InputDrain | None = None
         self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
         client.pending.input_time = client.broker.now
@@ -129,7 +131,7 @@ class ReadAhead(TimerTarget):
                 broker.deferred.append(ReadAheadJob(client))
                 return
             broker.turn.work += 1
-            self._run_next()
+            self._run_next_chunk()
         if self.drain is not None and not self._has_commands() and client.deferred_bytes == 0:
             self.drain.end()
 
@@ -143,7 +145,7 @@ class ReadAhead(TimerTarget):
         cluster = client.broker.cluster
         return not client.must_hold_input() and (cluster is None or not cluster.is_cut_off())
 
-    def _run_next(self) -> None:
+    def _run_next_chunk(self) -> None:
         client = self._client
         chunk = self._chunks.popleft()
         self._adjust_size(-chunk.size)
@@ -151,9 +153,7 @@ class ReadAhead(TimerTarget):
         client.run(client.parse(chunk.data) if chunk.data else chunk.commands)
 
     def flush(self) -> None:
-        """Execute all commands that only the publish limit is delaying, ignoring the turn's
-        budget.
-        """
+        """Execute the commands delayed by a publish limit now, ignoring the turn's work budget."""
         client = self._client
         broker = client.broker
         client.is_over_limit = False
@@ -164,11 +164,11 @@ class ReadAhead(TimerTarget):
             if client.pending.commands:
                 client.pending.run()
             else:
-                self._run_next()
+                self._run_next_chunk()
             attempts = attempts + 1 if before == (self.size, len(client.pending.commands)) else 0
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Retry input that was waiting for the disk or other nodes, and close the buffer once
+        """Retry input that was waiting for the disk or other nodes. Close the buffer if it is
         idle.
         """
         client = self._client
@@ -198,7 +198,9 @@ class ReadAhead(TimerTarget):
         self._report_delay(0)
 
     def _report_delay(self, delay_ms: int) -> None:
-        """Report the input delay to remote queue leaders, which enforce the consumer timeouts."""
+        """Notify remote queue leaders how far input is delayed, so they can extend consumer
+        timeouts.
+        """
         for session in self._client.remote_sessions.values():
             session.cluster.delay_session(session.node, self._client.id, delay_ms)
 
@@ -259,16 +261,19 @@ class InputDrain:
         self._client = client
         self.has_socket = True
         owned = client.broker.exclusive_queues.get(client.id, {})
-        self._exclusive = {queue.name: True for queue in owned.values()}
-        # The deliveries that the buffered input will settle: single ones by (channel, tag), and for
-        # `multiple` settlements the highest tag on each channel.
-        self._settled: dict[tuple[int, int], bool] = {}
-        self._settled_until: dict[int, int] = {}
-        # Each channel's next delivery tag at the time its deliveries were last requeued.
-        self._requeued_until: dict[int, int] = {}
+        self._exclusive_queue_names = {queue.name: True for queue in owned.values()}
+        # The (channel number, delivery tag) pairs that the buffered input will settle individually.
+        self._settled_tags: dict[tuple[int, int], bool] = {}
+        # For each channel number, the highest tag that a buffered `multiple` ack or nack covers.
+        self._highest_settled_tags: dict[int, int] = {}
+        # For each channel number, the channel's next delivery tag when deliveries were last
+        # requeued.
+        self._next_tags_at_requeue: dict[int, int] = {}
 
     def filter_commands(self, commands: list[object]) -> list[object]:
-        """Return the commands that should still be executed, and record the tags they settle."""
+        """Return the commands that should still be executed, and record the deliveries they
+        settle.
+        """
         for command in commands:
             if isinstance(command, Ack):
                 self._record_settlement(
@@ -286,10 +291,12 @@ class InputDrain:
     def _record_settlement(self, number: int, tag: int, multiple: bool) -> None:
         channel = self._client.channels.get(number)
         if not multiple:
-            self._settled[(number, tag)] = True
+            self._settled_tags[(number, tag)] = True
         elif channel is not None:
             until = tag or int(channel.next_delivery_tag)
-            self._settled_until[number] = max(until, self._settled_until.get(number, 0))
+            self._highest_settled_tags[number] = max(
+                until, self._highest_settled_tags.get(number, 0)
+            )
 
     def _should_execute(self, method: Method) -> bool:
         """Return whether a method should still be executed after the client has disconnected.
@@ -298,12 +305,12 @@ class InputDrain:
         """
         frame = method.frame
         if isinstance(frame, m.BasicConsume):
-            # Buffered RPC requests would be rejected without their reply consumer.
+            # Keep only a direct reply-to consumer, without which buffered RPC requests would fail.
             return frame.queue == REPLY_QUEUE
         if isinstance(frame, m.QueueDeclare) and frame.exclusive:
-            return frame.queue not in self._exclusive
+            return frame.queue not in self._exclusive_queue_names
         if isinstance(frame, (m.QueueDeclare, m.QueueBind, m.QueueUnbind, m.QueuePurge)):
-            return (frame.queue or self._last_queue(method)) not in self._exclusive
+            return (frame.queue or self._last_queue(method)) not in self._exclusive_queue_names
         return not isinstance(frame, m.BasicGet)
 
     def _last_queue(self, method: Method) -> str:
@@ -311,9 +318,7 @@ class InputDrain:
         return "" if channel is None else channel.last_queue
 
     def begin(self) -> None:
-        """Release the consumers, deliveries and exclusive queues that other connections may
-        need.
-        """
+        """Release the client's consumers, deliveries and exclusive queues for other connections."""
         client = self._client
         client.stop_timers()
         for channel in client.channels.values():
@@ -349,14 +354,14 @@ class InputDrain:
 
     def _requeue_deliveries(self, channel: Channel) -> None:
         number = int(channel.number)
-        if self._requeued_until.get(number, 0) == channel.next_delivery_tag:
+        if self._next_tags_at_requeue.get(number, 0) == channel.next_delivery_tag:
             return
-        self._requeued_until[number] = channel.next_delivery_tag
-        until = self._settled_until.get(number, 0)
+        self._next_tags_at_requeue[number] = channel.next_delivery_tag
+        until = self._highest_settled_tags.get(number, 0)
         entries: list[QueueEntry] = []
         for entry in channel.unacked.entries():
             tag = int(entry.delivery_tag)
-            if tag > until and (number, tag) not in self._settled:
+            if tag > until and (number, tag) not in self._settled_tags:
                 channel.unacked.take(tag)
                 entries.append(entry)
         if entries:
@@ -392,7 +397,9 @@ def has_publish(commands: list[object]) -> bool:
 
 
 def has_deferred(client: Client) -> bool:
-    """Return whether any channel has deferred a publish, or the commit of buffered publishes."""
+    """Return whether any channel has a deferred publish or may have a deferred commit of
+    publishes.
+    """
     for channel in client.channels.values():
         is_open = channel.transaction is not None and bool(channel.transaction.publishes)
         if has_publish(channel.deferred) or (is_open and channel.deferred):
@@ -401,7 +408,10 @@ def has_deferred(client: Client) -> bool:
 
 
 def on_input_closed(client: Client, *, has_socket: bool) -> bool:
-    """Handle the end of the peer's input. Return whether the client must stay to finish it."""
+    """Handle the end of input from the peer.
+
+    Return whether the client must be kept alive until its buffered input has been executed.
+    """
     buffer = client.read_ahead
     if client.vhost is None or client.is_closing():
         return False
@@ -410,8 +420,8 @@ def on_input_closed(client: Client, *, has_socket: bool) -> bool:
         if not has_input and not has_deferred(client):
             return False
         if buffer is None and client.reading_blocked:
-            # During an alarm, keeping the input of every closed connection would use unbounded
-            # memory.
+            # Discard the input. During an alarm, keeping the input of every closed connection could
+            # use unbounded memory.
             ensure_read_ahead(client).log_discard()
             return False
         drain = ensure_read_ahead(client).start_drain()
@@ -422,9 +432,9 @@ def on_input_closed(client: Client, *, has_socket: bool) -> bool:
 
 
 def has_orphaned_backlog(broker: Broker, user: User) -> bool:
-    """Return whether the buffers are full and hold publishes from this user's closed connections.
+    """Return whether the read-ahead buffers are full and hold input from the user's closed sockets.
 
-    The user must not connect in that case, or each new connection could add to the backlog.
+    New connections from that user must then be refused, because each could add to the backlog.
     """
     return is_total_limit_reached(broker) and any(
         client.user is user and client.is_draining() for client in broker.throttled_clients
@@ -432,9 +442,7 @@ def has_orphaned_backlog(broker: Broker, user: User) -> bool:
 
 
 def flush_all(broker: Broker) -> None:
-    """Execute all buffered input, ignoring publish limits, before the node closes its
-    connections.
-    """
+    """Execute all buffered input, ignoring publish limits. Call this before shutting down."""
     had_limits = broker.has_publish_limits
     broker.has_publish_limits = False
     for client in broker.local_clients():

@@ -15,9 +15,7 @@ if TYPE_CHECKING:
 
 @final
 class ChannelPublisher(Publisher):
-    """The receiver of a channel's remote publish results. It ignores them once the channel
-    closes.
-    """
+    """Passes publish results from other nodes to a channel, for as long as the channel is open."""
 
     __slots__ = ("_channel",)
 
@@ -26,18 +24,18 @@ class ChannelPublisher(Publisher):
         self._channel = channel
 
     def defer_confirm(self, sequence: i64) -> None:
-        """Hold the publish, so that it is confirmed individually when its result arrives."""
+        """Withhold the confirm for this publish until the other node reports the result."""
         if self._channel.confirms is not None:
             self._channel.confirms.hold(sequence)
 
     def accepted(self, sequence: i64) -> None:
-        """Release a held publish that its queue has accepted."""
+        """Record that a queue has accepted a publish whose confirm was being withheld."""
         if self._channel.confirms is not None:
             self._channel.confirms.release(sequence)
             self._channel.confirms_changed()
 
     def refused(self, sequence: i64) -> None:
-        """Nack a rejected publish, or fail the commit that it belongs to."""
+        """Nack a rejected publish. If the publish is part of a transaction, fail the commit."""
         channel = self._channel
         if sequence != 0:
             if channel.confirms is not None:

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
 
 # The value of `Channel.waiting_position` while the channel waits for another node.
 OTHER_NODE: Final = -2
-# Flow control credit is returned to the other node in steps of at least this size. That node keeps
-# sending until its 1 MiB window is full (proxies.py).
+# The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
+# in the meantime, because its window is much larger (1 MiB, see proxies.py).
 CREDIT_STEP_BYTES: Final = 64 * 1024
 
 
@@ -57,7 +57,7 @@ CREDIT_STEP_BYTES: Final = 64 * 1024
 class RemoteCommand:
     """A command forwarded to another node.
 
-    `queue` is set if the node was chosen as that queue's leader.
+    If the command was forwarded to the leader of a queue, `queue` is that queue.
     """
 
     __slots__ = ("is_in_flight", "method", "node", "queue", "term")
@@ -72,8 +72,8 @@ class RemoteCommand:
     def is_outdated(self) -> bool:
         """Return whether a leader change has invalidated the command's result.
 
-        If the same node leads the queue in a new term, only basic.consume and basic.get are
-        invalid. Other effects, such as a purge, survive.
+        A change to a different node invalidates any command. If the same node leads the queue in a
+        new term, only basic.consume and basic.get are invalidated.
         """
         queue = self.queue
         if queue is None or queue.leader != self.node:
@@ -84,33 +84,33 @@ class RemoteCommand:
 
 @final
 class RemoteChannel:
-    """The local state of a client's channel on another node."""
+    """This node's record of a channel that it has opened on another node for a local client."""
 
     __slots__ = ("consumers", "expected", "held_back", "rejoining", "revoked")
 
     def __init__(self) -> None:
-        # The commands awaiting replies, in order. None marks a reply that will be ignored.
+        # The commands awaiting replies, in order. None stands for a command whose reply is ignored.
         self.expected: deque[RemoteCommand | None] = deque()
         self.consumers: dict[str, ChannelConsumer] = {}
         # Deliveries held back by the channel's prefetch limit.
         self.held_back: deque[Content] = deque()
-        # A barrier command for each reattached consumer. Deliveries that arrive before its reply
-        # belong to an earlier term.
+        # For each reattached consumer tag, a no-op command sent as a barrier. Deliveries that
+        # arrive before the barrier's reply are from an earlier leadership term.
         self.rejoining: dict[str, RemoteCommand] = {}
         # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
         self.revoked: set[int] = set()
 
     def revoke(self, tags: list[int]) -> None:
-        """Prevent these deliveries from being relayed to the client."""
+        """Prevent the deliveries with these tags from being relayed to the client."""
         self.revoked.update(tags)
         self.held_back = deque(
             [delivery for delivery in self.held_back if delivery.delivery_tag not in self.revoked]
         )
 
     def is_revoked(self, tag: int) -> bool:
-        """Return whether an arriving delivery was revoked, and forget all tags up to it.
+        """Return whether the arriving delivery with this tag was revoked.
 
-        Tags arrive in ascending order, so the lower ones are no longer needed.
+        Tags arrive in ascending order, so revoked tags up to and including `tag` are forgotten.
         """
         is_revoked = tag in self.revoked
         self.revoked = {revoked_tag for revoked_tag in self.revoked if revoked_tag > tag}
@@ -128,8 +128,8 @@ class RemoteSession:
         self.node = node
         self.cluster = cluster
         self.channels: dict[int, RemoteChannel] = {}
-        # The number of unanswered channel.close methods for each channel number. Frames with such a
-        # number are ignored, even if the client has reopened the channel.
+        # For each channel number, how many channel.close methods still await close-ok. Other frames
+        # for such a channel are ignored, even if the client has reopened the channel.
         self.closing: dict[int, int] = {}
         # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
@@ -145,8 +145,9 @@ class RemoteSession:
         )
 
     def remote_channel(self, channel: Channel) -> RemoteChannel:
-        """Return the channel's remote counterpart, opening it with the same prefetch limits if
-        needed.
+        """Return the channel's counterpart on the other node, opening the counterpart if needed.
+
+        A new counterpart gets the same prefetch limits as the local channel.
         """
         number = int(channel.number)
         remote = self.channels.get(number)
@@ -161,11 +162,11 @@ class RemoteSession:
         return remote
 
     def rejoin(self, channel: Channel, remote: RemoteChannel, tag: str) -> None:
-        """Reattach a consumer to a node that may have led its queue in an earlier term.
+        """Reattach a consumer to a node that may have led the consumer's queue in an earlier term.
 
         Deliveries from that term may still be in flight. The leader will redeliver them, so they
-        must not reach the client. A no-op basic.qos serves as a barrier: the consumer's deliveries
-        are requeued until its reply arrives.
+        must not reach the client. A no-op basic.qos is sent as a barrier, and all deliveries for
+        the consumer are requeued until qos-ok arrives.
         """
         frame = m.BasicQos(0, int(channel.prefetch_default), False)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
@@ -179,7 +180,7 @@ class RemoteSession:
         self.send_method(number, frame)
 
     def send_method(self, number: int, frame: Frame) -> None:
-        """Send a method without registering for a reply."""
+        """Send a method to the other node without expecting a reply."""
         self.send_acks()
         self.cluster.send(self.node, self.client.id, m.encode_method(number, frame))
 
@@ -223,8 +224,8 @@ class RemoteSession:
         tag = content.tag or ""
         consumer = remote.consumers.get(tag)
         if consumer is None or tag in remote.rejoining:
-            # The consumer was cancelled or changed leader while the delivery was in flight. The
-            # client never saw the message, so requeue it.
+            # The consumer was cancelled, or its queue's leader changed, while the delivery was in
+            # flight. The client never saw the message, so requeue it.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
         delivery_tag = consumer.write(content.message, content.redelivered)
@@ -301,17 +302,19 @@ class RemoteSession:
                 self._retry_bounced(channel, command)
             elif command.is_outdated():
                 if isinstance(frame, m.BasicConsumeOk):
-                    # The leader may have created the consumer in its new term, so cancel it.
+                    # The leader may have created the consumer in its new term. Cancel that consumer
+                    # before retrying.
                     self.send_method(number, m.BasicCancel(frame.consumer_tag or "", True))
                 _retry_command(channel)
             else:
                 self._relay_reply(channel, remote, command, frame)
 
     def _retry_bounced(self, channel: Channel, command: RemoteCommand) -> None:
-        """Retry a command that the other node bounced.
+        """Retry a command that the other node sent back unexecuted.
 
-        On the controller, wait until all nodes have applied its changes. If the controller bounced
-        the command, retry immediately. Otherwise forward it to the controller.
+        If this node is the controller, the retry waits until all nodes have applied the latest
+        definition changes. If the other node is the controller, the command is retried immediately.
+        Otherwise, the command is forwarded to the controller.
         """
         cluster = self.cluster
         if cluster.is_controller():
@@ -362,9 +365,9 @@ class RemoteSession:
 
 
 def supports_claims(queue: Queue) -> bool:
-    """Return whether remote clients keep their deliveries from this queue when a link breaks.
+    """Return whether remote clients keep their deliveries from this queue when a node link breaks.
 
-    Deliveries from other queues are requeued.
+    If not, the queue's leader requeues those deliveries.
     """
     return queue.placement is not None or queue.groups is not None
 
@@ -461,7 +464,7 @@ def _dispatch(channel: Channel, command: RemoteCommand) -> None:
 
 
 def _send_command(session: RemoteSession, channel: Channel, command: RemoteCommand) -> None:
-    """Send the client's method with no-wait cleared and an empty queue name filled in."""
+    """Forward a command, clearing its no-wait flag and filling in an omitted queue name."""
     frame = command.method.frame
     nowait = getattr(frame, "nowait", False)
     if nowait:
@@ -486,7 +489,10 @@ def retry_waiting(broker: Broker) -> None:
 
 
 def retry_bounced(broker: Broker) -> None:
-    """Retry bounced commands now that all nodes have applied this controller's changes."""
+    """Retry the commands that other nodes sent back unexecuted.
+
+    Call this on the controller once all nodes have applied its definition changes.
+    """
     channels = broker.awaiting_retry
     broker.awaiting_retry = []
     for channel in channels:
@@ -511,9 +517,9 @@ def on_proxy_output(client: Client, node: str, data: bytes) -> None:
 
 
 def on_session_lost(client: Client, node: str) -> None:
-    """Clean up a client's session after `node` became unreachable or closed it.
+    """Clean up a client's remote session after `node` became unreachable or closed the session.
 
-    Its consumers are cancelled or detached, and its commands are retried.
+    The session's consumers are cancelled or detached, and its unanswered commands are retried.
     """
     session = client.remote_sessions.pop(node, None)
     if session is None:
@@ -524,7 +530,8 @@ def on_session_lost(client: Client, node: str) -> None:
             continue
         for entry in channel.held():
             if entry.file == ON_REMOTE_NODE and entry.line.queue.leader == node:
-                # The remote tag is now invalid: the next proxy will reuse it for another message.
+                # Clear the remote delivery tag, because a new session would reuse it for another
+                # message.
                 entry.deliveries = 0
         for tag, consumer in remote.consumers.items():
             if consumer.queue.placement is not None and not consumer.queue.deleted:
@@ -540,7 +547,7 @@ def on_session_lost(client: Client, node: str) -> None:
 def attach_channel(
     client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None
 ) -> None:
-    """Open the channel's counterpart on `node`, and attach `consumer` to it if one is given."""
+    """Open the channel's counterpart on `node`, and register `consumer` there unless it is None."""
     cluster = client.broker.cluster
     assert cluster is not None
     session = client.remote_sessions.get(node)
@@ -603,8 +610,9 @@ def forward_qos(channel: Channel, method: m.BasicQos) -> None:
 
 
 def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[QueueEntry]:
-    """Forward the settlement of remote deliveries to their leaders, and return the local
-    entries.
+    """Forward the settlement of each remote delivery to the leader of its queue.
+
+    Return the entries from local queues, which the caller must settle.
     """
     local_entries: list[QueueEntry] = []
     released: i64 = 0
@@ -640,7 +648,10 @@ def deliver_held_back(channel: Channel) -> None:
 
 
 def publish(channel: Channel, queue: Queue, message: Message) -> i64:
-    """Publish to a replicated or remote queue. The result is as for `Queue.publish`."""
+    """Publish to a replicated or remote queue, and return the journal position to wait for.
+
+    As with `Queue.publish`, the result is REFUSED if the queue rejects the message.
+    """
     cluster = channel.client.broker.cluster
     assert cluster is not None
     confirms = channel.confirms

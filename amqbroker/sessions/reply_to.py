@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.sessions.channel import Channel
 
-# Replies are not subject to backpressure. They are dropped once the requester's output buffer
-# exceeds its limit by this factor.
+# Direct replies have no backpressure, so they are dropped once the requester's output buffer has
+# grown to this multiple of its size limit.
 BACKLOG_FACTOR: Final = 64
 
 
@@ -35,7 +35,7 @@ BACKLOG_FACTOR: Final = 64
 class ReplyConsumer:
     """A channel's consumer of amq.rabbitmq.reply-to.
 
-    `key` is the unguessable part of its reply address.
+    `key` is the random suffix of the channel's reply address.
     """
 
     def __init__(self, channel: Channel, tag: str, key: str, prefix: bytes) -> None:
@@ -56,7 +56,8 @@ def own_reply_address(channel: Channel) -> str:
 def reply(channel: Channel, exchange: str, keys: list[str], message: Message) -> None:
     """Deliver a message to every requester whose reply address is among `keys`.
 
-    A message that reaches a requester counts as routed and is not returned to its publisher.
+    If a requester is found, the `mandatory` flag is cleared, so that the message is not returned to
+    its publisher as unroutable.
     """
     if exchange != DEFAULT_EXCHANGE:
         return
@@ -80,7 +81,7 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
 
 
 def requester_node(broker: Broker, key: str) -> str:
-    """Return the remote node that a reply key belongs to, or "" if it is local or unreachable."""
+    """Return the node named in a reply key, or "" if that node is this node or is unreachable."""
     cluster = broker.cluster
     node = key.partition(".")[0]
     return node if cluster is not None and node != cluster.node_id and cluster.is_up(node) else ""

@@ -1,10 +1,10 @@
 """Removes deliveries from a channel after their queue's leader has revoked them.
 
-A leader revokes a remote client's delivery when it times out, or when the leader cannot grant a
-claim for it (leader_changes.py). The client's node must drop the delivery. Otherwise it would claim
-it from the next leader, although another client may have the message by then. As with a timeout on
-a single node, settling the delivery later has no effect, and a transaction that acknowledges it
-fails.
+A leader revokes a remote client's delivery if the consumer timeout expires, or if the delivery
+cannot be restored after a leader change (leader_changes.py). The client's node must then drop the
+delivery. Otherwise that node would claim the message from the next leader, although another client
+may have received it by then. Settling a revoked delivery has no effect, and a transaction that
+acknowledges one fails.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, int]]) -> None:
     """Drop the deliveries that the queue's leader has revoked.
 
-    Each is given as (tag on the leader, line id, index). The tag is 0 for a claimed delivery.
+    Each delivery is a tuple (delivery tag on the leader, line id, index). The tag is 0 if a
+    previous leader made the delivery.
     """
     missing = dict.fromkeys(deliveries, True)
     revoked: list[QueueEntry] = []
@@ -52,7 +53,7 @@ def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
             settlement.entries = [
                 entry for entry in settlement.entries if entry.delivery_tag not in tags
             ]
-            # A commit that has passed its checks cannot be undone.
+            # If the commit has already passed its checks, a revoked delivery can no longer fail it.
             if removed and transaction.verdict != ACCEPTED:
                 revoked.extend(removed)
                 if settlement.outcome in (ACK, REJECT):

@@ -19,15 +19,17 @@ from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.client import Client
 from amqbroker.traffic import SAMPLE_S, SAMPLES_DEFAULT, SAMPLES_MAX, SAMPLES_MIN, Traffic
 
-# The number of objects sampled per step, and the budget for retained samples across all objects.
+# The number of queues, clients or message holders sampled in one step.
 OBJECTS_PER_STEP: Final = 500
+# The limit on the number of samples kept across all objects.
 TOTAL_SAMPLES_MAX: Final = 200_000
-# Objects keep more than the usual number of samples only while the total stays below this.
+# Objects keep more than SAMPLES_DEFAULT samples each only if the total stays below this limit.
 EXTENDED_SAMPLES_MAX: Final = 50_000
 # The number of samples kept for each virtual host and for the node: one hour's worth.
 SAMPLES_PER_HOUR: Final = 721
-# The node also keeps one sample per minute for a day.
+# The number of sampling intervals in a minute.
 SAMPLES_PER_MINUTE: Final = 60 // SAMPLE_S
+# The number of per-minute samples kept for the node: one day's worth.
 MINUTE_SAMPLES_MAX: Final = 1441
 
 
@@ -51,8 +53,8 @@ class Sampling:
         self._queues = [queue for queue in broker.all_queues() if queue.role != REMOTE_LEADER]
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
-        # The lowest unacknowledged index in each line, by line id.
-        self._oldest_unacked: dict[int, int] = {}
+        # The index of the oldest unacknowledged message in each line, keyed by line id.
+        self._oldest_unacked_indexes: dict[int, int] = {}
         self._totals: dict[str, _Totals] = {name: _Totals() for name in broker.vhosts}
         object_count = len(self._queues) + 2 * len(self._clients)
         self._samples_max: i64 = samples_per_object(object_count)
@@ -73,11 +75,12 @@ class Sampling:
         return True
 
     def _scan_holder(self, holder: Holder) -> int:
-        """Record the holder's oldest unacknowledged entry in each line, and return its entry
-        count.
+        """Update the oldest unacknowledged index of each line from the holder's entries.
+
+        Return the number of entries scanned.
         """
         entries = unacknowledged_of(holder)
-        oldest = self._oldest_unacked
+        oldest = self._oldest_unacked_indexes
         line_id: i64 = -1
         lowest: i64 = ALL
         for entry in entries:
@@ -100,7 +103,7 @@ class Sampling:
         queue.traffic.history.add(self._sample_number, values, self._samples_max)
         queue.consumers.sample(self._broker.now)
         for line in queue.lines():
-            sample_ages(line, self._oldest_unacked.get(line.id, ALL))
+            sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL))
         totals = self._totals.get(queue.vhost.name)
         if totals is not None and not queue.is_delay_queue:
             totals.ready += ready
@@ -110,7 +113,7 @@ class Sampling:
         for channel in client.channels.values():
             channel.sample_delivery_ages(self._broker.now)
         if client.proxy_for:
-            # A proxied client's traffic is counted on its own node.
+            # A remote client's traffic is counted on the node that the client is connected to.
             return
         byte_counters = client.byte_counters
         byte_counters.history.add(

@@ -24,7 +24,8 @@ from amqbroker.wire.commands import Ack
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
-# Large settlements are split into batches of this size, which may run in different turns.
+# An ack or nack of many deliveries is applied in batches of this size, over several turns if
+# needed.
 SETTLE_BATCH_SIZE: Final = 512
 
 
@@ -63,16 +64,17 @@ def nack(channel: Channel, frame: Frame) -> None:
 
 
 def reject(channel: Channel, frame: Frame) -> None:
-    """Handle basic.reject. Unlike with basic.nack, a requeue counts as a failed delivery
-    attempt.
-    """
+    """Handle basic.reject. Unlike basic.nack, it records a failed delivery attempt on requeue."""
     method = cast("m.BasicReject", frame)
     outcome = FAIL if method.requeue else REJECT
     settle(channel, cast("int", method.delivery_tag), False, outcome)
 
 
 def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) -> None:
-    """Settle one delivery, or all up to `delivery_tag`. In a transaction, buffer the settlement."""
+    """Settle one delivery, or with `multiple` all deliveries up to `delivery_tag`.
+
+    In a transaction, the settlement is buffered until the commit.
+    """
     transaction = channel.transaction
     if transaction is None:
         apply_outcome(channel, take_deliveries(channel, delivery_tag, multiple), outcome)
@@ -80,13 +82,13 @@ def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) ->
     if (
         channel.revoked_tags
         and outcome in (ACK, REJECT)
-        and _covers_revoked(channel, delivery_tag, multiple)
+        and _covers_revoked_delivery(channel, delivery_tag, multiple)
     ):
         transaction.verdict = DELIVERY_REVOKED
     transaction.settle(take_deliveries(channel, delivery_tag, multiple), outcome)
 
 
-def _covers_revoked(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
+def _covers_revoked_delivery(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
     """Return whether a settlement covers a delivery that has been revoked."""
     if not multiple:
         return delivery_tag in channel.revoked_tags
@@ -94,9 +96,10 @@ def _covers_revoked(channel: Channel, delivery_tag: int, multiple: bool) -> bool
 
 
 def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
-    """Forget the revoked tags below `delivery_tag` (all if it is 0) after a multiple ack or nack.
+    """Forget the revoked tags below `delivery_tag`, or all revoked tags if it is 0.
 
-    The client has now settled them, so they must not fail a later commit.
+    The client has settled those deliveries with a `multiple` ack or nack, so they must not cause a
+    later commit to fail.
     """
     if channel.revoked_tags:
         channel.revoked_tags = {
@@ -118,7 +121,7 @@ def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> Non
 
 
 def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
-    """Apply `outcome` to entries already removed from the channel's unacknowledged deliveries."""
+    """Ack, reject or requeue entries that the caller has removed from `channel.unacked`."""
     if outcome == ACK:
         channel.traffic.acknowledged += len(entries)
         for entry in entries:
@@ -151,7 +154,8 @@ def _have_one_consumer(entries: list[QueueEntry]) -> bool:
 def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
     """Acknowledge deliveries one consumer at a time, ordered by queue name and consumer tag.
 
-    As in RabbitMQ, each consumer is refilled before the next one's deliveries are acknowledged.
+    As in RabbitMQ, each consumer's queue delivers new messages before the next consumer's
+    deliveries are acknowledged.
     """
     by_consumer: dict[tuple[str, str], list[QueueEntry]] = {}
     for entry in entries:
@@ -172,7 +176,9 @@ def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
 
 
 def take_deliveries(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry]:
-    """Remove and return unacknowledged deliveries. Raises 406 for an unknown tag."""
+    """Remove and return the deliveries that an ack or nack covers. Raises 406 for an unknown
+    tag.
+    """
     if not multiple:
         entry = channel.unacked.take(delivery_tag)
         if entry is None:
@@ -189,7 +195,7 @@ def take_deliveries(channel: Channel, delivery_tag: i64, multiple: bool) -> list
 
 
 def require_revoked_tag(channel: Channel, delivery_tag: i64) -> None:
-    """Raise 406 for an unknown delivery tag, unless it belongs to a revoked delivery."""
+    """Raise 406 (unknown delivery tag) unless the tag belongs to a revoked delivery."""
     if not channel.revoked_tags or delivery_tag not in channel.revoked_tags:
         raise unknown_delivery_tag(delivery_tag)
     # In a transaction, keep the tag: the client may settle it again after a rollback.

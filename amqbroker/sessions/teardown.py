@@ -20,8 +20,9 @@ if TYPE_CHECKING:
 class RequeueJob(Work):
     """A job that requeues the unacknowledged deliveries of a closed channel.
 
-    A commit in progress is finished first. Its deliveries are requeued instead of settled if its
-    publishes are not yet durable in the cluster.
+    If a commit is in progress, the job finishes the commit first. If the transaction's publishes
+    are not yet durable across the cluster, the deliveries that it would have settled are requeued
+    too.
     """
 
     def __init__(self, channel: Channel) -> None:
@@ -68,9 +69,10 @@ class ExclusiveQueueCleanup(Work):
         self.queues.reverse()
 
     def is_complete(self, owner: Client) -> bool:
-        """Return whether the queues are deleted on all nodes. If not, the owner's close is retried.
+        """Return whether the exclusive queues have been deleted on all nodes.
 
-        Raises TurnExhausted while this node still has queues to delete.
+        If other nodes have yet to delete them, `owner` is registered so that its connection.close
+        is retried later. Raises TurnExhausted while this node still has queues to delete.
         """
         if self.queues:
             raise TurnExhausted

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# The nesting that a trace copy adds: the original headers end up in
+# The levels of table nesting that a trace copy adds, because it stores the original headers in
 # headers["properties"]["headers"].
 COPY_DEPTH: Final = 2
 
@@ -51,7 +51,7 @@ def trace_delivery(channel: Channel, queue: str, message: Message, redelivered: 
 def trace_lease(
     broker: Broker, vhost: VirtualHost, queue: str, message: Message, redelivered: bool
 ) -> None:
-    """Trace a message delivered through a lease, which has no connection."""
+    """Trace a message that was delivered through a lease rather than an AMQP connection."""
     extra_headers: Table = {
         "connection": "",
         "channel": 0,
@@ -90,7 +90,7 @@ def _publish_copy(
         **extra_headers,
     }
     header = encode_header(len(message.body), {"headers": cast("FieldTable", headers)})
-    # Truncate the routing key, which is encoded with a one-byte length.
+    # Truncate the routing key to the maximum length of a short string.
     address = short(TRACE_EXCHANGE) + short(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
     for queue in vhost.find_queues(trace, [key], headers, header).queues.values():

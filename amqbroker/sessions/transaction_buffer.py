@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 ACK: Final = 0
 REQUEUE: Final = 1
 REJECT: Final = 2
-# Requeue and count a failed attempt. Nodes of earlier releases do not support this outcome.
+# Requeue the delivery and record a failed attempt. Older nodes do not support this outcome.
 FAIL: Final = 3
 
 # The values of `Transaction.verdict`, also used in a leader's reply to a commit check
@@ -27,7 +27,7 @@ DELIVERY_REVOKED: Final = 3
 
 @final
 class BufferedPublish:
-    """A buffered publish and the queues it was routed to on arrival."""
+    """A message published in a transaction, and the queues it was routed to when it arrived."""
 
     __slots__ = ("message", "queues")
 
@@ -65,20 +65,22 @@ class Transaction:
     def __init__(self) -> None:
         self.publishes: list[BufferedPublish] = []
         self.settlements: list[BufferedSettlement] = []
-        # Commit progress. Once `commit_started` is set, the commit continues even if the channel
-        # closes, and the lists above hold the remaining work (publishes in reverse order).
-        # `is_atomic` means that the journal writes the whole commit as one batch. `position` is the
-        # journal position to wait for, and `refused` is set if a queue rejected a message.
+        # Once this flag is set, the commit continues even if the channel closes. The two lists
+        # above then hold only the unapplied operations, with the publishes in reverse order.
         self.commit_started = False
+        # Whether the journal writes the whole commit as one batch.
         self.is_atomic = False
+        # The journal position at which the transaction's publishes are durable.
         self.position = 0
+        # Whether a queue has rejected one of the transaction's messages.
         self.refused = False
-        # The result of the commit checks, and whether all target queues were checked for capacity.
+        # The result of the checks that precede the commit (commit_checks.py).
         self.verdict = UNDECIDED
+        # Whether the commit checks covered the capacity of every target queue.
         self.capacity_checked = True
 
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
-        """Buffer a settlement, merging it into the previous one if the outcome is the same."""
+        """Buffer a settlement, merging it with the previous settlement if the outcomes match."""
         last = self.settlements[-1] if self.settlements else None
         if last is None or last.outcome != outcome:
             self.settlements.append(BufferedSettlement(entries, outcome))

@@ -41,8 +41,8 @@ from amqbroker.wire.commands import Method
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
-# An atomic commit stalls journal writes, and therefore the confirms of all clients. A commit with
-# more operations or body bytes than this is not made atomic.
+# The size limits for an atomic commit, in operations and in body bytes. A larger commit is not
+# atomic, because an atomic commit stalls journal writes and so delays every client's confirms.
 ATOMIC_COUNT_MAX: Final = 65_536
 ATOMIC_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -57,14 +57,18 @@ def select(channel: Channel, frame: Frame) -> None:
 
 
 def commit(channel: Channel, frame: Frame) -> None:
-    """Handle tx.commit. Raises TurnExhausted, to be called again, until all the work is done."""
+    """Handle tx.commit.
+
+    A large commit raises TurnExhausted, and continues when it is called again in the next turn.
+    """
     transaction = _require_transaction(channel)
     if not transaction.commit_started:
         if not check(channel, transaction, frame):
             return
-        _begin(channel, transaction)
+        _begin_commit(channel, transaction)
     if not apply_commit(channel, transaction):
-        # From here on, closing the channel requeues the deliveries instead of settling them.
+        # If the channel closes during the wait, the deliveries must be requeued rather than
+        # settled.
         transaction.commit_started = False
         if transaction.refused:
             raise partial_commit_error()
@@ -80,8 +84,8 @@ def commit(channel: Channel, frame: Frame) -> None:
     channel.reply_when_durable(position, m.TxCommitOk())
 
 
-def _begin(channel: Channel, transaction: Transaction) -> None:
-    """Prepare a commit that has passed its checks, and hold the journal if it is to be atomic."""
+def _begin_commit(channel: Channel, transaction: Transaction) -> None:
+    """Start a commit that has passed its checks. An atomic commit suspends journal writes."""
     broker = channel.client.broker
     count: i64 = len(transaction.publishes)
     for settlement in transaction.settlements:
@@ -108,19 +112,19 @@ def _begin(channel: Channel, transaction: Transaction) -> None:
 
 
 def apply_commit(channel: Channel, transaction: Transaction) -> bool:
-    """Apply a commit's publishes and settlements. Raises TurnExhausted when out of budget.
+    """Apply a commit's publishes, then its settlements, and return True if both were applied.
 
-    Return False, without settling, if a queue rejected a publish or the publishes have not yet
-    reached all required nodes.
+    Return False, without settling anything, if a queue rejected a publish or the publishes have not
+    yet reached all required nodes. Raises TurnExhausted if the turn's work budget runs out.
     """
     broker = channel.client.broker
     turn = broker.turn
-    # An atomic commit gets a whole turn's budget, because it holds up the journal for all clients.
+    # An atomic commit gets a whole turn's budget, because it stalls the journal for all clients.
     work_max = turn.work + turn.work_max if transaction.is_atomic else turn.connection_work_limit()
     while transaction.publishes:
         if turn.work >= work_max:
             raise TurnExhausted
-        _publish(channel, transaction, transaction.publishes.pop())
+        _apply_publish(channel, transaction, transaction.publishes.pop())
     if transaction.refused:
         return False
     must_wait = transaction.settlements and broker.cluster is not None
@@ -128,7 +132,7 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
         return False
     journal = broker.journal
     journal.is_replacing = transaction.position > 0 and broker.cluster is None
-    is_complete = _settle(channel, transaction, work_max)
+    is_complete = _apply_settlements(channel, transaction, work_max)
     journal.is_replacing = False
     if not is_complete:
         raise TurnExhausted
@@ -137,7 +141,7 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
     return True
 
 
-def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
+def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     """Apply settlements until the turn's budget is used up. Return whether all were applied."""
     while transaction.settlements:
         settlement = transaction.settlements[0]
@@ -151,7 +155,7 @@ def _settle(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     return True
 
 
-def _publish(channel: Channel, transaction: Transaction, publish: BufferedPublish) -> None:
+def _apply_publish(channel: Channel, transaction: Transaction, publish: BufferedPublish) -> None:
     queues = current_targets(channel, publish)
     expect_expiry(publish.message, queues)
     if has_bcc(publish.message.header):
@@ -168,7 +172,7 @@ def _publish(channel: Channel, transaction: Transaction, publish: BufferedPublis
 
 
 def rollback(channel: Channel, frame: Frame) -> None:
-    """Handle tx.rollback. Settled deliveries become unacknowledged again and are not requeued."""
+    """Handle tx.rollback. Deliveries settled in the transaction become unacknowledged again."""
     channel.unacked.restore(_require_transaction(channel).settled_entries())
     channel.transaction = Transaction()
     channel.send(m.TxRollbackOk())

@@ -214,13 +214,13 @@ def _plan_outlives(patch):
 
 def _settle_early(patch):
     """A commit does not wait for its publishes."""
-    publish = transactions._publish
+    publish = transactions._apply_publish
 
     def forget(channel, transaction, each):
         publish(channel, transaction, each)
         transaction.position = 0
 
-    patch(transactions, "_publish", forget)
+    patch(transactions, "_apply_publish", forget)
 
 
 def _push_out_early(patch):
