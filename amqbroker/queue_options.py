@@ -338,8 +338,8 @@ _TABLE: Final = [
         "Maximum priority",
         GENERAL,
         _integer(0, 255, reason="{max_value_exceeded,VALUE}"),
-        "Deliver messages with a higher `priority` first, treating larger priorities as this "
-        "value. By default priorities are ignored.",
+        "The highest priority that the queue supports; messages with a higher `priority` are "
+        "delivered first. By default priorities are ignored.",
         argument_types=(CLASSIC,),
         changeable=False,
     ),
@@ -488,8 +488,8 @@ _TABLE: Final = [
         "Consumer timeout",
         CONSUMERS,
         _duration_ms(1),
-        "Cancel a consumer and requeue its messages if it leaves one unsettled for this many "
-        "milliseconds. The default is the setting `limits.consumer_timeout_ms`.",
+        "Cancel a consumer and requeue its messages if it leaves a message unacknowledged for this "
+        "many milliseconds. The default is the setting `limits.consumer_timeout_ms`.",
         argument_types=QUEUE_TYPES,
         policy_noun="consumer timeout",
         merge=SMALLER,
@@ -655,8 +655,9 @@ _TABLE: Final = [
         "Mirroring mode",
         REPLICATION,
         _either("all", "exactly", "nodes"),
-        "Replicate a durable classic queue to `all` nodes, to `exactly` the number of nodes in "
-        "`ha-params`, or to the `nodes` listed there. By default the setting `cluster.copies` "
+        "Replicate a durable classic queue to every node (`all`), to the number of nodes given in "
+        "`ha-params` (`exactly`), or to the nodes listed in `ha-params` (`nodes`). "
+        "By default the setting `cluster.copies` "
         "gives the number of replicas.",
         policy_noun="ha-mode value",
         policy_types=(CLASSIC,),
@@ -673,8 +674,8 @@ _TABLE: Final = [
             unit="nodes",
             accepts_list=True,
         ),
-        "The number of replicas, including the leader, for the `ha-mode` `exactly`, or a list of "
-        "node names for `nodes`. Both modes require it.",
+        "With `ha-mode: exactly`, the number of replicas, including the leader. With "
+        "`ha-mode: nodes`, a list of node names.",
         policy_noun="ha-params value",
         policy_types=(CLASSIC,),
         operator_merge=OPERATOR,

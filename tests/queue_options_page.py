@@ -35,21 +35,23 @@ change_queue` changes the arguments of an existing queue.
 
 In the tables, **origin** says whether RabbitMQ has the option or whether it is an extension of
 amqbroker. Options apply to both classic and quorum queues unless a queue type is named in
-parentheses. A policy does not match a queue at all if one of its keys is limited to another queue
-type. The upper limit of ten years on times applies only to arguments.
+parentheses. If a policy contains a key that is limited to one queue type, the whole policy is
+ignored for queues of other types. Durations in arguments are limited to ten years; durations in
+policies have no such limit.
 
 ## How the three sources combine
 
-1. At most one policy and one operator policy apply to a queue: in each set, the matching one with
-   the highest priority, or the first by name if priorities are equal.
-2. The two are merged. If both set a key, the column **policy vs. operator policy** says which value
-   applies. A dash means that operator policies do not accept the key.
-3. The result is merged with the arguments. If both set an option, the column **argument vs.
-   policy** says which value applies.
+1. At most one policy and one operator policy apply to a queue. If several policies of the same
+   kind match, the policy with the highest priority applies, and ties are broken by name.
+2. The policy and the operator policy are merged. If both set a key, the column
+   **policy vs. operator policy** says which value applies.
+   A dash means that operator policies do not accept the key.
+3. The merged policy is combined with the queue's arguments. If both set an option, the column
+   **argument vs. policy** says which value applies.
 
-Where the smaller value applies, -1 (unlimited) counts as the largest. For example, a queue with
-`x-max-length` 10000, a policy with `max-length` 5000 and an operator policy with `max-length` 8000
-holds 5000 messages.
+Where the smaller value applies, -1 (unlimited) counts as the largest value. For example, a
+queue with `x-max-length` 10000, a policy with `max-length` 5000 and an operator policy with
+`max-length` 8000 holds at most 5000 messages.
 """
 HEADER = (
     "| argument | policy key | values | description | argument vs. policy "
@@ -59,15 +61,15 @@ NOTES = {
     table.REPLICATION: "These options have an effect only in a [cluster](CLUSTER.md).",
     table.IGNORED: "These options are validated and stored so that RabbitMQ's applications and "
     "definitions work unchanged. Streams are not\nimplemented, "
-    "so no queue accepts their arguments.",
+    "so no queue accepts the stream arguments.",
 }
 WINNERS = {
-    table.SMALLER: "smaller",
-    table.LARGER: "larger",
-    table.ARGUMENT: "argument",
-    table.POLICY: "policy",
-    table.POLICY_IF_QUORUM: "argument (classic), policy (quorum)",
-    table.OPERATOR: "operator policy",
+    table.SMALLER: "smaller value wins",
+    table.LARGER: "larger value wins",
+    table.ARGUMENT: "argument wins",
+    table.POLICY: "policy wins",
+    table.POLICY_IF_QUORUM: "argument wins (classic), policy wins (quorum)",
+    table.OPERATOR: "operator policy wins",
 }
 ORIGINS = {table.RABBITMQ: "RabbitMQ", table.AMQBROKER: "amqbroker"}
 NONE = "\N{EN DASH}"
@@ -89,9 +91,9 @@ def _row(option: Option) -> str:
     is_argument, is_key = bool(option.argument_types), bool(option.policy_noun)
     description = option.help_text
     if not option.changeable:
-        description += " `change_queue` cannot change it."
+        description += " `change_queue` cannot change this argument."
     if not option.compared:
-        description += " A redeclaration may give another value."
+        description += " Redeclaring the queue with a different value is not an error."
     has_conflicts = is_argument and is_key and option.effect != table.NEVER
     cells = [
         _name(f"x-{option.name}", option.argument_types) if is_argument else NONE,
@@ -126,7 +128,7 @@ def _values(values: table.Values) -> str:
 
 def _operator_winner(option: Option) -> str:
     if option.operator_merge == table.SAFER:
-        return f"`{option.values.choices[-1]}`"
+        return f"`{option.values.choices[-1]}` wins"
     return WINNERS[option.operator_merge] if option.operator_merge else NONE
 
 

@@ -116,9 +116,9 @@ def take_over(force: bool) -> None:
 @broker_options
 @output_options
 def check_if_node_is_quorum_critical() -> None:
-    """Check that quorum queues can lose this node.
+    """Check that no quorum queue depends on this node.
 
-    If any cannot, lists them and exits with 69.
+    If any queue does, the command lists it and exits with 69.
     """
     _check_no_critical_queues(QUORUM)
 
@@ -127,10 +127,10 @@ def check_if_node_is_quorum_critical() -> None:
 @broker_options
 @output_options
 def check_if_node_is_mirror_sync_critical() -> None:
-    """Check that classic queues can lose this node.
+    """Check that no classic queue depends on this node.
 
-    If any cannot, lists them and exits with 69. This includes durable queues whose only replica is
-    on this node.
+    If any queue does, the command lists it and exits with 69. This includes durable queues whose
+    only replica is on this node.
     """
     _check_no_critical_queues(CLASSIC)
 

@@ -290,26 +290,26 @@ CHECKS: Final = (
     ),
     _health_command(
         "check_if_node_is_quorum_critical",
-        "Check that quorum queues can lose this node.",
+        "Check that no quorum queue depends on this node.",
         "Checking if node {node} is critical for quorum of any queues/streams ...",
         _check_quorum_critical,
     ),
     _health_command(
         "check_if_node_is_mirror_sync_critical",
-        "Check that classic queues can lose this node.",
+        "Check that no classic queue depends on this node.",
         "Checking if node {node} is critical for data safety of any classic mirrored queues ...",
         _check_mirror_sync_critical,
     ),
     _health_command(
         "await_online_quorum_plus_one",
-        "Wait until quorum queues can lose this node.",
+        "Wait until no quorum queue depends on this node.",
         "Will wait for a quorum + 1 of nodes to be online for all quorum queues and streams for "
         "120 seconds...",
         _await_quorum,
     ),
     _health_command(
         "await_online_synchronized_mirror",
-        "Wait until mirrored queues can lose this node.",
+        "Wait until no mirrored queue depends on this node.",
         "Will wait for a synchronised mirror be online for all classic mirrored queues for 120 "
         "seconds...",
         _await_mirrors,
