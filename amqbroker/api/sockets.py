@@ -166,8 +166,7 @@ class RefusedConnection(asyncio.Protocol):
             return
         self._has_responded = True
         transport.write(BUSY_RESPONSE)
-        if transport.can_write_eof():
-            transport.write_eof()
+        send_eof(transport)
 
     def connection_lost(self, _error: Exception | None) -> None:
         self._refused_connections.discard(self)

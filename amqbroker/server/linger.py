@@ -52,8 +52,7 @@ class Linger(asyncio.BufferedProtocol):
 
     def half_close(self) -> None:
         """Half-close the socket, if the transport supports it, after the broker's last write."""
-        if self._transport.can_write_eof():
-            self._transport.write_eof()
+        send_eof(self._transport)
 
     def _schedule_check(self) -> asyncio.TimerHandle:
         quiet_s = IDLE_TIMEOUT_S if self._transport.can_write_eof() else TLS_IDLE_TIMEOUT_S
@@ -90,6 +89,15 @@ class Linger(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._timer.cancel()
         self._connection.connection_lost(exc)
+
+
+def send_eof(transport: asyncio.Transport) -> None:
+    """Half-close the socket if the transport supports it, or abort it if the peer has reset it."""
+    if transport.can_write_eof():
+        try:
+            transport.write_eof()
+        except OSError:
+            transport.abort()
 
 
 def reset(transport: asyncio.Transport) -> None:

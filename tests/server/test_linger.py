@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import select
 import socket
 import ssl
 from collections.abc import Iterator
@@ -125,3 +127,31 @@ def test_a_client_that_never_closes_is_not_waited_for_for_ever(
                 with pytest.raises(ConnectionError):
                     send_for_ever(sock)
             started.expect_log("closed by the client")
+
+
+class EndedConnection:
+    """The part of a connection that a lingering socket reports to."""
+
+    def __init__(self) -> None:
+        self.is_lost = asyncio.Event()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.is_lost.set()
+
+
+def test_a_socket_that_the_client_has_reset_is_closed_without_an_error() -> None:
+    async def half_close_after_reset() -> None:
+        loop = asyncio.get_running_loop()
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            client = socket.create_connection(listener.getsockname())
+            accepted, _ = listener.accept()
+        transport, _ = await loop.connect_accepted_socket(asyncio.Protocol, accepted)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, server_closing.LINGER_ZERO)
+        client.close()
+        # Wait for the reset without letting the event loop see it.
+        select.select([accepted], [], [], 5.0)
+        connection = EndedConnection()
+        server_closing.Linger(connection, transport, memoryview(bytearray(16)), loop).half_close()
+        await asyncio.wait_for(connection.is_lost.wait(), 5.0)
+
+    asyncio.run(half_close_after_reset())
