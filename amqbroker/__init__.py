@@ -14,7 +14,7 @@ def build() -> str:
     return "interpreted" if errors.__file__.endswith(".py") else "compiled"
 
 
-def interpreted_warning() -> str:
+def not_compiled_warning() -> str:
     """Explain why the package was not compiled and how to fix it; return "" if it is compiled."""
     if build() == "compiled":
         return ""

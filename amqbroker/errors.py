@@ -76,7 +76,7 @@ class AmqpError(Exception):
         super().__init__(code, explanation)
         self.code = code
         self.explanation = explanation
-        self.plain = plain or explanation
+        self.plain_explanation = plain or explanation
         self.class_id = class_id
         self.method_id = method_id
 
@@ -132,7 +132,7 @@ def partial_commit_error() -> ChannelException:
     return precondition_failed("partial tx completion")
 
 
-def broken_journal() -> ConnectionException:
+def journal_failed_error() -> ConnectionException:
     """Return a 541 error: the disk has failed, so nothing can be made durable."""
     return ConnectionException(
         INTERNAL_ERROR, "the broker's disk failed: nothing can be made durable, see its log"

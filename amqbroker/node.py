@@ -32,7 +32,7 @@ from amqbroker.core.compaction import compact_file, compact_sparse_file
 from amqbroker.core.memory_usage import MemoryUsage, measure_usage
 from amqbroker.core.page_out import page_out_unacked, reduce_memory
 from amqbroker.core.recovery import restore
-from amqbroker.errors import INTERNAL_ERROR, ConnectionException, broken_journal
+from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
 from amqbroker.queues.expiry import handle_clock_jump
 from amqbroker.queues.memory import ReadRequest
@@ -86,7 +86,7 @@ class PeerInfo:
 
 
 @final
-class Counts:
+class NodeCounts:
     """A snapshot of a node's object and message counts."""
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class Node:
         self._broker.now = now
         self._broker.clients[connection_id].receive(data)
 
-    def client_ended(self, connection_id: int, now: float) -> bool:
+    def client_input_ended(self, connection_id: int, now: float) -> bool:
         """Handle the end of a client's input stream.
 
         Return True if the client is still owed the rest of a close handshake, or replies to
@@ -221,7 +221,7 @@ class Node:
     def journal_synced(self, position: int) -> None:
         """Record that all batches up to this position are durable."""
         self._journal.synced(position)
-        self._broker.alarms.disk_written(self._batch_bytes)
+        self._broker.alarms.record_disk_write(self._batch_bytes)
         if position != RELIEF_POSITION:
             self._after_sync()
 
@@ -257,17 +257,17 @@ class Node:
             "confirms no more messages; all confirmed ones are on disk. Repair the disk and "
             "restart the broker",
         )
-        for channel in broker.unconfirmed:
-            channel.confirms_waiting = False
+        for channel in broker.channels_with_pending_confirms:
+            channel.confirms_await_journal = False
             channel.confirms_changed()
-        broker.unconfirmed = []
+        broker.channels_with_pending_confirms = []
         self._retry_closes()
-        waiting = broker.awaiting_journal
-        broker.awaiting_journal = []
+        waiting = broker.channels_awaiting_journal
+        broker.channels_awaiting_journal = []
         for channel in waiting:
             client = channel.client
             if channel.waiting_position > 0 and not client.is_closing():
-                client.close(broken_journal())
+                client.close(journal_failed_error())
 
     def limit_memory(self, watermark_bytes: int, queue_bytes_max: int) -> None:
         """Set the memory limits.
@@ -294,7 +294,7 @@ class Node:
         broker.now = now
         before = broker.config
         broker.config = config
-        broker.offer = make_offer(config)
+        broker.handshake_offer = make_offer(config)
         broker.users.loopback_users = dict.fromkeys(config.loopback_users, True)
         if config.limits.consumer_timeout_ms != before.limits.consumer_timeout_ms:
             broker.change_consumer_timeout(config.limits.consumer_timeout_ms)
@@ -317,8 +317,11 @@ class Node:
         """Update the memory alarm from the resident memory of the process."""
         self._broker.now = now
         usage, alarms = self.memory_usage(), self._broker.alarms
-        alarms.id_bytes, alarms.top_id_queue = usage.ids, usage.top_id_queue
-        alarms.measure_memory(resident_bytes, usage.used())
+        alarms.deduplication_bytes, alarms.top_deduplication_queue = (
+            usage.deduplication_ids,
+            usage.top_deduplication_queue,
+        )
+        alarms.measure_memory(resident_bytes, usage.used_bytes())
         self._broker.alarms_changed()
 
     def check_clock(self, now: float) -> None:
@@ -357,19 +360,19 @@ class Node:
         broker.now = now
         if self._gateway is not None and self._gateway.progress():
             self._wake_waiters()
-        elif broker.turn.uncommitted:
+        elif broker.turn.pending_watermarks:
             advance_watermarks(broker.turn)
-        if broker.alarms.changed:
+        if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
         if broker.deferred_publishers and not broker.must_publishers_wait():
-            broker.deferred.extend(broker.deferred_publishers)
+            broker.deferred_jobs.extend(broker.deferred_publishers)
             broker.deferred_publishers = []
-        if broker.deferred:
+        if broker.deferred_jobs:
             self._run_deferred()
         if broker.dead_letters.has_work():
-            broker.dead_letters.work()
+            broker.dead_letters.route_discarded()
         broker.turn.is_cut_off = self._is_cut_off()
-        if broker.turn.queues and not broker.turn.is_cut_off:
+        if broker.turn.scheduled_queues and not broker.turn.is_cut_off:
             self._serve_queues()
         broker.turn.work = 0
         if broker.memory.needs_paging():
@@ -395,16 +398,16 @@ class Node:
             if self._journal.broken and confirms.has_pending():
                 confirms.nack_pending(channel.client.output, channel.number)
                 channel.client.mark_output()
-            elif confirms.has_pending() and not channel.confirms_waiting:
-                channel.confirms_waiting = True
-                broker.unconfirmed.append(channel)
+            elif confirms.has_pending() and not channel.confirms_await_journal:
+                channel.confirms_await_journal = True
+                broker.channels_with_pending_confirms.append(channel)
 
     def _run_deferred(self) -> None:
         """Run deferred tasks in order until the turn's work budget is used up."""
         broker = self._broker
         turn = broker.turn
-        tasks = broker.deferred
-        broker.deferred = []
+        tasks = broker.deferred_jobs
+        broker.deferred_jobs = []
         turn.work = 0
         done = 0
         for task in tasks:
@@ -412,7 +415,7 @@ class Node:
             done += 1
             if turn.work >= turn.work_max:
                 break
-        broker.deferred = tasks[done:] + broker.deferred
+        broker.deferred_jobs = tasks[done:] + broker.deferred_jobs
 
     def _serve_queues(self) -> None:
         """Deliver messages and enforce queue rules, until the turn's work budget is used up.
@@ -422,8 +425,8 @@ class Node:
         broker = self._broker
         turn = broker.turn
         memory = broker.memory
-        queues = turn.queues
-        turn.queues = []
+        queues = turn.scheduled_queues
+        turn.scheduled_queues = []
         # Queues can compete for one prefetch limit or output buffer, so start with the queue that
         # was served least recently.
         if len(queues) > 1:
@@ -435,7 +438,7 @@ class Node:
                 queue.complete_gets()
             if queue.deliver() and not queue.deleted:
                 queue.wake()
-            if broker.dead_letters.blocked:
+            if broker.dead_letters.blocked_letters:
                 broker.dead_letters.check_capacity(queue)
             if queue.priority_lines is None:
                 memory.check_tail(queue.line)
@@ -446,13 +449,13 @@ class Node:
             if turn.work >= turn.work_max:
                 break
         if done < len(queues):
-            turn.queues.extend(queues[done:])
+            turn.scheduled_queues.extend(queues[done:])
         if memory.backlogged_lines:
             memory.write_backlogged_tails(self._can_write_to_disk())
 
     def _after_sync(self) -> None:
         """Update state and wake waiters after a batch has become durable."""
-        full_disk.check_recovered(self._broker)
+        full_disk.clear_alarm_if_recovered(self._broker)
         self._broker.memory.batch_finished(True)
         self._wake_waiters()
 
@@ -461,29 +464,29 @@ class Node:
         replication.
         """
         broker = self._broker
-        if broker.turn.uncommitted:
+        if broker.turn.pending_watermarks:
             advance_watermarks(broker.turn)
         durable = broker.durable_position()
         if self._journal.change_positions:
             self._journal.forget_committed_changes(durable)
-        broker.dead_letters.synced(durable)
-        if broker.unconfirmed:
-            channels = broker.unconfirmed
-            broker.unconfirmed = []
+        broker.dead_letters.on_journal_synced(durable)
+        if broker.channels_with_pending_confirms:
+            channels = broker.channels_with_pending_confirms
+            broker.channels_with_pending_confirms = []
             for channel in channels:
-                channel.confirms_waiting = False
+                channel.confirms_await_journal = False
                 channel.confirms_changed()
         self._retry_closes()
-        if broker.awaiting_journal:
-            waiting = broker.awaiting_journal
-            broker.awaiting_journal = []
+        if broker.channels_awaiting_journal:
+            waiting = broker.channels_awaiting_journal
+            broker.channels_awaiting_journal = []
             for channel in waiting:
                 if channel.waiting_position == 0:
                     continue
                 if broker.is_durable(channel.waiting_position):
                     channel.client.resume(channel)
                 else:
-                    broker.awaiting_journal.append(channel)
+                    broker.channels_awaiting_journal.append(channel)
 
     def _retry_closes(self) -> None:
         """Retry closing the connections that were waiting for their exclusive queues to be
@@ -500,11 +503,13 @@ class Node:
         broker = self._broker
         if (
             broker.channels_to_confirm
-            or broker.deferred
-            or (broker.turn.queues and not self._is_cut_off())
+            or broker.deferred_jobs
+            or (broker.turn.scheduled_queues and not self._is_cut_off())
         ):
             return True
-        return broker.dead_letters.has_work() or any(client.proxy_for for client in broker.outputs)
+        return broker.dead_letters.has_work() or any(
+            client.proxy_for for client in broker.clients_with_output
+        )
 
     def next_deadline(self) -> float | None:
         """Return the time of the next timer or journal deadline, or None if there is none."""
@@ -535,7 +540,7 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
-        while self._broker.deferred:
+        while self._broker.deferred_jobs:
             self._run_deferred()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
@@ -543,7 +548,7 @@ class Node:
                 redelivered.extend([entry for entry in line.ready.entries() if entry.redelivered])
         for holder in self._broker.holders():
             if isinstance(holder, WaitingMessages):
-                redelivered.extend([entry for entry in holder.held() if entry.redelivered])
+                redelivered.extend([entry for entry in holder.held_entries() if entry.redelivered])
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             redelivered.extend(queue.loading_dead_letters())
@@ -556,9 +561,9 @@ class Node:
         """Return the ids of the connections that have new output, or must be closed, since the last
         call.
         """
-        clients = self._broker.outputs
+        clients = self._broker.clients_with_output
         # Output for clients of other nodes is forwarded in the next turn.
-        self._broker.outputs = [client for client in clients if client.proxy_for]
+        self._broker.clients_with_output = [client for client in clients if client.proxy_for]
         return [client.id for client in clients if not client.proxy_for]
 
     def take_output(self, connection_id: int) -> list[Piece]:
@@ -623,7 +628,7 @@ class Node:
         """
         journal = self._journal
         if self._gateway is not None:
-            self._gateway.numbers.flush()
+            self._gateway.publish_numbers.flush()
         if journal.is_idle():
             caches, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
             for cache in caches:
@@ -652,7 +657,7 @@ class Node:
         """Add page-outs and journal compaction to the next batch."""
         if self._broker.alarms.is_disk_low_or_full():
             # Paging and compaction both need extra disk space before they free any.
-            self._broker.memory.unloading = False
+            self._broker.memory.is_evicting_unacked = False
             return
         memory = self._broker.memory
         number = self._journal.excess_file(self._broker.memory_bytes)
@@ -661,15 +666,15 @@ class Node:
         number = self._journal.sparse_file()
         if number:
             compact_sparse_file(self._broker, number)
-        if memory.spilling or memory.next_batch_lines:
+        if memory.spilling_lines or memory.next_batch_lines:
             memory.write_spills()
-        if memory.unloading:
+        if memory.is_evicting_unacked:
             page_out_unacked(self._broker)
 
     def take_reads(self) -> list[ReadRequest]:
         """Take the pending segment reads. Report each result with `messages_read`."""
         memory = self._broker.memory
-        if memory.outbox.refused:
+        if memory.outbox.failed_writes:
             return full_disk.serve_unwritten_reads(self._broker)
         reads = memory.reads
         memory.reads = []
@@ -681,7 +686,7 @@ class Node:
         """
         checks: list[PasswordCheck] = []
         while len(checks) < count:
-            check = self._broker.authenticators.pending.take()
+            check = self._broker.authenticators.pending_checks.take()
             if check is None:
                 break
             # Skip the expensive hash for clients that have disconnected or timed out.
@@ -719,10 +724,10 @@ class Node:
 
     # Read-only queries.
 
-    def counts(self) -> Counts:
+    def counts(self) -> NodeCounts:
         """Return the current object and message counts."""
         broker = self._broker
-        counts = Counts()
+        counts = NodeCounts()
         counts.connections = broker.open_connections
         counts.vhosts = len(broker.vhosts)
         for queue in broker.all_queues():
@@ -732,7 +737,7 @@ class Node:
             counts.queues += 1
             counts.ready += queue.ready_count()
             counts.unacked += queue.unacked_count
-        counts.alarm = broker.alarm
+        counts.alarm = broker.alarm_reason
         return counts
 
     def memory_usage(self) -> MemoryUsage:
@@ -753,7 +758,7 @@ class Node:
                 names.extend(line.log.backlog.growing_segments())
         return names
 
-    def transient_queues(self) -> list[int]:
+    def transient_line_ids(self) -> list[int]:
         """Return the line ids of the queues that do not survive a restart."""
         return [int(line.id) for line in self._broker.all_lines() if line.log is None]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, final
 
 # A pattern that never matches.
-NOTHING: Final = "(?!)"
+MATCH_NOTHING: Final = "(?!)"
 
 # About three milliseconds of matching. Names are at most 255 bytes, so reasonable patterns need
 # only a few hundred steps.

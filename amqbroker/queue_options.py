@@ -80,7 +80,7 @@ SECTIONS: Final = (
 
 
 @final
-class Values:
+class AllowedValues:
     """The values that an option accepts."""
 
     def __init__(
@@ -112,7 +112,7 @@ class Values:
         # placeholder VALUE is replaced by the rejected value.
         self.reason = reason
         # RabbitMQ's error reason for a non-negative value below the minimum.
-        self.low_reason = low_reason
+        self.too_small_reason = low_reason
 
 
 _OUT_OF_RANGE: Final = "{value_out_of_range,VALUE}"
@@ -120,10 +120,10 @@ _OUT_OF_RANGE: Final = "{value_out_of_range,VALUE}"
 
 def _integer(
     minimum: int, maximum: int | None = None, unit: str = "", reason: str = _OUT_OF_RANGE
-) -> Values:
+) -> AllowedValues:
     noun = "a whole number of milliseconds" if unit == "milliseconds" else "a whole number"
     is_range = maximum is not None and reason == _OUT_OF_RANGE
-    return Values(
+    return AllowedValues(
         INTEGER,
         f"{noun} from {minimum}" + ("" if maximum is None else f" to {maximum}"),
         minimum=minimum,
@@ -134,23 +134,25 @@ def _integer(
     )
 
 
-def _duration_ms(minimum: int) -> Values:
+def _duration_ms(minimum: int) -> AllowedValues:
     return _integer(minimum, TIME_MS_MAX, "milliseconds", "{value_too_large,VALUE}")
 
 
-def _one_of(*choices: str, reason: str = "") -> Values:
-    return Values(CHOICE, f"one of {', '.join(choices)}", choices=tuple(choices), reason=reason)
+def _one_of(*choices: str, reason: str = "") -> AllowedValues:
+    return AllowedValues(
+        CHOICE, f"one of {', '.join(choices)}", choices=tuple(choices), reason=reason
+    )
 
 
-def _either(*choices: object, reason: str = "") -> Values:
+def _either(*choices: object, reason: str = "") -> AllowedValues:
     """Like `_one_of`, but described as "a, b or c"."""
     names = [str(choice) for choice in choices]
     description = f"{', '.join(names[:-1])} or {names[-1]}"
-    return Values(CHOICE, description, choices=choices, reason=reason)
+    return AllowedValues(CHOICE, description, choices=choices, reason=reason)
 
 
-_STRING: Final = Values(STRING, "a string")
-_BOOLEAN: Final = Values(BOOLEAN, "true or false")
+_STRING: Final = AllowedValues(STRING, "a string")
+_BOOLEAN: Final = AllowedValues(BOOLEAN, "true or false")
 
 
 @final
@@ -162,7 +164,7 @@ class Option:
         name: str,
         label: str,
         section: str,
-        values: Values,
+        values: AllowedValues,
         help_text: str,
         *,
         argument_types: tuple[str, ...] = (),
@@ -195,14 +197,14 @@ class Option:
         # of another type.
         self.policy_types = policy_types
         # The merge rule used when both a queue argument and a policy set the option.
-        self.merge = merge
+        self.merge_rule = merge
         # The merge rule used when both a policy and an operator policy set the option. Empty if
         # operator policies cannot set it.
-        self.operator_merge = operator_merge
+        self.operator_merge_rule = operator_merge
         # False if the argument's value is validated elsewhere or, as in RabbitMQ, not at all.
         self.validate_argument = validate_argument
         # Whether a redeclaration must repeat the argument's value.
-        self.compared = compared
+        self.is_compared_on_redeclare = compared
         # Whether `change_queue` may change the argument.
         self.changeable = changeable
         # Whether the option determines which messages a queue keeps. An import of definitions warns
@@ -210,9 +212,9 @@ class Option:
         self.affects_retention = affects_retention
         self.origin = origin
         # The first release that supports the option (see releases.py).
-        self.since = since
+        self.first_release = since
         # The first release that accepts a list as the option's value.
-        self.list_since = list_since
+        self.first_release_with_list = list_since
         self.effect = (
             NEVER if section == IGNORED else IN_CLUSTER if section == REPLICATION else ALWAYS
         )
@@ -409,7 +411,7 @@ _TABLE: Final = [
         "max-age",
         "Maximum age",
         IGNORED,
-        Values(STRING, "a whole number with Y, M, D, h, m or s", pattern="[0-9]+[YMDhms]"),
+        AllowedValues(STRING, "a whole number with Y, M, D, h, m or s", pattern="[0-9]+[YMDhms]"),
         "The retention period of a RabbitMQ stream, such as `7D`.",
         argument_types=(STREAM,),
         policy_noun="max age",
@@ -565,7 +567,7 @@ _TABLE: Final = [
         "deduplication-header",
         "Deduplication header",
         DEDUPLICATION,
-        Values(
+        AllowedValues(
             STRING,
             f"the name of a header, or a list of 1 to {ID_HEADERS_MAX} names",
             accepts_list=True,
@@ -607,7 +609,7 @@ _TABLE: Final = [
         "group-header",
         "Group header",
         CONSUMERS,
-        Values(STRING, "the name of a header"),
+        AllowedValues(STRING, "the name of a header"),
         "The header that contains a message's group key: each group is delivered in order, and "
         "different groups in parallel. Off by default; incompatible with priorities and "
         "`drop-head`.",
@@ -667,7 +669,7 @@ _TABLE: Final = [
         "ha-params",
         "Mirroring nodes",
         REPLICATION,
-        Values(
+        AllowedValues(
             INTEGER,
             "a whole number from 1, or a list of node names",
             minimum=1,
@@ -775,7 +777,9 @@ _TABLE: Final = [
 OPTIONS: Final = {option.name: option for option in _TABLE}
 ARGUMENTS: Final = {f"x-{option.name}": option for option in _TABLE if option.argument_types}
 POLICY_KEYS: Final = {option.name: option for option in _TABLE if option.policy_noun}
-OPERATOR_POLICY_KEYS: Final = {option.name: option for option in _TABLE if option.operator_merge}
+OPERATOR_POLICY_KEYS: Final = {
+    option.name: option for option in _TABLE if option.operator_merge_rule
+}
 
 
 def arguments_for(queue_type: str) -> tuple[str, ...]:

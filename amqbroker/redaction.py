@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 HIDDEN: Final = "***"
-SECRETS: Final = ("password", "password_hash", "key_password", "secret")
+SECRET_FIELDS: Final = ("password", "password_hash", "key_password", "secret")
 
 # Matches the password in a URL. The match extends to the last @, because passwords are not always
 # percent-encoded.
@@ -27,7 +27,7 @@ def without_secrets(value: object) -> object:
         return text_without_secrets(value)
     if isinstance(value, dict):
         return {
-            name: HIDDEN if name in SECRETS and item else without_secrets(item)
+            name: HIDDEN if name in SECRET_FIELDS and item else without_secrets(item)
             for name, item in value.items()
         }
     if isinstance(value, list | tuple):

@@ -14,8 +14,8 @@ from amqbroker.queue_options import ARGUMENTS, OPTIONS
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
 # Maps each feature to the first release that supports it. Queue arguments appear without their `x-`
 # prefix. Features that are not listed exist in every release.
-SINCE: Final[dict[str, int]] = {
-    **{name: option.since for name, option in OPTIONS.items() if option.since},
+FIRST_RELEASE_BY_FEATURE: Final[dict[str, int]] = {
+    **{name: option.first_release for name, option in OPTIONS.items() if option.first_release},
     **dict.fromkeys(PUBLISH_LIMITS, 3),
 }
 
@@ -30,12 +30,14 @@ def release_of(version: str) -> int:
 
 def release_for(names: Iterable[str]) -> int:
     """Return the first release that supports all these features; 0 if every release does."""
-    return max([SINCE.get(name.removeprefix("x-"), 0) for name in names], default=0)
+    return max(
+        [FIRST_RELEASE_BY_FEATURE.get(name.removeprefix("x-"), 0) for name in names], default=0
+    )
 
 
 def release_for_argument(name: str, value: object) -> int:
     """Return the first release that supports this queue argument with this value."""
     release = release_for([name])
     if isinstance(value, list) and name in ARGUMENTS:
-        return max(release, ARGUMENTS[name].list_since)
+        return max(release, ARGUMENTS[name].first_release_with_list)
     return release

@@ -11,7 +11,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-SAMPLE_S: Final = 5
+SAMPLE_INTERVAL_S: Final = 5
 # The number of samples kept per object depends on how many objects exist. The maximum covers an
 # hour, the default ten minutes, and the minimum one minute.
 SAMPLES_MAX: Final = 721
@@ -64,7 +64,7 @@ class History:
             del self._sample_numbers[:expired]
             del rows[:expired]
 
-    def at(self, sample_number: i64, index: i64) -> i64:
+    def value_at(self, sample_number: i64, index: i64) -> i64:
         """Return the value of counter `index` in the given sample.
 
         Before the oldest retained sample, the counter is assumed to have been constant.
@@ -83,7 +83,7 @@ class History:
                 found = middle
         return rows[found][index]
 
-    def change(self, sample_number: i64, index: i64) -> i64:
+    def increase_at(self, sample_number: i64, index: i64) -> i64:
         """Return the increase in counter `index` between the given sample and the preceding
         sample.
         """
@@ -92,7 +92,7 @@ class History:
             return 0
         if sample_number == self._sample_numbers[-1] and len(rows) > 1:
             return rows[-1][index] - rows[-2][index]
-        return self.at(sample_number, index) - self.at(sample_number - 1, index)
+        return self.value_at(sample_number, index) - self.value_at(sample_number - 1, index)
 
 
 @final
@@ -195,16 +195,16 @@ TRAFFIC_COUNTERS: Final = (
 
 @final
 class SocketCounters:
-    """The byte, read and write counts of one connection. `since_ms` is its opening time."""
+    """The byte, read and write counts of one connection. `opened_at_ms` is its opening time."""
 
-    __slots__ = ("history", "reads", "received", "sent", "since_ms", "writes")
+    __slots__ = ("bytes_received", "bytes_sent", "history", "opened_at_ms", "reads", "writes")
 
     def __init__(self) -> None:
-        self.received: i64 = 0
+        self.bytes_received: i64 = 0
         self.reads: i64 = 0
-        self.sent: i64 = 0
+        self.bytes_sent: i64 = 0
         self.writes: i64 = 0
-        self.since_ms: i64 = 0
+        self.opened_at_ms: i64 = 0
         self.history = History()
 
 
@@ -260,16 +260,16 @@ class WaitHistogram:
     """
 
     def __init__(self) -> None:
-        self.counts = [0] * (len(BOUNDS_S) + 1)
+        self.counts = [0] * (len(BUCKET_BOUNDS_S) + 1)
         self.seconds = 0.0
 
     def add(self, seconds: float) -> None:
         """Record the waiting time of one delivered message."""
         index = 0
-        while index < len(BOUNDS_S) and seconds > BOUNDS_S[index]:
+        while index < len(BUCKET_BOUNDS_S) and seconds > BUCKET_BOUNDS_S[index]:
             index += 1
         self.counts[index] += 1
         self.seconds += seconds
 
 
-BOUNDS_S: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 60.0, 600.0, 3600.0)
+BUCKET_BOUNDS_S: Final = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0, 60.0, 600.0, 3600.0)

@@ -56,8 +56,8 @@ def fuzz_parser(stream: Stream) -> None:
     expect_equal("lost", whole.framing_lost, cut.framing_lost)
     expect_equal(
         "commands after the error",
-        [read(each) for each in whole.after_error],
-        [read(each) for each in cut.after_error],
+        [read(each) for each in whole.commands_after_error],
+        [read(each) for each in cut.commands_after_error],
     )
 
 
@@ -142,7 +142,7 @@ class Session:
             for connection_id in node.outputs():
                 check_frames(b"".join(node.take_output(connection_id)))
             for check in node.take_password_checks(1):
-                node.password_checked(check, verify(check.stored, check.password), self.now)
+                node.password_checked(check, verify(check.stored_hash, check.password), self.now)
             batch = node.take_batch(self.now)
             if batch is not None:
                 self.disk.extend(batch.chunks)

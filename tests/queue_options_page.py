@@ -92,7 +92,7 @@ def _row(option: Option) -> str:
     description = option.help_text
     if not option.changeable:
         description += " `change_queue` cannot change this argument."
-    if not option.compared:
+    if not option.is_compared_on_redeclare:
         description += " Redeclaring the queue with a different value is not an error."
     has_conflicts = is_argument and is_key and option.effect != table.NEVER
     cells = [
@@ -100,7 +100,7 @@ def _row(option: Option) -> str:
         _name(option.name, option.policy_types) if is_key else NONE,
         _values(option.values),
         description,
-        WINNERS[option.merge] if has_conflicts else NONE,
+        WINNERS[option.merge_rule] if has_conflicts else NONE,
         _operator_winner(option),
         ORIGINS[option.origin],
     ]
@@ -112,7 +112,7 @@ def _name(name: str, queue_types: tuple[str, ...]) -> str:
     return f"`{name}`{suffix}"
 
 
-def _values(values: table.Values) -> str:
+def _values(values: table.AllowedValues) -> str:
     if values.choices:
         return ", ".join(f"`{choice}`" for choice in values.choices)
     if values.accepts_list:
@@ -127,9 +127,9 @@ def _values(values: table.Values) -> str:
 
 
 def _operator_winner(option: Option) -> str:
-    if option.operator_merge == table.SAFER:
+    if option.operator_merge_rule == table.SAFER:
         return f"`{option.values.choices[-1]}` wins"
-    return WINNERS[option.operator_merge] if option.operator_merge else NONE
+    return WINNERS[option.operator_merge_rule] if option.operator_merge_rule else NONE
 
 
 if __name__ == "__main__":

@@ -74,7 +74,7 @@ def _play(node: Node, steps: list[bytes]) -> tuple[bytes, bytes, list[str]]:
         node.client_received(1, data, float(now))
         node.end_turn(float(now))
         for check in node.take_password_checks(2):
-            right = verify(check.stored, check.password)
+            right = verify(check.stored_hash, check.password)
             node.password_checked(check, right, float(now))
         while (batch := node.take_batch(float(now))) is not None:
             journal += b"".join(batch.chunks)
@@ -217,7 +217,7 @@ def test_a_client_that_ends_its_side_is_owed_what_was_said(
     client = house.core_client(ch.peer)
     if state == "closing":
         ch.send(commands.Channel.Open())
-    assert house.node.client_ended(client.id, house.now) == (state == "closing")
+    assert house.node.client_input_ended(client.id, house.now) == (state == "closing")
 
 
 def test_acks_are_written_as_late_as_the_configuration_says() -> None:

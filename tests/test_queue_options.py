@@ -18,7 +18,7 @@ def test_the_reference_page_is_up_to_date():
 def test_every_option_is_complete():
     for name, option in table.OPTIONS.items():
         assert option.argument_types or option.policy_noun, name
-        assert option.policy_noun or not option.operator_merge, name
+        assert option.policy_noun or not option.operator_merge_rule, name
         assert option.section in table.SECTIONS, name
         assert option.help_text.endswith("."), name
         if option.effect != table.NEVER and option.values.unit in ("milliseconds", "bytes"):
@@ -40,7 +40,7 @@ def test_backoff_follows_the_merge_rules_of_the_table(declared, from_policy):
     arguments = {f"x-{name}": value for name, value in retries("failed", declared).items()}
     definition = retries("returned", from_policy)
     backoff = read_backoff(arguments, definition)
-    kind = "failed" if backoff.delays_failed else "returned"
+    kind = "failed" if backoff.applies_to_failed else "returned"
     assert [kind, backoff.min_ms, backoff.max_ms, backoff.multiplier] == [
         effective_value(name, arguments, definition, CLASSIC_TYPE) for name in definition
     ]

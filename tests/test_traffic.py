@@ -1,16 +1,16 @@
 """Sampled traffic statistics and message wait times."""
 
-from amqbroker.traffic import BOUNDS_S, History, WaitHistogram
+from amqbroker.traffic import BUCKET_BOUNDS_S, History, WaitHistogram
 
 
 def test_a_history_knows_what_was_at_each_moment():
     history = History()
-    assert history.at(5, 0) == 0
+    assert history.value_at(5, 0) == 0
     for moment, published in ((10, 3), (11, 7), (14, 9)):
         history.add(moment, [published, 1], 100)
-    found = {moment: history.at(moment, 0) for moment in (9, 10, 11, 12, 13, 14, 99)}
+    found = {moment: history.value_at(moment, 0) for moment in (9, 10, 11, 12, 13, 14, 99)}
     assert found == {9: 3, 10: 3, 11: 7, 12: 7, 13: 7, 14: 9, 99: 9}
-    assert [history.change(moment, 0) for moment in (10, 11, 12, 14)] == [0, 4, 0, 2]
+    assert [history.increase_at(moment, 0) for moment in (10, 11, 12, 14)] == [0, 4, 0, 2]
 
 
 def test_a_history_of_nothing_takes_no_room_and_knows_how_it_began():
@@ -19,11 +19,11 @@ def test_a_history_of_nothing_takes_no_room_and_knows_how_it_began():
         history.add(moment, [0, 0], 100)
     assert history._rows is other._rows
     history.add(15, [7, 0], 100)
-    assert [history.change(moment, 0) for moment in (13, 14, 15, 16)] == [0, 0, 7, 0]
+    assert [history.increase_at(moment, 0) for moment in (13, 14, 15, 16)] == [0, 0, 7, 0]
     assert other._rows == []
     for moment in range(16, 40):
         history.add(moment, [moment, 0], 10)
-    assert [history.at(moment, 0) for moment in (9, 29, 30)] == [29, 29, 30]
+    assert [history.value_at(moment, 0) for moment in (9, 29, 30)] == [29, 29, 30]
 
 
 def test_a_history_forgets_what_is_too_old_and_no_figure_that_still_holds():
@@ -31,11 +31,11 @@ def test_a_history_forgets_what_is_too_old_and_no_figure_that_still_holds():
     for moment in range(100):
         history.add(moment, [moment // 50], 10)
     assert len(history._rows) == 1
-    assert history.at(99, 0) == 1
+    assert history.value_at(99, 0) == 1
     for moment in range(100, 200):
         history.add(moment, [moment], 10)
     assert len(history._rows) == 11
-    assert [history.at(moment, 0) for moment in (189, 190, 199)] == [189, 190, 199]
+    assert [history.value_at(moment, 0) for moment in (189, 190, 199)] == [189, 190, 199]
 
 
 def test_waits_are_counted_by_their_length():
@@ -43,6 +43,6 @@ def test_waits_are_counted_by_their_length():
     for seconds in (0.0, 0.001, 0.002, 7200.0):
         waits.add(seconds)
     assert waits.counts[:2] == [2, 1]
-    assert waits.counts[len(BOUNDS_S)] == 1
+    assert waits.counts[len(BUCKET_BOUNDS_S)] == 1
     assert sum(waits.counts) == 4
     assert waits.seconds == 7200.003

@@ -20,7 +20,7 @@ RELEASES: Final = (3, 4)
 COLUMNS: Final = "columns"
 
 
-def essential_in_use(command: Command, arguments: Arguments) -> list[ArgumentSpec]:
+def essential_parameters_in_use(command: Command, arguments: Arguments) -> list[ArgumentSpec]:
     """Return the parameters that are marked `essential` and were given a non-default value.
 
     An older node that ignored such a value would produce a wrong result.
@@ -39,7 +39,7 @@ def split_by_release(command: Command, arguments: Arguments) -> list[Arguments]:
         release: _pop_added_in_release(command, oldest, release) for release in RELEASES[::-1]
     }
     first = RELEASES[0]
-    if any(spec.since.release == first for spec in essential_in_use(command, arguments)):
+    if any(spec.since.release == first for spec in essential_parameters_in_use(command, arguments)):
         # A 0.2 node would silently ignore the essential arguments. Hide a required argument from
         # 0.2 nodes, so that they reject the command instead.
         *_, required = (name for name, spec in command.parameters.items() if spec.is_required)

@@ -7,7 +7,7 @@ from typing import Final
 from amqbroker.management.session import Session
 from amqbroker.server.runner import Runner, check_journal
 
-NACKED_TEXT: Final = (
+NACK_ERROR_TEXT: Final = (
     "a queue did not confirm the message: it is full, or its nodes are unreachable. If a node "
     "returns, the message may still appear, marked as redelivered"
 )

@@ -16,9 +16,9 @@ short time slices, so that a long list does not stall AMQP clients:
 
 `arguments` and `id` are optional; `id` may be any value and is echoed in the response. Error codes
 are stable and meant for programs, while `text` is meant for people. If `text` imitates RabbitMQ,
-`plain` has our own wording. A malformed request gets an error response, and the connection is then
-closed. A command runs to completion even if its client disconnects, but is cancelled if the broker
-stops.
+`plain_text` has our own wording. A malformed request gets an error response, and the connection is
+then closed. A command runs to completion even if its client disconnects, but is cancelled if the
+broker stops.
 
 docs/internals/formats/control.md specifies the protocol.
 """
@@ -94,15 +94,15 @@ def read_request(line: bytes) -> Request:
     return Request(request.get("id"), command, arguments, node if isinstance(node, str) else "")
 
 
-def response(request_id: object, **fields: object) -> bytes:
+def encode_response(request_id: object, **fields: object) -> bytes:
     """Encode a response line."""
     return json.dumps({"version": CONTROL_VERSION, "id": request_id, **fields}).encode() + b"\n"
 
 
-def error_response(request_id: object, error: CommandError) -> bytes:
+def encode_error_response(request_id: object, error: CommandError) -> bytes:
     """Encode an error response line."""
-    plain = {} if error.plain == error.text else {"plain": error.plain}
-    return response(request_id, error={"code": error.code, "text": error.text, **plain})
+    plain = {} if error.plain_text == error.text else {"plain": error.plain_text}
+    return encode_response(request_id, error={"code": error.code, "text": error.text, **plain})
 
 
 @final
@@ -183,7 +183,7 @@ class ControlServer:
     ) -> None:
         if len(self._clients) > CLIENTS_MAX:
             error = CommandError(REFUSED, f"{CLIENTS_MAX} clients are already connected")
-            await _send(writer, error_response(None, error))
+            await _send(writer, encode_error_response(None, error))
             return
         while True:
             try:
@@ -192,19 +192,19 @@ class ControlServer:
                 return
             except asyncio.LimitOverrunError:
                 text = f"a request must not exceed {REQUEST_BYTES_MAX} bytes"
-                await _send(writer, error_response(None, CommandError(BAD_REQUEST, text)))
+                await _send(writer, encode_error_response(None, CommandError(BAD_REQUEST, text)))
                 return
             except CommandError as error:
-                await _send(writer, error_response(None, error))
+                await _send(writer, encode_error_response(None, error))
                 return
             try:
                 result = await self._commands.run(request.command, request.arguments, request.node)
                 if isinstance(result, Rows):
                     result = await _send_rows(writer, request.id, result)
             except CommandError as error:
-                await _send(writer, error_response(request.id, error))
+                await _send(writer, encode_error_response(request.id, error))
             else:
-                await _send(writer, response(request.id, result=result))
+                await _send(writer, encode_response(request.id, result=result))
 
 
 async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: Rows) -> Result:
@@ -212,7 +212,7 @@ async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: 
     count = 0
     while rows := next_rows(listing):
         count += len(rows)
-        await _send(writer, response(request_id, rows=rows))
+        await _send(writer, encode_response(request_id, rows=rows))
         await anyio.lowlevel.checkpoint()
     return {"columns": listing.columns, "rows": count}
 

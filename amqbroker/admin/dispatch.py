@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.admin.call_arguments import essential_in_use, split_by_release
-from amqbroker.admin.queue_lists import QueueList
+from amqbroker.admin.call_arguments import essential_parameters_in_use, split_by_release
+from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
@@ -36,19 +36,19 @@ from amqbroker.cluster.gateway import ClusterGateway, ControlMessage
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
-from amqbroker.management.errors import TRY_AGAIN
+from amqbroker.management.errors import TRY_AGAIN_SUFFIX
 from amqbroker.management.listing import QUEUES
 from amqbroker.releases import release_of
 from amqbroker.server.runner import Runner
 
 # A command or argument added in this minor release or later is forwarded to a queue's leader only
 # after checking that the leader's version supports it.
-LEADER_CHECK_SINCE: Final = 4
+FIRST_VERSION_CHECKED_RELEASE: Final = 4
 # The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
 # call fails immediately.
 CALL_TIMEOUT_S: Final = 600.0
 # The width of the counter in a call id. The higher bits hold the calling node's incarnation.
-ID_BITS: Final = 32
+CALL_COUNTER_BITS: Final = 32
 # The request flag by which the caller accepts a response that is split into several packets.
 ACCEPTS_PARTS: Final = 1
 # The response flag that marks a packet as not the last one of its response.
@@ -89,7 +89,7 @@ class CommandDispatcher:
         self._listing_lock = asyncio.Lock()
         # Call ids include the node's incarnation, so that a late response to a call made before a
         # restart cannot match a new call.
-        self._next_call_id = ((gateway.incarnation & INCARNATION_MASK) << ID_BITS) + 1
+        self._next_call_id = ((gateway.incarnation & INCARNATION_MASK) << CALL_COUNTER_BITS) + 1
         self._tasks: set[asyncio.Task[None]] = set()
         commands.forwarder = self.forward
 
@@ -102,14 +102,14 @@ class CommandDispatcher:
         """
         gateway = self._gateway
         for name, spec in command.parameters.items():
-            if spec.is_node:
+            if spec.is_node_name:
                 arguments[name] = self._resolve_node(arguments[name])
         if command.since and command.on is not On.LEADER:
             refusal = gateway.why_unsupported(command.since)
             if refusal:
                 raise CommandError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:
-            queues = QueueList(self._runner.node.broker, arguments)
+            queues = QueueListMerger(self._runner.node.broker, arguments)
             response = await self._call_all(command, queues.arguments)
             assert isinstance(response, Rows), response
             return queues.merge(response)
@@ -127,7 +127,7 @@ class CommandDispatcher:
             controller = gateway.controller()
             if not controller:
                 raise CommandError(
-                    REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN}"
+                    REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN_SUFFIX}"
                 )
             return controller
         if command.on is On.LEADER:
@@ -148,10 +148,10 @@ class CommandDispatcher:
         """Raise CommandError if the leader is too old for the command or an essential argument."""
         features = [(command.name, command.since)] + [
             (f"{command.name} with '{spec.name}'", spec.since.release)
-            for spec in essential_in_use(command, arguments)
+            for spec in essential_parameters_in_use(command, arguments)
         ]
         for feature, release in features:
-            if release < LEADER_CHECK_SINCE:
+            if release < FIRST_VERSION_CHECKED_RELEASE:
                 continue
             found = self._gateway.nodes.election.neighbours.get(leader)
             if found is not None and found.version and release_of(found.version) < release:
@@ -190,7 +190,7 @@ class CommandDispatcher:
         responses: list[Result | Rows] = []
         errors: list[CommandError] = []
         calls = [self._call(node, command, arguments) for node in nodes]
-        own = self._commands.run_here(command.name, arguments)
+        own = self._commands.run_locally(command.name, arguments)
         for response in await asyncio.gather(own, *calls, return_exceptions=True):
             if isinstance(response, CommandError):
                 errors.append(response)
@@ -250,14 +250,14 @@ class CommandDispatcher:
         while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
-            response = await self._commands.run_here(name, arguments)
+            response = await self._commands.run_locally(name, arguments)
             if isinstance(response, Rows):
                 rest = await self._send_rows(call.node, call_id, response, accepts_parts)
                 payload = f'{{"columns": {json.dumps(response.columns)}, "rows": [{rest}]}}'
             else:
                 payload = json.dumps({"result": response})
         except CommandError as error:
-            payload = json.dumps({"error": [error.code, error.text], "plain": error.plain})
+            payload = json.dumps({"error": [error.code, error.text], "plain": error.plain_text})
         self._send_response(call.node, call_id, payload)
 
     async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:

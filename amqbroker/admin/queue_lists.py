@@ -21,7 +21,7 @@ REQUIRED_COLUMNS: Final = ("vhost", "name", "state")
 
 
 @final
-class QueueList:
+class QueueListMerger:
     """The merging of one cluster-wide `list_queues` response.
 
     Create the instance before querying the nodes, and send its `arguments` in the query.
@@ -29,7 +29,7 @@ class QueueList:
 
     def __init__(self, broker: Broker, arguments: Arguments) -> None:
         self._broker = broker
-        self._columns = arguments["columns"] or list(QUEUES.defaults)
+        self._columns = arguments["columns"] or list(QUEUES.default_columns)
         extra_columns = [name for name in REQUIRED_COLUMNS if name not in self._columns]
         self.arguments = {**arguments, "columns": [*self._columns, *extra_columns]}
         wanted, names = arguments["vhost"], name_filter(arguments["name"], arguments["names"])

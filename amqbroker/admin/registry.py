@@ -26,7 +26,7 @@ from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import ManagementError
 
 if TYPE_CHECKING:
-    from amqbroker.management.listing import Kind
+    from amqbroker.management.listing import ListingSpec
 
 # The longest time for which a command may block the event loop.
 SLICE_S: Final = 0.001
@@ -54,7 +54,7 @@ class CommandError(Exception):
         super().__init__(code, text)
         self.code = code
         self.text = text
-        self.plain = plain or text
+        self.plain_text = plain or text
 
 
 @final
@@ -140,7 +140,7 @@ class ArgumentSpec:
         # Convert a tuple to a list: defaults are type-checked again on the executing node.
         self.default: object = list(default) if isinstance(default, tuple) else default
         self.since = next((mark for mark in marks if isinstance(mark, Since)), Since(0))
-        self.is_node = RESOLVE_NODE in marks
+        self.is_node_name = RESOLVE_NODE in marks
 
     def accepts(self, value: object) -> bool:
         """Return whether the value has the right type. Null is valid only if it is the default."""
@@ -152,7 +152,7 @@ class Command:
     """A registered command. See `Commands.add` for the attributes."""
 
     def __init__(
-        self, name: str, on: On, handler: Handler, since: int, listing: Kind[Any] | None
+        self, name: str, on: On, handler: Handler, since: int, listing: ListingSpec[Any] | None
     ) -> None:
         self.name = name
         self.on = on
@@ -208,7 +208,7 @@ class Commands:
         *,
         since: int = 0,
         name: str = "",
-        listing: Kind[Any] | None = None,
+        listing: ListingSpec[Any] | None = None,
     ) -> None:
         """Register a command, by default under the name of its handler.
 
@@ -238,9 +238,9 @@ class Commands:
             response = await self.forwarder(command, given, node)
             if response is not None:
                 return response
-        return await self.run_here(name, given)
+        return await self.run_locally(name, given)
 
-    async def run_here(self, name: str, given: Mapping[str, object]) -> Result | Rows:
+    async def run_locally(self, name: str, given: Mapping[str, object]) -> Result | Rows:
         """Execute a command on this node. Raises CommandError."""
         command = self._commands.get(name)
         if command is None and self._unknown_command_error is not None:
@@ -276,7 +276,7 @@ def _as_command_errors() -> Iterator[None]:
     try:
         yield
     except ManagementError as error:
-        raise CommandError(error.code, error.text, error.plain) from None
+        raise CommandError(error.code, error.text, error.plain_text) from None
     except (DiskError, ChangeAbandonedError) as error:
         raise CommandError(FAILED, str(error)) from None
     except RecursionError:

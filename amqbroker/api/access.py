@@ -115,7 +115,7 @@ def check_vhost(user: User, vhost: str, *, changes: bool) -> None:
 
 def check_permission(user: User, permission: str, kind: str, name: str, vhost: str) -> None:
     """Raise 401 unless the user has this permission on a queue or an exchange."""
-    if not user.may(permission, kind, name, vhost):
+    if not user.has_permission(permission, kind, name, vhost):
         raise not_authorised(
             f"{permission} access to {kind} '{name}' in vhost '{vhost}' refused for user "
             f"'{user.name}'"

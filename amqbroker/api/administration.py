@@ -12,8 +12,8 @@ from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.columns import select_columns
 from amqbroker.api.http import (
-    Fields,
     Item,
+    JsonFields,
     Request,
     Response,
     bad_request,
@@ -22,14 +22,20 @@ from amqbroker.api.http import (
     not_found,
 )
 from amqbroker.api.lists import render_list
-from amqbroker.api.samples import lengths, stats, sum_series, vhost_totals, with_totals
+from amqbroker.api.samples import (
+    add_message_totals,
+    queue_length_stats,
+    stats,
+    sum_series,
+    vhost_totals,
+)
 from amqbroker.auth.users import INTERNAL
 from amqbroker.management.definitions.export import user_item
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.statistics import CHANNEL_COUNTERS
 
-EVERYTHING: Final = ".*"
-LIMITS: Final = "limits"
+MATCH_ALL_PATTERN: Final = ".*"
+LIMITS_PARAMETER_NAME: Final = "limits"
 
 
 def _created_or_no_content(is_new: bool) -> Response:
@@ -58,14 +64,14 @@ async def _visible_vhost_items(api: Api, request: Request) -> list[Item]:
                 "tags": list(vhost.tags),
                 "default_queue_type": vhost.default_queue_type,
             },
-            "tracing": vhost.traced,
+            "tracing": vhost.is_traced,
             "cluster_state": {str(node["name"]): "running" for node in nodes},
         }
         parts = [node["facts"]["vhosts"].get(name) for node in nodes]
         series = sum_series([part for part in parts if part])
         if series:
             totals = vhost_totals((node["facts"] for node in nodes), [name])
-            item.update(with_totals(lengths(series, request), totals))
+            item.update(add_message_totals(queue_length_stats(series, request), totals))
             counts = stats(series, CHANNEL_COUNTERS, request)
             if any(value for value in counts.values() if isinstance(value, int)):
                 item["message_stats"] = counts
@@ -101,7 +107,7 @@ async def put_vhost(api: Api, request: Request) -> Response:
         await api.run("trace_on" if fields.flag("tracing") else "trace_off", vhost=name)
     # An external user's permissions are managed by the authentication back end.
     if is_new and request.user.source == INTERNAL:
-        everything = dict.fromkeys(("configure", "write", "read"), EVERYTHING)
+        everything = dict.fromkeys(("configure", "write", "read"), MATCH_ALL_PATTERN)
         await api.run("set_permissions", vhost=name, name=request.user.name, **everything)
     return _created_or_no_content(is_new)
 
@@ -365,7 +371,7 @@ async def _matching_parameters(api: Api, request: Request) -> list[Item]:
     rows += [
         {
             "component": VHOST_LIMITS,
-            "name": LIMITS,
+            "name": LIMITS_PARAMETER_NAME,
             "value": row["limits"],
             "vhost": row["vhost"],
         }
@@ -387,7 +393,7 @@ async def parameter(api: Api, request: Request) -> Response:
     return _first_or_404(await _matching_parameters(api, request), request)
 
 
-def _required_value(fields: Fields) -> object:
+def _required_value(fields: JsonFields) -> object:
     fields.require("value")
     return fields.data["value"]
 

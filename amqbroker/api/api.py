@@ -22,7 +22,7 @@ from amqbroker.server.runner import Runner
 
 # The command error codes that map to 404.
 NOT_FOUND_CODES: Final = (NOT_FOUND, NO_SUCH_USER)
-UNAVAILABLE: Final = 503
+HTTP_UNAVAILABLE: Final = 503
 
 
 Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
@@ -71,7 +71,7 @@ class Api:
 
     async def iter_local_rows(self, command: str, **arguments: object) -> Iterator[Item]:
         """Run a listing command on this node only, and return a lazy iterator of its rows."""
-        return await self._iter_rows(self._commands.run_here, command, arguments)
+        return await self._iter_rows(self._commands.run_locally, command, arguments)
 
     async def rows(self, command: str, **arguments: object) -> list[Item]:
         """Run a listing command and return all rows as a list. Use this only for short results."""
@@ -112,11 +112,11 @@ def _rows_as_dicts(result: Rows) -> Iterator[Item]:
 def to_api_error(error: CommandError) -> ApiError:
     """Convert a command error into an HTTP error."""
     if error.code in NOT_FOUND_CODES:
-        return not_found(plain=error.plain)
+        return not_found(plain=error.plain_text)
     if error.code == ACCESS_REFUSED:
         return not_authorised(error.text)
     if isinstance(error, NodeUnreachableError) or is_temporary(error.code, error.text):
-        return ApiError(UNAVAILABLE, "unavailable", error.text, Retry_After="1")
+        return ApiError(HTTP_UNAVAILABLE, "unavailable", error.text, Retry_After="1")
     if error.code == FAILED:
         return ApiError(500, "internal_error", error.text)
-    return bad_request(error.text, error.plain)
+    return bad_request(error.text, error.plain_text)

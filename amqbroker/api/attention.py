@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response
-from amqbroker.management.findings import LISTED_MAX, rank, severity
+from amqbroker.management.findings import LISTED_QUEUES_MAX, rank, severity
 from amqbroker.management.idle import PAUSED
 
 
@@ -27,7 +27,7 @@ async def attention(api: Api, request: Request) -> Response:
     queues.sort(key=_finding_sort_key)
     found = list(behind.values())
     for kind in counts:
-        found += [row for row in queues if row["kind"] == kind][:LISTED_MAX]
+        found += [row for row in queues if row["kind"] == kind][:LISTED_QUEUES_MAX]
     for row in found:
         row["severity"] = severity(row["kind"], row["reason"])
         row["paused"] = row["reason"] == PAUSED

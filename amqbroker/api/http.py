@@ -41,7 +41,7 @@ class ApiError(Exception):
         self.status = status
         self.error = error
         self.reason = reason
-        self.plain = reason
+        self.plain_explanation = reason
         self.headers = {name.replace("_", "-"): value for name, value in headers.items()}
         # A response body to send instead of the default `error` and `reason`.
         self.document: Item | None = None
@@ -50,14 +50,14 @@ class ApiError(Exception):
 def bad_request(reason: str, plain: str = "") -> ApiError:
     """Return a 400 error."""
     error = ApiError(400, "bad_request", reason)
-    error.plain = plain or reason
+    error.plain_explanation = plain or reason
     return error
 
 
 def not_found(reason: str = "Not Found", plain: str = "") -> ApiError:
     """Return a 404 error. As in RabbitMQ, the default reason does not say what is missing."""
     error = ApiError(404, "Object Not Found", reason)
-    error.plain = plain or reason
+    error.plain_explanation = plain or reason
     return error
 
 
@@ -143,21 +143,21 @@ class Request:
             raise bad_request(f"{name} must be a number from 1 to {largest}, not '{text[:40]}'")
         return int(text)
 
-    def document(self) -> Fields:
+    def document(self) -> JsonFields:
         """Parse the body as a JSON object, or raise 400. An empty or null body is read as `{}`."""
         if self.body.strip() in (b"", b"null"):
-            return Fields({})
+            return JsonFields({})
         try:
             found = json.loads(self.body)
         except (ValueError, RecursionError) as error:
             raise ApiError(400, "not_json", f"the body is not valid JSON: {error}") from None
         if not isinstance(found, dict):
             raise ApiError(400, "not_json", "the body must be a JSON object")
-        return Fields(found)
+        return JsonFields(found)
 
 
 @final
-class Fields:
+class JsonFields:
     """Typed access to the fields of a JSON object. A value of the wrong type raises 400."""
 
     def __init__(self, data: Item) -> None:

@@ -34,11 +34,11 @@ SEARCHED_FIELDS: Final = (["name"], ["user_provided_name"], ["consumer_tag"], ["
 # A sort key that makes numbers and strings comparable: (0 for a number or 1 for a string, the
 # number, the string).
 Rank = tuple[int, float, str]
-NUMBER: Final = (int, float)
+NUMBER_TYPES: Final = (int, float)
 NO_RANK: Final[Rank] = (0, 0.0, "")
 SortKey = tuple[Rank, tuple[str, ...]]
 # The sort key that marks an item as excluded by the name filter.
-FILTERED_OUT: Final[SortKey] = (NO_RANK, ())
+FILTERED_OUT_KEY: Final[SortKey] = (NO_RANK, ())
 
 
 @final
@@ -63,7 +63,7 @@ def rank(value: object) -> Rank:
     """Return a value's sort key. Numbers sort before strings, and None sorts as the number 0."""
     if value is None:
         return NO_RANK
-    if isinstance(value, NUMBER):
+    if isinstance(value, NUMBER_TYPES):
         return 0, float(value), ""
     return 1, 0.0, str(value)
 
@@ -82,7 +82,7 @@ async def render_list(pace: Pacer, items: Iterable[Item | None], request: Reques
             return None
         names = [value_at(item, path) for path in SEARCHED_FIELDS] if matches else []
         if matches and not any(matches(str(name)) for name in names if name is not None):
-            return Entry(FILTERED_OUT, Raw())
+            return Entry(FILTERED_OUT_KEY, Raw())
         order = tuple([str(item.get(name, "")) for name in DEFAULT_SORT_FIELDS])
         sort_key = (rank(value_at(item, sort)), order)
         return Entry(sort_key, Raw(encode_json(select_columns(item, request))))
@@ -97,7 +97,7 @@ async def sort_and_paginate(
     page = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
     size = request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX)
     all_entries = await pace.collect(entries)
-    found = [each for each in all_entries if each.sort_key is not FILTERED_OUT]
+    found = [each for each in all_entries if each.sort_key is not FILTERED_OUT_KEY]
     reverse = request.flag("sort_reverse")
     if is_paged(request) and page * size < len(found) // PARTIAL_SORT_DIVISOR:
         ordered = await _first_entries(pace, found, page * size, reverse)

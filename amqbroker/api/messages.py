@@ -28,7 +28,7 @@ from amqbroker.api.queues import check_not_exclusive
 from amqbroker.api.topology import exchange_name
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
-from amqbroker.management.state_columns import COUNTS
+from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.sessions.publish_limits import may_publish
 
@@ -39,7 +39,7 @@ ACK_MODES: Final = {
     "ack_requeue_true": "requeue",
     "reject_requeue_true": "requeue",
 }
-MANUAL: Final = "manual"
+MANUAL_ACK_MODE: Final = "manual"
 PEEK_MODE: Final = "ack_requeue_true"
 # How often a long-polling peek request checks the queue for messages.
 PEEK_POLL_S: Final = 0.5
@@ -110,8 +110,8 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
     )
     fields.require("count", "ackmode", "encoding")
     ack_mode = fields.text("ackmode")
-    if ack_mode != MANUAL and ack_mode not in ACK_MODES:
-        raise bad_request(f"ackmode must be one of {', '.join([*ACK_MODES, MANUAL])}")
+    if ack_mode != MANUAL_ACK_MODE and ack_mode not in ACK_MODES:
+        raise bad_request(f"ackmode must be one of {', '.join([*ACK_MODES, MANUAL_ACK_MODE])}")
     encoding = fields.text("encoding")
     if encoding not in ("auto", "base64"):
         raise bad_request(f"Unsupported encoding: {encoding}. Please use one of: auto, base64")
@@ -120,10 +120,10 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
     arguments: Item = {"vhost": vhost, "name": name, "count": fields.number("count", 1)}
     if fields.has("truncate"):
         arguments["body_bytes_max"] = fields.number("truncate", 0)
-    if ack_mode == MANUAL:
+    if ack_mode == MANUAL_ACK_MODE:
         fields.require("return_after_s")
     elif fields.has("return_after_s"):
-        raise bad_request(f"return_after_s requires ackmode {MANUAL}")
+        raise bad_request(f"return_after_s requires ackmode {MANUAL_ACK_MODE}")
     if fields.text("state"):
         if ack_mode != PEEK_MODE:
             raise bad_request(f"state requires ackmode {PEEK_MODE}")
@@ -135,7 +135,7 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
         if wait_s == 0:
             return await _peek(api, arguments, encoding)
         return DeferredResponse(lambda: _poll_peek(api, arguments, encoding, wait_s))
-    if ack_mode == MANUAL or wait_s != 0:
+    if ack_mode == MANUAL_ACK_MODE or wait_s != 0:
         arguments.update(
             wait_s=wait_s, return_after_s=fields.number("return_after_s", DEFAULT_LEASE_S)
         )
@@ -198,14 +198,14 @@ async def _messages_response(
     Each message's `message_count` is the number of messages that follow it in the queue.
     """
     state = arguments.get("state", "")
-    column = COUNTS.get(state, "messages_ready")
-    columns = [column, COUNTS[BLOCKED]] if state == READY else [column]
+    column = COUNT_COLUMN_BY_STATE.get(state, "messages_ready")
+    columns = [column, COUNT_COLUMN_BY_STATE[BLOCKED]] if state == READY else [column]
     remaining = await api.rows(
         "list_queues", columns=columns, vhost=arguments["vhost"], name=arguments["name"]
     )
     count = sum(row[column] for row in remaining)
     if state == READY:
-        count -= sum(row[COUNTS[BLOCKED]] for row in remaining)
+        count -= sum(row[COUNT_COLUMN_BY_STATE[BLOCKED]] for row in remaining)
     if outcome != "requeue":
         count += len(rows)
     return Response(

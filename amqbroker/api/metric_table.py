@@ -69,7 +69,7 @@ _CHANNEL_FAMILY: Final = "channel_metrics"
 _CONNECTION_FAMILY: Final = "connection_coarse_metrics"
 
 
-QUEUES: Final = (
+QUEUE_METRIC_SPECS: Final = (
     *(
         MetricSpec(gauge.family, gauge.name, GAUGE, gauge.help, _column_source(column.name))
         for column in QUEUE_COLUMNS
@@ -121,7 +121,7 @@ QUEUES: Final = (
         _message_stats_source("ack"),
     ),
 )
-CHANNELS: Final = (
+CHANNEL_METRIC_SPECS: Final = (
     MetricSpec(
         _CHANNEL_FAMILY, "channel_consumers", GAUGE, "Consumers", _column_source("consumer_count")
     ),
@@ -238,7 +238,7 @@ CHANNELS: Final = (
         _message_stats_source("get_empty"),
     ),
 )
-CONNECTIONS: Final = (
+CONNECTION_METRIC_SPECS: Final = (
     MetricSpec(
         _CONNECTION_FAMILY,
         "connection_incoming_bytes",
@@ -283,9 +283,9 @@ CONNECTIONS: Final = (
     ),
 )
 OBJECT_METRICS: Final = (
-    ("list_queues", QUEUES, {"vhost": "vhost", "queue": "name"}),
-    ("list_channels", CHANNELS, {"channel": "name"}),
-    ("list_connections", CONNECTIONS, {"connection": "name"}),
+    ("list_queues", QUEUE_METRIC_SPECS, {"vhost": "vhost", "queue": "name"}),
+    ("list_channels", CHANNEL_METRIC_SPECS, {"channel": "name"}),
+    ("list_connections", CONNECTION_METRIC_SPECS, {"connection": "name"}),
 )
 # Family names that /metrics/detailed accepts as aliases for other families.
 FAMILY_ALIASES: Final = {
@@ -295,7 +295,7 @@ FAMILY_ALIASES: Final = {
 }
 CHURN_FAMILY: Final = "connection_churn_metrics"
 # Cluster-wide metrics.
-VHOSTS: Final = (
+VHOST_METRIC_SPECS: Final = (
     MetricSpec(
         "vhost_status",
         "vhost_status",
@@ -304,7 +304,7 @@ VHOSTS: Final = (
         Source(lambda _: 1),
     ),
 )
-EXCHANGES: Final = (
+EXCHANGE_METRIC_SPECS: Final = (
     MetricSpec(
         "exchange_names", "exchange_name", GAUGE, "1 for each exchange", Source(lambda _: 1)
     ),
@@ -317,7 +317,7 @@ EXCHANGES: Final = (
     ),
 )
 # Node metrics, computed from the result of `list_nodes`.
-NODE: Final = (
+NODE_METRIC_SPECS: Final = (
     MetricSpec(
         _NODE_COARSE_FAMILY,
         "process_resident_memory_bytes",
@@ -449,7 +449,7 @@ NODE: Final = (
         Source(lambda _: 0),
     ),
 )
-CHURN: Final = {
+CHURN_COUNTER_BY_METRIC: Final = {
     "connections_opened": "connection_created",
     "connections_closed": "connection_closed",
     "channels_opened": "channel_created",
@@ -458,7 +458,7 @@ CHURN: Final = {
     "queues_created": "queue_created",
     "queues_deleted": "queue_deleted",
 }
-GLOBAL: Final = {
+COUNTERS_BY_GLOBAL_METRIC: Final = {
     "global_messages_received": ("publish",),
     "global_messages_received_confirm": ("publish_confirm",),
     "global_messages_confirmed": ("confirm",),

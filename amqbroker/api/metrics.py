@@ -22,29 +22,29 @@ from amqbroker.api.api import Api
 from amqbroker.api.http import ApiError, Item
 from amqbroker.api.metric_table import (
     AGE_METRIC_PREFIX,
-    CHURN,
+    CHURN_COUNTER_BY_METRIC,
     CHURN_FAMILY,
     COUNTER,
-    EXCHANGES,
+    COUNTERS_BY_GLOBAL_METRIC,
+    EXCHANGE_METRIC_SPECS,
     FAMILY_ALIASES,
     GAUGE,
-    GLOBAL,
-    NODE,
+    NODE_METRIC_SPECS,
     OBJECT_METRICS,
-    VHOSTS,
+    VHOST_METRIC_SPECS,
     MetricSpec,
     columns_for,
 )
 from amqbroker.api.nodes import cluster_label
 from amqbroker.core.broker import Broker
-from amqbroker.traffic import BOUNDS_S
+from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
 ROWS_PER_STEP: Final = 20
 HEADER_LINES: Final = 2
 PREFIX: Final = "rabbitmq_"
-DETAILED: Final = "rabbitmq_detailed_"
-CLUSTER: Final = "rabbitmq_cluster_"
+DETAILED_PREFIX: Final = "rabbitmq_detailed_"
+CLUSTER_METRIC_PREFIX: Final = "rabbitmq_cluster_"
 
 # One sample of a metric: its labels and its value.
 Sample = tuple[dict[str, str], float]
@@ -96,7 +96,7 @@ class Metrics:
             return [
                 *map(render_metric, self._info_metrics("detailed")),
                 *map(render_metric, await self._node_metrics_in_families(families)),
-                *await self._render_per_object(DETAILED, families, vhosts),
+                *await self._render_per_object(DETAILED_PREFIX, families, vhosts),
                 *await self._render_cluster_metrics(families, vhosts),
             ]
         raise ApiError(404, "Object Not Found", "the metrics are at /metrics")
@@ -106,7 +106,7 @@ class Metrics:
         facts = row["facts"]
         found = [*_node_metrics(facts), *_churn_metrics(facts)]
         labels = {"protocol": "amqp091"}
-        for name, keys in GLOBAL.items():
+        for name, keys in COUNTERS_BY_GLOBAL_METRIC.items():
             total = sum(facts["series"][key][0] for key in keys)
             help_text = name.replace("_", " ").capitalize()
             found.append(_metric(name, COUNTER, help_text, [(labels, total)]))
@@ -134,29 +134,33 @@ class Metrics:
 
     async def _node_metrics_in_families(self, families: list[str]) -> list[Metric]:
         """Return the node metrics that belong to these families."""
-        chosen = [each for each in NODE if each.family in families]
+        chosen = [each for each in NODE_METRIC_SPECS if each.family in families]
         if not chosen and CHURN_FAMILY not in families:
             return []
         (row,) = await self._api.iter_local_rows("list_nodes")
-        churn = _churn_metrics(row["facts"], DETAILED) if CHURN_FAMILY in families else []
-        return [*_node_metrics(row["facts"], DETAILED, chosen), *churn]
+        churn = _churn_metrics(row["facts"], DETAILED_PREFIX) if CHURN_FAMILY in families else []
+        return [*_node_metrics(row["facts"], DETAILED_PREFIX, chosen), *churn]
 
     async def _render_cluster_metrics(self, families: list[str], vhosts: list[str]) -> list[bytes]:
         """Render the metrics of virtual hosts and exchanges, which are the same on all nodes."""
         broker = self._api.broker
         pieces: list[bytes] = []
         for rows, specs, labels in (
-            (({"vhost": name} for name in list(broker.vhosts)), VHOSTS, {"vhost": "vhost"}),
+            (
+                ({"vhost": name} for name in list(broker.vhosts)),
+                VHOST_METRIC_SPECS,
+                {"vhost": "vhost"},
+            ),
             (
                 _exchange_rows(broker),
-                EXCHANGES,
+                EXCHANGE_METRIC_SPECS,
                 {"vhost": "vhost", "exchange": "name", "type": "type"},
             ),
         ):
             chosen = [each for each in specs if each.family in families]
             if chosen:
                 pieces += await self._group_by_metric(
-                    _render_in_batches(rows, chosen, labels, vhosts, CLUSTER), chosen
+                    _render_in_batches(rows, chosen, labels, vhosts, CLUSTER_METRIC_PREFIX), chosen
                 )
         return pieces
 
@@ -169,7 +173,7 @@ class Metrics:
             "histogram",
         )
         total = 0
-        for bound, count in zip([*map(str, BOUNDS_S), "+Inf"], waits.counts, strict=True):
+        for bound, count in zip([*map(str, BUCKET_BOUNDS_S), "+Inf"], waits.counts, strict=True):
             total += count
             metric.add_sample(f"{metric.name}_bucket", {"le": bound}, total)
         metric.add_sample(f"{metric.name}_count", {}, total)
@@ -222,7 +226,9 @@ class Metrics:
         return [text for index in range(count) for text in texts[index::count]]
 
 
-def _node_metrics(facts: Item, prefix: str = PREFIX, specs: MetricSpecs = NODE) -> list[Metric]:
+def _node_metrics(
+    facts: Item, prefix: str = PREFIX, specs: MetricSpecs = NODE_METRIC_SPECS
+) -> list[Metric]:
     return [
         _metric(each.name, each.kind, each.help_text, [({}, each.value(facts))], prefix)
         for each in specs
@@ -238,7 +244,7 @@ def _churn_metrics(facts: Item, prefix: str = PREFIX) -> list[Metric]:
             [({}, facts["churn"][key])],
             prefix,
         )
-        for name, key in CHURN.items()
+        for name, key in CHURN_COUNTER_BY_METRIC.items()
     ]
 
 

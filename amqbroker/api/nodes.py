@@ -31,7 +31,8 @@ from amqbroker.api.http import (
 )
 from amqbroker.api.lists import render_list
 from amqbroker.api.samples import (
-    lengths,
+    add_message_totals,
+    queue_length_stats,
     requested_intervals,
     requested_minutes,
     stats,
@@ -40,7 +41,6 @@ from amqbroker.api.samples import (
     total_deliveries,
     use_minute_samples,
     vhost_totals,
-    with_totals,
 )
 from amqbroker.auth.sasl import MECHANISMS
 from amqbroker.config import ServerProperties
@@ -52,20 +52,20 @@ from amqbroker.management.plugins import PLUGINS
 from amqbroker.management.statistics import CHANNEL_COUNTERS
 from amqbroker.queue_options import CLASSIC, QUORUM
 from amqbroker.server.tls import format_time, validity_periods
-from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S
 
 PER_NODE_COUNTS: Final = ("connections", "channels", "consumers")
 # Counts that are the same on all nodes and must not be summed.
 CLUSTER_WIDE_COUNTS: Final = ("exchanges", "queues")
-EXCHANGES: Final = [
+EXCHANGE_TYPE_ITEMS: Final = [
     {"name": name, "description": f"AMQP {name} exchange", "enabled": True}
     for name in EXCHANGE_TYPES
 ]
 # RabbitMQ's limit on Erlang processes. Monitoring tools compare `proc_used` against it.
 PROCESSES_MAX: Final = 1_048_576
-HEALTHY: Final[Item] = {"status": "ok"}
-LIVE: Final = "live"
-READY: Final = "ready"
+HEALTHY_BODY: Final[Item] = {"status": "ok"}
+LIVENESS_PROBE: Final = "live"
+READINESS_PROBE: Final = "ready"
 # Lowercase aliases for the protocol names of listeners.
 PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("amqp091", "amqp0.9.1", "amqp0-9-1", "amqp0_9_1"), "amqp"),
@@ -75,7 +75,7 @@ PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("cli", "distribution"), "clustering"),
 }
 # The name of the global parameter that holds the cluster name.
-CLUSTER_NAME: Final = "cluster_name"
+CLUSTER_NAME_PARAMETER: Final = "cluster_name"
 DEFAULT_CLUSTER_NAME: Final = ServerProperties().cluster_name
 DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
 SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
@@ -130,7 +130,7 @@ def _with_rates(counts: Item, series: Item) -> Item:
     for name, count in counts.items():
         now, before = series[name][:2]
         found[name] = count
-        found[f"{name}_details"] = {"rate": (now - before) / SAMPLE_S}
+        found[f"{name}_details"] = {"rate": (now - before) / SAMPLE_INTERVAL_S}
     return found
 
 
@@ -167,7 +167,7 @@ async def overview(api: Api, request: Request) -> Response:
         "enable_queue_totals": False,
         "statistics_db_event_queue": 0,
         "sample_retention_policies": {"global": [3600], "basic": [600], "detailed": [600]},
-        "exchange_types": EXCHANGES,
+        "exchange_types": EXCHANGE_TYPE_ITEMS,
     }
     series = sum_series([facts["series"] for facts in nodes.values()])
     if sees_all:
@@ -194,13 +194,13 @@ async def overview(api: Api, request: Request) -> Response:
         ]
         series = sum_series_with_defaults(series, known)
     found["message_stats"] = stats(series, CHANNEL_COUNTERS, request)
-    sizes = lengths(series, request)
+    sizes = queue_length_stats(series, request)
     if sees_all:
         for name in ("messages_ready", "messages_unacknowledged"):
             sizes[name] = _sum_over_nodes(nodes, name)
         sizes["messages"] = sizes["messages_ready"] + sizes["messages_unacknowledged"]
     totals = list(nodes.values()) if sees_all else vhost_totals(nodes.values(), own)
-    found["queue_totals"] = with_totals(sizes, totals)
+    found["queue_totals"] = add_message_totals(sizes, totals)
     if minutes:
         _use_minute_samples(request, nodes, found)
     return Response(select_columns(found, request))
@@ -221,7 +221,7 @@ def cluster_label(broker: Broker) -> str:
     The global parameter takes precedence, then a name configured in `server_properties`, then
     `cluster.name`.
     """
-    given = broker.global_parameters.get(CLUSTER_NAME)
+    given = broker.global_parameters.get(CLUSTER_NAME_PARAMETER)
     if given is not None:
         return str(json.loads(given))
     config = broker.config
@@ -242,7 +242,7 @@ async def put_cluster_name(api: Api, request: Request) -> Response:
     """Set the cluster name."""
     fields = request.document()
     fields.require("name")
-    await api.run("set_global_parameter", name=CLUSTER_NAME, value=fields.text("name"))
+    await api.run("set_global_parameter", name=CLUSTER_NAME_PARAMETER, value=fields.text("name"))
     return no_content()
 
 
@@ -277,7 +277,7 @@ def _format_node(name: str, facts: Item) -> Item:
         "log_files": ["<stderr>"],
         "config_files": [],
         "enabled_plugins": list(PLUGINS),
-        "exchange_types": EXCHANGES,
+        "exchange_types": EXCHANGE_TYPE_ITEMS,
         "auth_mechanisms": [
             {"name": name, "description": f"SASL {name}", "enabled": True} for name in MECHANISMS
         ],
@@ -387,7 +387,7 @@ async def probe(api: Api, name: str) -> Response:
     health = await api.run("health")
     if not health[name]:
         raise _health_check_error(health["reason"])
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
 async def alarms(api: Api, _request: Request) -> Response:
@@ -397,31 +397,31 @@ async def alarms(api: Api, _request: Request) -> Response:
     found = _alarms(nodes)
     if found:
         raise _health_check_error("There are alarms in effect in the cluster", alarms=found)
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
 async def local_alarms(api: Api, _request: Request) -> Response:
     """Check that this node is live and has no alarm."""
-    await probe(api, LIVE)
+    await probe(api, LIVENESS_PROBE)
     (row,) = await api.iter_local_rows("list_nodes")
     found = _alarms({row["name"]: row["facts"]})
     if found:
         raise _health_check_error("There are alarms in effect on the node", alarms=found)
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
-async def healthy(api: Api, _request: Request) -> Response:
+async def check_virtual_hosts_running(api: Api, _request: Request) -> Response:
     """Check that this node is live, which implies that all its virtual hosts are running."""
-    return await probe(api, LIVE)
+    return await probe(api, LIVENESS_PROBE)
 
 
-async def quorum_critical(api: Api, request: Request) -> Response:
+async def check_quorum_critical(api: Api, request: Request) -> Response:
     """Check that no quorum queue would lose its quorum if this node stopped."""
     reason = "There are quorum queues that would lose their quorum if the target node is shut down"
     return await _check_no_critical_queues(api, request, QUORUM, reason)
 
 
-async def mirror_sync_critical(api: Api, request: Request) -> Response:
+async def check_mirror_sync_critical(api: Api, request: Request) -> Response:
     """Check that no classic mirrored queue has its only in-sync replica on this node."""
     reason = "There are classic mirrored queues without online synchronised mirrors"
     return await _check_no_critical_queues(api, request, CLASSIC, reason)
@@ -448,7 +448,7 @@ async def _check_no_critical_queues(api: Api, request: Request, kind: str, reaso
             if access.may_see(request.user, each["vhost"])
         ]
         raise _health_check_error(reason, queues=queues)
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
 async def port_listener(api: Api, request: Request) -> Response:
@@ -497,12 +497,12 @@ async def certificate_expiration(api: Api, request: Request) -> Response:
         ]
         if expired:
             raise _health_check_error("Certificates expiring", expired=expired)
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
 async def aliveness(api: Api, request: Request) -> Response:
     """Declare a test queue, publish a message to it and fetch the message."""
-    await probe(api, LIVE)
+    await probe(api, LIVENESS_PROBE)
     vhost = request.path_param("vhost")
     user = request.user.qualified_name()
     await api.run("declare_queue", vhost=vhost, name=ALIVENESS_QUEUE, durable=False, user=user)
@@ -510,7 +510,7 @@ async def aliveness(api: Api, request: Request) -> Response:
     await api.run("publish", vhost=vhost, **body)
     if not await api.rows("get", vhost=vhost, name=ALIVENESS_QUEUE, ack=True):
         raise _health_check_error("the message did not arrive")
-    return Response(HEALTHY)
+    return Response(HEALTHY_BODY)
 
 
 # Definitions.

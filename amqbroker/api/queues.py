@@ -13,7 +13,7 @@ from amqbroker.api.api import Api
 from amqbroker.api.columns import select_columns
 from amqbroker.api.http import Item, Request, Response, bad_request, created, no_content, not_found
 from amqbroker.api.lists import (
-    FILTERED_OUT,
+    FILTERED_OUT_KEY,
     Entry,
     is_paged,
     name_predicate,
@@ -21,17 +21,21 @@ from amqbroker.api.lists import (
     render_list,
     sort_and_paginate,
 )
-from amqbroker.api.samples import add_samples, details, requested_range
+from amqbroker.api.samples import add_samples, rate_details, requested_range
 from amqbroker.api.topology import consumer_details, normalize_row
-from amqbroker.management.columns import InApi
-from amqbroker.management.down_queues import DOWN, LEADER_ONLY
+from amqbroker.management.columns import ApiVisibility
+from amqbroker.management.down_queues import DOWN, LEADER_ONLY_COLUMNS
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.queues.types import type_named
 from amqbroker.sessions.access import locked_error
-from amqbroker.traffic import SAMPLE_S
+from amqbroker.traffic import SAMPLE_INTERVAL_S
 
-BASIC_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is InApi.ALWAYS)
-QUEUE_FIELDS: Final = tuple(each.name for each in QUEUE_COLUMNS if each.in_api is not InApi.NEVER)
+BASIC_FIELDS: Final = tuple(
+    each.name for each in QUEUE_COLUMNS if each.in_api is ApiVisibility.ALWAYS
+)
+QUEUE_FIELDS: Final = tuple(
+    each.name for each in QUEUE_COLUMNS if each.in_api is not ApiVisibility.NEVER
+)
 # The default `count` when listing unacknowledged messages or blocked message groups.
 DEFAULT_COUNT: Final = 100
 COUNT_MAX: Final = 1000
@@ -47,7 +51,7 @@ SORT_COLUMNS: Final = {
 
 def _format_queue(row: Item) -> Item:
     if row["state"] == DOWN:
-        row = {name: row[name] for name in row if name not in LEADER_ONLY}
+        row = {name: row[name] for name in row if name not in LEADER_ONLY_COLUMNS}
     node = row.pop("leader")
     row["node"] = node
     members, online = row.pop("members"), row.pop("online")
@@ -111,7 +115,7 @@ async def _page_of_queues(
             return None
         key = (str(row["vhost"]), str(row["name"]))
         if matches is not None and not matches(key[1]):
-            return Entry(FILTERED_OUT, key)
+            return Entry(FILTERED_OUT_KEY, key)
         return Entry((rank(row[sort_column]), key), key)
 
     key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_query_filters(request)]))
@@ -122,14 +126,14 @@ async def _page_of_queues(
     assert isinstance(page, dict), page
     keys, known = page["items"], {}
     intervals, step = requested_range(request, "lengths")
-    at_ms = int(api.broker.turn.sample_number) * SAMPLE_S * 1000
+    at_ms = int(api.broker.turn.sample_number) * SAMPLE_INTERVAL_S * 1000
     all_columns = [*columns, *(["ready_samples"] if intervals else [])]
     for vhost in dict.fromkeys(vhost for vhost, _ in keys):
         names = [name for key_vhost, name in keys if key_vhost == vhost]
         for row in await api.rows("list_queues", columns=all_columns, vhost=vhost, names=names):
             samples = row.pop("ready_samples", None)
             if samples and row["state"] != DOWN:
-                row["messages_ready_details"] = details(samples, at_ms, intervals, step)
+                row["messages_ready_details"] = rate_details(samples, at_ms, intervals, step)
             known[vhost, row["name"]] = _format_queue(row)
     # A queue may have been deleted between the two listings.
     items = [select_columns(known[key], request) for key in keys if key in known]
@@ -153,7 +157,7 @@ async def queue(api: Api, request: Request) -> Response:
     return Response(select_columns(found, request))
 
 
-async def unacknowledged(api: Api, request: Request) -> Response:
+async def list_unacknowledged_messages(api: Api, request: Request) -> Response:
     """List a queue's unacknowledged messages, oldest first."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)

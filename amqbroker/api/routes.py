@@ -136,8 +136,14 @@ ROUTES: Final[list[Route]] = [
         PUT=topology.declare_exchange,
         DELETE=topology.delete_exchange,
     ),
-    Route("exchanges/{vhost}/{name}/bindings/source", MANAGEMENT, GET=topology.bindings_from),
-    Route("exchanges/{vhost}/{name}/bindings/destination", MANAGEMENT, GET=topology.bindings_to),
+    Route(
+        "exchanges/{vhost}/{name}/bindings/source", MANAGEMENT, GET=topology.bindings_from_exchange
+    ),
+    Route(
+        "exchanges/{vhost}/{name}/bindings/destination",
+        MANAGEMENT,
+        GET=topology.bindings_to_exchange,
+    ),
     Route("exchanges/{vhost}/{name}/publish", MANAGEMENT, POST=messages.publish),
     Route("queue-options", MANAGEMENT, GET=queue_options),
     Route("queues/detailed", MANAGEMENT, GET=queues.queues),
@@ -155,7 +161,9 @@ ROUTES: Final[list[Route]] = [
     Route("queues/{vhost}/{name}/pause", MANAGEMENT, PUT=queues.pause),
     Route("queues/{vhost}/{name}/resume", MANAGEMENT, PUT=queues.resume),
     Route("queues/{vhost}/{name}/get", MANAGEMENT, POST=messages.get),
-    Route("queues/{vhost}/{name}/unacknowledged", MANAGEMENT, GET=queues.unacknowledged),
+    Route(
+        "queues/{vhost}/{name}/unacknowledged", MANAGEMENT, GET=queues.list_unacknowledged_messages
+    ),
     Route("queues/{vhost}/{name}/blocked-groups", MANAGEMENT, GET=queues.blocked_groups),
     Route("queues/{vhost}/{name}/retry-now", MANAGEMENT, POST=queues.retry_now),
     Route("queues/{vhost}/{name}/settle", MANAGEMENT, POST=messages.settle),
@@ -164,7 +172,7 @@ ROUTES: Final[list[Route]] = [
     ),
     *_list_routes("moves", MANAGEMENT, messages.moves),
     *_list_routes("bindings", MANAGEMENT, topology.bindings),
-    Route(_BINDINGS_PATH, MANAGEMENT, GET=topology.bindings_between, POST=topology.bind),
+    Route(_BINDINGS_PATH, MANAGEMENT, GET=topology.bindings_between_endpoints, POST=topology.bind),
     Route(
         f"{_BINDINGS_PATH}/{{properties}}", MANAGEMENT, GET=topology.binding, DELETE=topology.unbind
     ),
@@ -268,9 +276,13 @@ ROUTES: Final[list[Route]] = [
     Route("healthchecks/node/{name}", MANAGEMENT, GET=nodes.local_alarms),
     Route("health/checks/alarms", MANAGEMENT, GET=nodes.alarms),
     Route("health/checks/local-alarms", MANAGEMENT, GET=nodes.local_alarms),
-    Route("health/checks/virtual-hosts", MANAGEMENT, GET=nodes.healthy),
-    Route("health/checks/node-is-quorum-critical", MANAGEMENT, GET=nodes.quorum_critical),
-    Route("health/checks/node-is-mirror-sync-critical", MANAGEMENT, GET=nodes.mirror_sync_critical),
+    Route("health/checks/virtual-hosts", MANAGEMENT, GET=nodes.check_virtual_hosts_running),
+    Route("health/checks/node-is-quorum-critical", MANAGEMENT, GET=nodes.check_quorum_critical),
+    Route(
+        "health/checks/node-is-mirror-sync-critical",
+        MANAGEMENT,
+        GET=nodes.check_mirror_sync_critical,
+    ),
     Route(
         "health/checks/certificate-expiration/{within}/{unit}",
         MANAGEMENT,

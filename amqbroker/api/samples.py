@@ -11,11 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from amqbroker.api.api import UNAVAILABLE, Api
+from amqbroker.api.api import HTTP_UNAVAILABLE, Api
 from amqbroker.api.http import ApiError, Item, Request
 from amqbroker.management.state_columns import TOTALS
-from amqbroker.management.statistics import LENGTHS
-from amqbroker.traffic import SAMPLE_S
+from amqbroker.management.statistics import MESSAGE_COUNT_INDEXES
+from amqbroker.traffic import SAMPLE_INTERVAL_S
 
 # The longest time range served from fine-grained samples. Longer ranges use per-minute samples,
 # which each node keeps for a day, and only for its node-wide totals.
@@ -23,7 +23,7 @@ AGE_S_MAX: Final = 3600
 MINUTES_MAX: Final = 1440
 MINUTE_S: Final = 60
 SECONDS_MAX: Final = 1_000_000_000
-DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
+DELIVERY_COUNTERS: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 
 
 def requested_range(request: Request, kind: str) -> tuple[int, int]:
@@ -34,12 +34,12 @@ def requested_range(request: Request, kind: str) -> tuple[int, int]:
     age = min(request.number(f"{kind}_age", 0, SECONDS_MAX), AGE_S_MAX)
     if age == 0:
         return 0, 1
-    step = min(request.number(f"{kind}_incr", SAMPLE_S, SECONDS_MAX), age)
-    return age // SAMPLE_S, max(1, step // SAMPLE_S)
+    step = min(request.number(f"{kind}_incr", SAMPLE_INTERVAL_S, SECONDS_MAX), age)
+    return age // SAMPLE_INTERVAL_S, max(1, step // SAMPLE_INTERVAL_S)
 
 
-def details(
-    values: list[int], at_ms: int, intervals: int, step: int, interval_s: int = SAMPLE_S
+def rate_details(
+    values: list[int], at_ms: int, intervals: int, step: int, interval_s: int = SAMPLE_INTERVAL_S
 ) -> Item:
     """Return a `_details` object: the current rate and any requested samples, newest first."""
     found: Item = {"rate": (values[0] - values[1]) / interval_s}
@@ -64,33 +64,34 @@ def stats(series: Item, names: tuple[str, ...], request: Request) -> Item:
     for name in names:
         values = _counter_samples(series, name)
         found[name] = values[0]
-        found[f"{name}_details"] = details(values, at_ms, intervals, step)
+        found[f"{name}_details"] = rate_details(values, at_ms, intervals, step)
     delivered = total_deliveries(series)
     found["deliver_get"] = delivered[0]
-    found["deliver_get_details"] = details(delivered, at_ms, intervals, step)
+    found["deliver_get_details"] = rate_details(delivered, at_ms, intervals, step)
     return found
 
 
 def total_deliveries(series: Item) -> list[int]:
     """Return the samples of `deliver_get`, the sum of all kinds of delivery."""
     return [
-        sum(each) for each in zip(*(_counter_samples(series, n) for n in DELIVERIES), strict=True)
+        sum(each)
+        for each in zip(*(_counter_samples(series, n) for n in DELIVERY_COUNTERS), strict=True)
     ]
 
 
-def lengths(series: Item, request: Request) -> Item:
+def queue_length_stats(series: Item, request: Request) -> Item:
     """Return `messages`, `messages_ready` and `messages_unacknowledged` with their `_details`."""
     intervals, step = requested_range(request, "lengths")
     at_ms = int(series["at_ms"])
     found: Item = {}
-    for name in LENGTHS:
+    for name in MESSAGE_COUNT_INDEXES:
         values = _counter_samples(series, name)
         found[name] = values[0]
-        found[f"{name}_details"] = details(values, at_ms, intervals, step)
+        found[f"{name}_details"] = rate_details(values, at_ms, intervals, step)
     return found
 
 
-def with_totals(sizes: Item, totals: list[Item]) -> Item:
+def add_message_totals(sizes: Item, totals: list[Item]) -> Item:
     """Add the message totals that have no time series to the queue lengths in `sizes`.
 
     `totals` holds the nodes' reports. A node running an older version may omit some totals.
@@ -120,7 +121,7 @@ async def add_samples(api: Api, request: Request, queue: Item, vhost: str, name:
         series = await api.run("queue_samples", vhost=vhost, name=name, samples=count)
     except ApiError as error:
         # The queue's leader has just failed. Return the queue without samples.
-        if error.status == UNAVAILABLE:
+        if error.status == HTTP_UNAVAILABLE:
             return
         raise
     if "message_stats" in queue:
@@ -129,7 +130,7 @@ async def add_samples(api: Api, request: Request, queue: Item, vhost: str, name:
         names = tuple(each for each in known if f"{each}_details" in known)
         counts = stats(series, tuple(each for each in names if each != "deliver_get"), request)
         known.update({each: counts[each] for each in counts if each.endswith("_details")})
-    sizes = lengths(series, request)
+    sizes = queue_length_stats(series, request)
     queue.update({each: sizes[each] for each in sizes if each.endswith("_details")})
 
 
@@ -150,7 +151,9 @@ def use_minute_samples(request: Request, minutes: Item, counters: Item, kind: st
     for name in minutes:
         known = counters.get(f"{name}_details")
         if known is not None:
-            per_minute = details(_counter_samples(minutes, name), at_ms, intervals, step, MINUTE_S)
+            per_minute = rate_details(
+                _counter_samples(minutes, name), at_ms, intervals, step, MINUTE_S
+            )
             known.update({each: per_minute[each] for each in per_minute if each != "rate"})
 
 

@@ -41,9 +41,9 @@ HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosnif
 # Frequent requests that change no definitions, and are left out of the audit log.
 UNAUDITED_ACTIONS: Final = ("get", "publish", "settle")
 # The path of the form login, whose credentials are in the body.
-LOGIN: Final = ["login"]
+LOGIN_PATH: Final = ["login"]
 # The unauthenticated health probes, served on every HTTP listener.
-PROBES: Final = {f"/health/{name}": name for name in (nodes.LIVE, nodes.READY)}
+PROBES: Final = {f"/health/{name}": name for name in (nodes.LIVENESS_PROBE, nodes.READINESS_PROBE)}
 
 logger = logging.getLogger("amqbroker")
 # The logger for aiohttp, so that its messages use the broker's log format.
@@ -146,7 +146,7 @@ class HttpServer:
             # A node that is still joining does not know the cluster's users yet.
             raise ApiError(503, "starting", f"{STARTING}: try again", Retry_After="1")
         host = (request.remote or "").partition("%")[0]
-        if parts == LOGIN and method == POST:
+        if parts == LOGIN_PATH and method == POST:
             form = await read_body(request, is_login=True)
             await self._authenticator.authenticate(
                 authorization_from_form(form), host, is_web_ui=True
@@ -270,7 +270,7 @@ def _allow_header(allowed: list[str]) -> str:
 
 def error_response(error: ApiError, *, is_web_ui: bool = False) -> Response:
     """Convert an error into a response. The web UI gets the error's clearer explanation."""
-    reason = error.plain if is_web_ui else error.reason
+    reason = error.plain_explanation if is_web_ui else error.reason
     document = error.document or {"error": error.error, "reason": reason}
     return Response(document, error.status, error.headers)
 

@@ -15,9 +15,11 @@ from typing import Any, Final, final
 
 from aiohttp import web
 
+from amqbroker.server.linger import send_eof
+
 CONNECTIONS_MAX: Final = 512
 # The maximum number of refused connections kept open so that their clients can read the 503.
-REFUSED_MAX: Final = 512
+REFUSED_CONNECTIONS_MAX: Final = 512
 # How long a refused connection stays open.
 REFUSED_LINGER_S: Final = 1.0
 BUSY_RESPONSE: Final = (
@@ -153,7 +155,7 @@ class RefusedConnection(asyncio.Protocol):
         """Give the client a short time to send its request."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
-        if len(self._refused_connections) >= REFUSED_MAX:
+        if len(self._refused_connections) >= REFUSED_CONNECTIONS_MAX:
             transport.abort()
             return
         self._refused_connections.add(self)

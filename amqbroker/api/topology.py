@@ -176,7 +176,7 @@ async def bindings_of_queue(api: Api, request: Request) -> Response:
     return Response(await render_list(api.pacer, found, request))
 
 
-async def bindings_from(api: Api, request: Request) -> Response:
+async def bindings_from_exchange(api: Api, request: Request) -> Response:
     """List the bindings whose source is this exchange."""
     return Response(
         await render_list(
@@ -187,7 +187,7 @@ async def bindings_from(api: Api, request: Request) -> Response:
     )
 
 
-async def bindings_to(api: Api, request: Request) -> Response:
+async def bindings_to_exchange(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this exchange."""
     name = _existing_exchange(api, request)
     found = await _matching_bindings(api, request, destination=name, destination_type="exchange")
@@ -215,7 +215,7 @@ def _binding_endpoints(api: Api, request: Request) -> dict[str, str]:
     return {"source": source, "destination": destination, "destination_type": kind}
 
 
-async def bindings_between(api: Api, request: Request) -> Response:
+async def bindings_between_endpoints(api: Api, request: Request) -> Response:
     """List the bindings between an exchange and a destination."""
     return Response(
         await render_list(

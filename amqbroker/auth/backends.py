@@ -70,7 +70,7 @@ class InternalAuthenticator(Authenticator):
         return self._users.get(credentials.user) is not None
 
     def cached_user(self, credentials: Credentials) -> User | None:
-        if self._users.recall(credentials.user, credentials.password):
+        if self._users.matches_cached_password(credentials.user, credentials.password):
             return self._users.get(credentials.user)
         return None
 
@@ -79,9 +79,9 @@ class InternalAuthenticator(Authenticator):
         return PasswordCheck(connection_id, stored, credentials.password)
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
-        if check.stored is None:
+        if check.stored_hash is None:
             return None
-        self._users.remember(credentials.user, check.stored, credentials.password)
+        self._users.cache_password(credentials.user, check.stored_hash, credentials.password)
         return self._users.get(credentials.user)
 
     def find_user(self, name: str) -> User | None:
@@ -97,7 +97,7 @@ class Authenticators:
         # The back ends by name, in order of precedence.
         self._backends: dict[str, Authenticator] = {INTERNAL: self._internal_backend}
         # Password checks of AMQP clients that the I/O layer has not started yet.
-        self.pending = LoginQueue()
+        self.pending_checks = LoginQueue()
 
     def add(self, source: str, backend: Authenticator) -> None:
         """Register a back end with the lowest precedence so far.

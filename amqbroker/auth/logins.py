@@ -37,7 +37,7 @@ class PasswordCheck:
         request: Callable[[], Awaitable[User | None]] | None = None,
     ) -> None:
         self.connection_id = connection_id
-        self.stored = stored
+        self.stored_hash = stored
         self.password = password
         self.request = request
         self.user: User | None = None

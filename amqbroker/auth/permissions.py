@@ -95,7 +95,7 @@ class TopicPermission:
         return self.read.matches(key)
 
 
-def checked_name(kind: str, name: str) -> str:
+def permission_resource_name(kind: str, name: str) -> str:
     """Return the resource name that permission patterns are matched against.
 
     This is `name` itself, except that the default exchange is matched as `amq.default`.
@@ -103,15 +103,18 @@ def checked_name(kind: str, name: str) -> str:
     return DEFAULT_EXCHANGE if kind == EXCHANGE and not name else name
 
 
-def refused(permission: str, kind: str, name: str, vhost: str, user: str) -> ChannelException:
+def permission_error(
+    permission: str, kind: str, name: str, vhost: str, user: str
+) -> ChannelException:
     """Return the 403 error for refused access to a queue or an exchange."""
     return access_refused(
-        f"{permission} access to {kind} '{checked_name(kind, name)}' in vhost '{vhost}' "
+        f"{permission} access to {kind} '{permission_resource_name(kind, name)}' "
+        f"in vhost '{vhost}' "
         f"refused for user '{user}'"
     )
 
 
-def topic_refused(
+def topic_permission_error(
     permission: str, key: str, exchange: str, vhost: str, user: str
 ) -> ChannelException:
     """Return the 403 error for a refused routing key or binding key."""

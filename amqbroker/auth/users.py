@@ -1,9 +1,9 @@
 """Users with their password hashes, tags and permissions, and the store of internal users.
 
-Verifying a password is slow, so successful logins are cached. After a verification, `remember`
-keeps a fast digest of the password in memory, and `recall` compares later attempts with that
-digest. When a thousand clients reconnect after a network failure, each login then takes
-microseconds. Changing the password discards the digest.
+Verifying a password is slow, so successful logins are cached. After a verification,
+`cache_password` keeps a fast digest of the password in memory, and `matches_cached_password`
+compares later attempts with that digest. When a thousand clients reconnect after a network failure,
+each login then takes microseconds. Changing the password discards the digest.
 
 Source: RabbitMQ's `rabbit_access_control` and `rabbit_auth_backend_internal`.
 """
@@ -20,9 +20,9 @@ from typing import Final, final
 from amqbroker.auth.permissions import (
     Permissions,
     TopicPermission,
-    checked_name,
-    refused,
-    topic_refused,
+    permission_error,
+    permission_resource_name,
+    topic_permission_error,
 )
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.config.hashes import check_hash
@@ -108,15 +108,17 @@ class User:
         """Return whether the user may open the virtual host."""
         return vhost in self.permissions
 
-    def may(self, permission: str, kind: str, name: str, vhost: str) -> bool:
+    def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
         """Return whether the user has CONFIGURE, WRITE or READ access to a queue or an exchange."""
         permissions = self.permissions.get(vhost)
-        return permissions is not None and permissions.allow(permission, checked_name(kind, name))
+        return permissions is not None and permissions.allow(
+            permission, permission_resource_name(kind, name)
+        )
 
     def check(self, permission: str, kind: str, name: str, vhost: str) -> None:
         """Raise 403 unless the user has this permission on the queue or exchange."""
-        if not self.may(permission, kind, name, vhost):
-            raise refused(permission, kind, name, vhost, self.name)
+        if not self.has_permission(permission, kind, name, vhost):
+            raise permission_error(permission, kind, name, vhost, self.name)
 
     def check_topic(self, permission: str, exchange: str, key: str, vhost: str) -> None:
         """Raise 403 unless the user may WRITE this routing key or READ this binding key."""
@@ -125,15 +127,15 @@ class User:
             return
         allowed = exchanges.get(exchange)
         if allowed is not None and not allowed.allow(permission, key):
-            raise topic_refused(permission, key, exchange, vhost, self.name)
+            raise topic_permission_error(permission, key, exchange, vhost, self.name)
 
-    def recall(self, password: bytes) -> bool:
+    def matches_cached_password(self, password: bytes) -> bool:
         """Return whether the password matches the cached digest of an earlier login."""
         return self._password_digest != b"" and hmac.compare_digest(
             self._password_digest, self._digest_of(password)
         )
 
-    def remember(self, password: bytes) -> None:
+    def cache_password(self, password: bytes) -> None:
         """Cache a digest of a password that has been verified."""
         self._password_digest = self._digest_of(password)
 
@@ -167,16 +169,16 @@ class UserStore:
         user = self.users.get(name)
         return None if user is None else user.password_hash
 
-    def recall(self, name: str, password: bytes) -> bool:
+    def matches_cached_password(self, name: str, password: bytes) -> bool:
         """Return whether the user has already logged in with this password."""
         user = self.users.get(name)
-        return user is not None and user.recall(password)
+        return user is not None and user.matches_cached_password(password)
 
-    def remember(self, name: str, verified_hash: str, password: bytes) -> None:
+    def cache_password(self, name: str, verified_hash: str, password: bytes) -> None:
         """Cache a verified password, unless the user's hash changed during the verification."""
         user = self.users.get(name)
         if user is not None and user.password_hash == verified_hash:
-            user.remember(password)
+            user.cache_password(password)
 
     def may_connect_from(self, name: str, host: str) -> bool:
         """Return whether the user may log in from `host`. Some users are restricted to loopback."""

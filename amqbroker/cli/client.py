@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar, final
 import click
 
 from amqbroker.cli.common import configured_data_dir, fail, find_data_dir
-from amqbroker.redaction import SECRETS, text_without_secrets
+from amqbroker.redaction import SECRET_FIELDS, text_without_secrets
 
 EXIT_USAGE: Final = 64
 EXIT_DATA: Final = 65
@@ -85,7 +85,7 @@ class BrokerError(Exception):
         self.code = code
         self.exit_code = exit_code
         self.text = text
-        self.plain = plain or text
+        self.plain_explanation = plain or text
 
 
 class BrokerCommand(click.Command):
@@ -106,7 +106,10 @@ class BrokerCommand(click.Command):
             try:
                 return super().invoke(ctx)
             except BrokerError as error:
-                fail(error.exit_code, *(line for line in error.plain.splitlines() if line))
+                fail(
+                    error.exit_code,
+                    *(line for line in error.plain_explanation.splitlines() if line),
+                )
 
 
 @contextmanager
@@ -122,7 +125,9 @@ def usage_errors() -> Iterator[None]:
 def usage_error_text(error: click.UsageError) -> str:
     """Return a usage error's message with passwords redacted, for terminals and logs."""
     parameters = () if error.ctx is None else error.ctx.command.params
-    if "unexpected extra" in error.message and any(each.name in SECRETS for each in parameters):
+    if "unexpected extra" in error.message and any(
+        each.name in SECRET_FIELDS for each in parameters
+    ):
         return "Too many arguments: a password with spaces needs quotes."
     return text_without_secrets(error.format_message())
 
@@ -217,7 +222,7 @@ def request_rows(command: str, **arguments: object) -> tuple[list[str], list[Row
     return (columns if isinstance(columns, list) else []), rows
 
 
-def request_long(command: str, cancel_by: str = "", **arguments: object) -> Response:
+def request_long_running(command: str, cancel_by: str = "", **arguments: object) -> Response:
     """Send a long-running command, with no default timeout. Raises BrokerError.
 
     On Ctrl-C, the command `cancel_by` is sent over a second connection.

@@ -10,7 +10,13 @@ from pathlib import Path
 
 import click
 
-from amqbroker.cli.client import BrokerCommand, Response, broker_options, request, request_long
+from amqbroker.cli.client import (
+    BrokerCommand,
+    Response,
+    broker_options,
+    request,
+    request_long_running,
+)
 from amqbroker.cli.common import format_count, format_size
 from amqbroker.cli.health import request_healthy
 from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
@@ -46,7 +52,7 @@ def backup(destination: str) -> None:
     space. To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
     """
     absolute = Path(destination).absolute()
-    result = request_long("backup", cancel_by="cancel-backup", destination=str(absolute))
+    result = request_long_running("backup", cancel_by="cancel-backup", destination=str(absolute))
     if wants_json():
         click.echo(json.dumps(result))
         return

@@ -9,14 +9,14 @@ from amqbroker.errors import DiskError
 
 # A broker that started at most this many seconds before the wait began is assumed to be the broker
 # that the command is waiting for.
-RECENT_S: Final = 5.0
+RECENT_START_S: Final = 5.0
 # The interval between probes of the data directory's lock. Probes must be rare, because a broker
 # that tries to acquire the lock during a probe fails to start.
 POLL_INTERVAL_S: Final = 2.0
 
 
 @final
-class FailedStart:
+class FailedStartDetector:
     """Detects a failed broker start by watching the data directory's lock file.
 
     A broker writes the file at startup and holds the lock until it exits. `began` is the wall-clock
@@ -25,7 +25,7 @@ class FailedStart:
 
     def __init__(self, directory: Path, began: float) -> None:
         self._directory = directory
-        self._earliest_start_at = began - RECENT_S
+        self._earliest_start_at = began - RECENT_START_S
         self._next_probe_at = began + POLL_INTERVAL_S
         # The lock file's modification time, if the previous probe found the lock released.
         self._released_lock_mtime: float | None = None

@@ -325,7 +325,7 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
             last=segment.last,
             counted_bytes=segment.valid_bytes,
             messages=segment.live,
-            readable=segment.readable,
+            readable=segment.readable_count,
             settled=segment.settled,
         )
     queues = _queue_totals(report)

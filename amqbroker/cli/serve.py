@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
-from amqbroker import __version__, build, interpreted_warning
+from amqbroker import __version__, build, not_compiled_warning
 from amqbroker.cli.common import (
     EXIT_FAILED,
     EXIT_USAGE,
@@ -103,7 +103,7 @@ class _MainGroup(SectionedGroup):
 def _show_version(context: click.Context, _option: click.Parameter, requested: bool) -> None:
     if requested:
         click.echo(f"amqbroker {__version__} ({build()})")
-        if reason := interpreted_warning():
+        if reason := not_compiled_warning():
             click.echo(reason)
         context.exit()
 

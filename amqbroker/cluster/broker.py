@@ -11,17 +11,17 @@ from amqbroker.cluster.definitions.log import Change, Definitions
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core import definitions
 from amqbroker.core.apply_config import bootstrap_cluster
-from amqbroker.core.apply_definitions import ORDER, apply_definition, is_shared
+from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.placement import REMOTE_LEADER, read_placement
 from amqbroker.wire.tables import decode_table
 
 # The encoded name of the placement field in a queue definition.
-PLACEMENT_FIELD: Final = b"\x07mirrors"
+ENCODED_PLACEMENT_FIELD: Final = b"\x07mirrors"
 # A queue id is the controller's epoch shifted left by this many bits, plus a counter. Two
 # controllers therefore never assign the same id.
-EPOCH_BITS: Final = 32
+QUEUE_ID_EPOCH_SHIFT: Final = 32
 
 
 @final
@@ -47,7 +47,7 @@ class BrokerDefinitions(Definitions):
         for change in changes:
             apply_definition(self._broker, change.key, change.value, change.is_transient)
             if not self.is_committed:
-                journal.note_changed(change.key)
+                journal.record_definition_change(change.key)
         journal.delays_definitions = False
         journal.replicates_definitions = was_replicating
         events.is_muted = False
@@ -55,7 +55,7 @@ class BrokerDefinitions(Definitions):
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
         snapshot = {change.key: change for change in changes}
-        current = {change.key: change for change in self.all()}
+        current = {change.key: change for change in self.snapshot()}
         removed = [
             Change(key, None, change.is_transient)
             for key, change in current.items()
@@ -79,15 +79,15 @@ class BrokerDefinitions(Definitions):
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
         """Stop mirroring from any queue leader that the pending `changes` will replace."""
-        mirrored = self.gateway.mirrored
+        mirrored = self.gateway.mirrored_queues
         if is_snapshot:
-            mirrored.forget_pending()
+            mirrored.forget_pending_terms()
         for change in changes:
             value = change.value
             if (
                 change.key[:1] == definitions.QUEUE_KIND
                 and value is not None
-                and PLACEMENT_FIELD in value
+                and ENCODED_PLACEMENT_FIELD in value
             ):
                 table = dict(decode_table(value, 0))
                 placement = read_placement("", table["mirrors"])
@@ -96,7 +96,7 @@ class BrokerDefinitions(Definitions):
                 if placement is not None:
                     mirrored.note_pending_term(queue_id, placement.term)
 
-    def all(self) -> list[Change]:
+    def snapshot(self) -> list[Change]:
         """Return all definitions, durable and transient."""
         found = [
             Change(key, value, False)
@@ -144,7 +144,7 @@ class BrokerHost(ClusterHost):
         self._broker.journal.definitions_to_replicate = []
 
     def changes_abandoned(self, first: i64) -> None:
-        self.gateway.uncommitted.abandon(first)
+        self.gateway.uncommitted_changes.abandon(first)
 
     def member_left(self, member_id: str) -> None:
         """Delete the transient queues that the departed member led."""
@@ -180,7 +180,7 @@ class BrokerHost(ClusterHost):
                     line.mark_all_redelivered()
 
     def confirmed_up_to(self) -> i64:
-        return self.gateway.led.confirmed_up_to()
+        return self.gateway.queue_leaders.confirmed_up_to()
 
     def resend_requests(self) -> None:
         """Resend all unanswered requests to the new controller.
@@ -202,7 +202,7 @@ class BrokerHost(ClusterHost):
 
     def became_controller(self, epoch: int) -> None:
         """Take over placement decisions, and start a range of queue ids unique to this epoch."""
-        self._broker.next_queue_id = epoch << EPOCH_BITS
+        self._broker.next_queue_id = epoch << QUEUE_ID_EPOCH_SHIFT
         self.gateway.placements.became_controller()
         self.gateway.handovers.became_controller()
 
@@ -210,7 +210,7 @@ class BrokerHost(ClusterHost):
         self.gateway.link_established(member_id)
         self.gateway.retry_waiting()
 
-    def retry_waiting(self) -> None:
+    def retry_waiting_commands(self) -> None:
         self.gateway.retry_waiting()
 
     def set_wall_time(self, wall_s: float) -> None:
@@ -221,7 +221,7 @@ class BrokerHost(ClusterHost):
 
 
 def _dependency_order(change: Change) -> int:
-    return ORDER.index(change.key[:1])
+    return KINDS_IN_DEPENDENCY_ORDER.index(change.key[:1])
 
 
 def _transient_definitions(vhost: VirtualHost) -> list[Change]:

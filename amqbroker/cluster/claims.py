@@ -34,7 +34,7 @@ from amqbroker.sessions.remote_sessions import supports_claims, term_of
 
 # The first release that accepts claims (reports of a client's unsettled messages) for unreplicated
 # queues.
-RESERVATIONS_SINCE: Final = 4
+RESERVATIONS_MIN_RELEASE: Final = 4
 
 
 @final
@@ -63,9 +63,11 @@ class Claims:
         """
         if queue.placement is not None:
             return True
-        return supports_claims(queue) and not self._nodes.unsupported_reason(RESERVATIONS_SINCE)
+        return supports_claims(queue) and not self._nodes.unsupported_reason(
+            RESERVATIONS_MIN_RELEASE
+        )
 
-    def claim(self, claims: list[Claim]) -> None:
+    def send_claims(self, claims: list[Claim]) -> None:
         """Send claims to the current leaders of their queues."""
         nodes, own_id = self._nodes, self._nodes.own_id
         # If a message was requeued and delivered again, its earlier settlement is obsolete.
@@ -87,7 +89,7 @@ class Claims:
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
             nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
-    def announce_complete(self, version: Version, *, is_awaited: bool) -> None:
+    def announce_claims_complete(self, version: Version, *, is_awaited: bool) -> None:
         """Resend outstanding settlements, then notify all peers that this node has sent all its
         claims for definitions version `version`.
 
@@ -116,7 +118,7 @@ class Claims:
                 link.send(protocol.CLAIMS_COMPLETE, data)
             else:
                 link.send_later(protocol.CLAIMS_COMPLETE, data)
-        self._new_leader.applied(version)
+        self._new_leader.record_applied_version(version)
         self._new_leader.serve_ready_queues()
 
     def link_lost(self, node: str) -> None:
@@ -193,7 +195,7 @@ class Claims:
         self._unacked_settlements[node] = remaining
         self._ignored_settlements[queue_id] = (int(placement.term), ignored)
 
-    def hold(self, settlement: Settlement) -> None:
+    def hold_settlement(self, settlement: Settlement) -> None:
         """Hold a settlement until the next leader of its queue is known."""
         settlement.position = POSITION_MAX
         self._unacked_settlements.setdefault(self._nodes.own_id, deque()).append(settlement)
@@ -230,13 +232,13 @@ class Claims:
             return
         leader, placement = queue.leader, queue.placement
         if leader == self._nodes.own_id:
-            if queue.role != REMOTE_LEADER or queue.id in self._new_leader.starting:
+            if queue.role != REMOTE_LEADER or queue.id in self._new_leader.takeovers:
                 self._new_leader.settle(leader, settlement)
             else:
-                self.hold(settlement)
+                self.hold_settlement(settlement)
             return
         if placement is not None and placement.term < settlement.term:
-            self.hold(settlement)
+            self.hold_settlement(settlement)
             return
         settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:

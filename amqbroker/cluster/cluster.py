@@ -42,7 +42,7 @@ REMOVED_MESSAGE: Final = (
 # A clock offset larger than this is logged as a warning.
 CLOCK_WARNING_S: Final = 5.0
 # The first release that answers TIME_REQUEST.
-TIME_REQUESTS_SINCE: Final = 4
+TIME_REQUESTS_MIN_RELEASE: Final = 4
 # The membership message types whose values are greater than DELETE_REQUEST. `Cluster` handles these
 # types and all types below DELETE_REQUEST.
 MEMBERSHIP_KINDS: Final = (
@@ -72,11 +72,11 @@ class Cluster:
         self.version = __version__
         self.commits = CommitProtocol(nodes, log, journal, host)
         # The reason why this node was refused by the cluster, or an empty string.
-        self.refusal = ""
+        self.refusal_reason = ""
         # The reasons for which this node has refused peers, by peer id.
         self._refusal_reasons: dict[str, str] = {}
         # Whether this node has just founded the cluster from its own data.
-        self.has_founded = False
+        self.has_founded_cluster = False
         self._definitions = definitions
         self._journal = journal
         self._host = host
@@ -86,11 +86,11 @@ class Cluster:
 
     def is_empty(self) -> bool:
         """Return whether this node has no definitions."""
-        return not self._definitions.all()
+        return not self._definitions.snapshot()
 
     # The membership register.
 
-    def register_read(self, register: Register, now: float) -> None:
+    def on_register_read(self, register: Register, now: float) -> None:
         """Process the membership register that was just read from the coordinator (ZooKeeper)."""
         before = self.election.register
         self.election.on_register_read(register, now)
@@ -111,7 +111,7 @@ class Cluster:
         if (
             before is not None
             and before.cluster_id == register.cluster_id
-            and before.count < register.count
+            and before.write_count < register.write_count
         ):
             self.election.update_register(register, now)
             self._apply_register(before)
@@ -122,7 +122,7 @@ class Cluster:
         """
         register = self.election.register
         assert register is not None
-        if before is None or before.count < register.count:
+        if before is None or before.write_count < register.write_count:
             self._definitions.write_local_record(REGISTER_RECORD, register.encode())
             for link in self.links.values():
                 self._send_register(link)
@@ -140,11 +140,11 @@ class Cluster:
             self._host.membership_interrupted()
         if before is None or (
             before.members.keys() != register.members.keys()
-            or before.absent.keys() != register.absent.keys()
+            or before.absent_members.keys() != register.absent_members.keys()
         ):
             self._host.members_changed()
         if self.election.is_forgotten():
-            self.refusal = REMOVED_MESSAGE
+            self.refusal_reason = REMOVED_MESSAGE
         self.commits.commit()
 
     def _change_controller(self, register: Register) -> None:
@@ -155,7 +155,7 @@ class Cluster:
             return
         is_alone = not register.members.keys() - {self.own_id}
         if self.commits.become_controller(register.epoch, is_alone=is_alone):
-            self.has_founded = True
+            self.has_founded_cluster = True
         text = f"this node is the controller of the cluster (epoch {register.epoch})"
         self._host.log(20, text)
         for member_id in self.links:
@@ -167,7 +167,7 @@ class Cluster:
     def addresses(self) -> dict[str, str]:
         """Return the addresses of the other members, by id."""
         register = self.election.register
-        if register is None or self.refusal:
+        if register is None or self.refusal_reason:
             return {}
         return {
             member.id: member.address
@@ -242,7 +242,7 @@ class Cluster:
         if kind == protocol.HELLO:
             self._on_hello(link, unpacker, now)
         elif kind == protocol.REFUSED:
-            self.refusal = unpacker.text()
+            self.refusal_reason = unpacker.text()
         elif not link.handshake_done:
             return
         elif kind == protocol.CHANGE:
@@ -271,7 +271,7 @@ class Cluster:
         link = self.links.get(member_id)
         if link is None:
             return
-        me = self.election.me
+        me = self.election.own_member
         packer = Packer()
         packer.number(PROTOCOL)
         packer.text(self.version)
@@ -281,8 +281,8 @@ class Cluster:
         packer.number(self.election.incarnation)
         packer.number(int(self._host.wall_time() * 1000))
         packer.number(self.nodes.epoch)
-        self.commits.stored.pack(packer)
-        self.commits.log.applied.pack(packer)
+        self.commits.stored_version.pack(packer)
+        self.commits.log.applied_version.pack(packer)
         # Older releases ignore the remaining fields.
         packer.number(0 if self.commits.log.known_version().is_same(NONE) else 1)
         for former in self.election.former_ids:
@@ -329,7 +329,7 @@ class Cluster:
         if self._refusal_reasons.pop(link.id, ""):
             self.election.record_contact(link.id, now)
         if epoch > self.nodes.epoch:
-            self.election.request_read()
+            self.election.request_register_read()
         neighbour = self.election.neighbour(Member(link.id, name, address, 0), now)
         neighbour.member = Member(link.id, name, address, 0)
         has_restarted = neighbour.incarnation not in (0, incarnation)
@@ -355,7 +355,7 @@ class Cluster:
         if is_new_link:
             self._host.link_established(link.id)
         else:
-            self._host.retry_waiting()
+            self._host.retry_waiting_commands()
 
     def _refusal_reason(self, node: str, cluster_id: str, name: str, address: str) -> str:
         """Return why a peer may not join the cluster, or an empty string if it may."""
@@ -380,7 +380,7 @@ class Cluster:
         release = release_of(version)
         if not self.nodes.is_controller or release >= release_of(self.version):
             return ""
-        unsupported = self.commits.log.first_unsupported(release)
+        unsupported = self.commits.log.describe_first_unsupported(release)
         if not unsupported:
             return ""
         return (
@@ -406,7 +406,7 @@ class Cluster:
         clock is then left unchanged until a TIME_REQUEST measures the offset.
         """
         offset_s = wall_s - self._host.wall_time()
-        supports_time_requests = release_of(version) >= TIME_REQUESTS_SINCE
+        supports_time_requests = release_of(version) >= TIME_REQUESTS_MIN_RELEASE
         if supports_time_requests:
             self._clock_comparison.restart()
         if not supports_time_requests or not -FAILURE_TIMEOUT_S <= offset_s <= 0:
@@ -422,7 +422,7 @@ class Cluster:
 
     def _request_time(self) -> None:
         link = self.nodes.link_to(self.nodes.followed_controller)
-        if link is not None and self._clock_comparison.is_due():
+        if link is not None and self._clock_comparison.is_request_due():
             link.send(
                 protocol.TIME_REQUEST,
                 pack_integers(self._clock_comparison.start_request(self._host.wall_time())),
@@ -477,7 +477,7 @@ class Cluster:
         for link in self.links.values():
             if link.is_socket_full:
                 continue
-            if link.is_due() or now - link.sent_at >= HEARTBEAT_S:
+            if link.is_packet_due() or now - link.last_sent_at >= HEARTBEAT_S:
                 has_content = has_content or link.writer.size() > 0
                 packets.append((link.id, link.take_packet(position, now)))
         if has_content or self._journal.awaits_turn:

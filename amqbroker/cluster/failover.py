@@ -87,7 +87,7 @@ class Failover:
             if led is not None:
                 self._stop_leading(queue)
             for settlement in self._new_leader.abandon(queue.id, placement.term):
-                self._claims.hold(settlement)
+                self._claims.hold_settlement(settlement)
             if self.is_leader(placement) and not self._mirrored_queues.has_lost_replica(queue):
                 self._queue_leaders.lead(queue, placement)
                 is_forced = self._nodes.own_id not in before.in_sync
@@ -109,8 +109,10 @@ class Failover:
         moved, self._queues_in_new_term = self._queues_in_new_term, {}
         if moved:
             self._forwarding.leaders_changed(moved)
-            self._claims.claim(leader_changes.collect_claims(self._broker, moved, is_failover=True))
-        self._claims.announce_complete(version, is_awaited=bool(moved))
+            self._claims.send_claims(
+                leader_changes.collect_claims(self._broker, moved, is_failover=True)
+            )
+        self._claims.announce_claims_complete(version, is_awaited=bool(moved))
 
     def link_established(self, node: str) -> None:
         """Report local clients' consumers and unsettled messages to `node` again, after the link to
@@ -122,7 +124,7 @@ class Failover:
             if queue.leader == node and self._claims.leader_accepts_claims(queue)
         }
         if queues:
-            self._claims.claim(
+            self._claims.send_claims(
                 leader_changes.collect_claims(self._broker, queues, is_failover=False)
             )
 
@@ -233,7 +235,7 @@ class Failover:
         found = [
             entry
             for holder in self._broker.holders()
-            for entry in holder.held()
+            for entry in holder.held_entries()
             if entry.line.queue is queue
         ]
         found.extend(

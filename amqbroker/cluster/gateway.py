@@ -36,7 +36,7 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.commit_checks import CHECKS_SINCE
+from amqbroker.sessions.commit_checks import COMMIT_CHECKS_RELEASE
 
 
 @final
@@ -74,30 +74,34 @@ class ClusterGateway(ClusterApi):
         self.placements = Placements(
             broker, nodes, cluster.commits, self.statuses, self.leader_counts
         )
-        self.numbers = PublishNumbers(broker.journal, numbers)
-        self.led = QueueLeaders(broker, nodes, self.placements, self.numbers)
-        self.mirrored = MirroredQueues(broker, nodes, self.placements, self.numbers, self.led)
-        self.forwarding = Forwarding(broker, nodes, self.led, self.numbers)
-        self.led.publishers = self.forwarding
+        self.publish_numbers = PublishNumbers(broker.journal, numbers)
+        self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
+        self.mirrored_queues = MirroredQueues(
+            broker, nodes, self.placements, self.publish_numbers, self.queue_leaders
+        )
+        self.forwarding = Forwarding(broker, nodes, self.queue_leaders, self.publish_numbers)
+        self.queue_leaders.replica_count_listener = self.forwarding
         self.sessions = RemoteSessions(broker, nodes)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
-        self.uncommitted = UncommittedChanges(broker, self.sessions)
-        self.new_leader = NewLeader(broker, nodes, self.led, self.forwarding, self.sessions)
+        self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
+        self.new_leader = NewLeader(
+            broker, nodes, self.queue_leaders, self.forwarding, self.sessions
+        )
         self.claims = Claims(broker, nodes, self.new_leader)
         self.failover = Failover(
             broker,
             nodes,
-            self.led,
-            self.mirrored,
+            self.queue_leaders,
+            self.mirrored_queues,
             self.forwarding,
             self.new_leader,
             self.claims,
         )
         self.handovers = Handovers(
-            broker, nodes, self.led, self.placements, self.leader_counts, self.failover
+            broker, nodes, self.queue_leaders, self.placements, self.leader_counts, self.failover
         )
-        self._reports = ReplicationReports(broker, nodes, self.led)
+        self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
         # Whether an administrator is draining this node. A draining node should lead no queues.
         self.is_draining = False
         # True while a snapshot of the definitions is being applied.
@@ -117,7 +121,7 @@ class ClusterGateway(ClusterApi):
         if kind == protocol.PUBLISH:
             self.forwarding.on_publish(node, body)
         elif kind == protocol.APPEND:
-            self.mirrored.on_append(node, body)
+            self.mirrored_queues.on_append(node, body)
         elif kind == protocol.SESSION_BYTES:
             self.sessions.on_session_bytes(node, body)
         elif kind == protocol.STATUS:
@@ -140,8 +144,8 @@ class ClusterGateway(ClusterApi):
             protocol.SESSION_END: self.sessions.on_session_end,
             protocol.SESSION_DELAY: self._on_session_delay,
             protocol.REVOKED: self.sessions.on_revoked,
-            protocol.CHECK_COMMIT: self.commit_checks.on_check,
-            protocol.COMMIT_CHECKED: self.commit_checks.on_checked,
+            protocol.CHECK_COMMIT: self.commit_checks.on_check_request,
+            protocol.COMMIT_CHECKED: self.commit_checks.on_check_reply,
             protocol.REPLY: self.sessions.on_reply,
             protocol.PUBLISH_REFUSED: self.forwarding.on_publish_refused,
             protocol.RESEND_REQUIRED: self.forwarding.on_resend_required,
@@ -152,15 +156,15 @@ class ClusterGateway(ClusterApi):
             protocol.SETTLEMENTS_IGNORED: self.claims.on_settlements_ignored,
             protocol.IN_SYNC: self.placements.on_in_sync,
             protocol.REPLICA_LOST: self.placements.on_replica_lost,
-            protocol.FOLLOW: self.mirrored.on_follow,
-            protocol.MIRROR_RANGES: self.led.on_mirror_ranges,
-            protocol.NOT_FOLLOWING: self.led.on_not_following,
-            protocol.PUBLISH_NUMBERS: self.mirrored.on_publish_numbers,
-            protocol.SETTLED: self.mirrored.on_settled,
-            protocol.DELIVERY_COUNT: self.mirrored.on_delivery_count,
-            protocol.CATCH_UP_LIMIT: self.mirrored.on_catch_up_limit,
-            protocol.DEDUPLICATION_IDS: self.mirrored.on_ids,
-            protocol.WITHDRAWN: self.mirrored.on_withdrawn,
+            protocol.FOLLOW: self.mirrored_queues.on_follow,
+            protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
+            protocol.NOT_FOLLOWING: self.queue_leaders.on_not_following,
+            protocol.PUBLISH_NUMBERS: self.mirrored_queues.on_publish_numbers,
+            protocol.SETTLED: self.mirrored_queues.on_settled,
+            protocol.DELIVERY_COUNT: self.mirrored_queues.on_delivery_count,
+            protocol.CATCH_UP_LIMIT: self.mirrored_queues.on_catch_up_limit,
+            protocol.DEDUPLICATION_IDS: self.mirrored_queues.on_deduplication_ids,
+            protocol.WITHDRAWN: self.mirrored_queues.on_withdrawn,
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
         }
@@ -200,17 +204,17 @@ class ClusterGateway(ClusterApi):
         """Return whether the change at `position` may be lost because this node is no longer the
         controller.
         """
-        return self.uncommitted.was_abandoned(position)
+        return self.uncommitted_changes.was_abandoned(position)
 
     def retry_waiting(self) -> None:
         """Retry all commands that are waiting for another node. Called when a node becomes
         reachable or leaves.
         """
-        remote_sessions.retry_waiting(self._broker)
+        remote_sessions.retry_waiting_commands(self._broker)
 
     # Queues.
 
-    def place(self, client_node: str, queue: Queue) -> None:
+    def assign_replicas(self, client_node: str, queue: Queue) -> None:
         """Choose the leader and replicas of a new queue. A transient queue is led by the declaring
         client's node.
         """
@@ -229,7 +233,7 @@ class ClusterGateway(ClusterApi):
         ):
             # The snapshot lists this node as in sync, but this node either lost the queue or never
             # received the queue's first messages.
-            self.mirrored.mark_replica_lost(queue)
+            self.mirrored_queues.mark_replica_lost(queue)
         if not queue.durable and queue.leader == self.node_id:
             # Delete a transient queue that has been orphaned. Either the queue belonged to this
             # node's previous process and no controller cleaned it up, or its owner disconnected
@@ -271,7 +275,7 @@ class ClusterGateway(ClusterApi):
     def rules_changed(self, queue: Queue) -> None:
         """Re-evaluate a queue's replication after a policy change."""
         self.placements.rules_changed(queue)
-        led = self.led.queues.get(queue.id)
+        led = self.queue_leaders.queues.get(queue.id)
         if led is not None:
             led.refresh()
 
@@ -283,7 +287,7 @@ class ClusterGateway(ClusterApi):
         """Delay this turn's replies until the queue's mirrors have stored everything sent to
         them.
         """
-        led = self.led.queues.get(queue.id)
+        led = self.queue_leaders.queues.get(queue.id)
         if led is not None:
             led.await_mirrors()
 
@@ -315,7 +319,9 @@ class ClusterGateway(ClusterApi):
         """
         return self.forwarding.is_buffer_full()
 
-    def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
+    def on_delivery_settled(
+        self, client_id: int, number: int, entry: QueueEntry, outcome: int
+    ) -> None:
         """Record a local client's settlement of a message from a queue with a remote leader."""
         self.claims.record_settlement(client_id, number, entry, outcome)
 
@@ -346,13 +352,13 @@ class ClusterGateway(ClusterApi):
         """Notify a client's node that these deliveries, all from one queue, have timed out."""
         self.sessions.revoke_entries(node, client_id, number, entries)
 
-    def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
+    def report_input_delay(self, node: str, client_id: int, delay_ms: int) -> None:
         """Notify a client's proxy on `node` how long the client's next command has been waiting on
         this node.
 
         `delay_ms` is 0 if no command is waiting.
         """
-        if not self.nodes.unsupported_reason(CHECKS_SINCE):
+        if not self.nodes.unsupported_reason(COMMIT_CHECKS_RELEASE):
             packer = Packer()
             packer.number(client_id)
             packer.number(delay_ms)
@@ -362,7 +368,9 @@ class ClusterGateway(ClusterApi):
         proxy = self.sessions.proxy(node, unpacker.number())
         delay_ms = unpacker.number()
         if proxy is not None:
-            proxy.pending.input_time = self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
+            proxy.pending_commands.next_command_arrived_at = (
+                self._broker.now - delay_ms / 1000 if delay_ms > 0 else 0.0
+            )
 
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester connected to `node`."""
@@ -417,43 +425,44 @@ class ClusterGateway(ClusterApi):
 
     def tick(self, now: float) -> None:
         """Run the periodic work of all components."""
-        if self._broker.awaiting_remote:
+        if self._broker.channels_awaiting_remote:
             # A peer may have closed a session without any other event that would trigger a retry.
             self.retry_waiting()
         if self.acked_position == POSITION_MAX:
             # Retry the commands that another node bounced back. If a command was bounced after the
             # last change was acknowledged, no further acknowledgement will trigger its retry.
-            remote_sessions.retry_bounced(self._broker)
-        if self._broker.awaiting_journal:
+            remote_sessions.retry_bounced_commands(self._broker)
+        if self._broker.channels_awaiting_journal:
             # A command is bounced back to its sender only at the next journal position, so that two
             # nodes cannot exchange it in a tight loop. Advance the position here in case nothing
             # else is written.
             self.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             self._position_advanced = True
-        self.mirrored.tick()
-        self.led.tick(now)
+        self.mirrored_queues.tick()
+        self.queue_leaders.tick(now)
         self.forwarding.tick(now)
         self.commit_checks.tick()
         self.capacity_checks.tick(now)
         self.deletions.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()
-        if self.new_leader.starting:
+        if self.new_leader.takeovers:
             self.new_leader.serve_ready_queues()
-        self.mirrored.report_lost_replicas()
+        self.mirrored_queues.report_lost_replicas()
         self.handovers.tick(now)
         self._reports.tick(now)
         if self.nodes.is_controller:
             self.placements.tick(now)
         self.statuses.broadcast(
-            is_draining=self.is_draining, under_replicated=len(self.led.under_replicated)
+            is_draining=self.is_draining,
+            under_replicated=len(self.queue_leaders.under_replicated_queues),
         )
 
     def end_turn(self) -> None:
         """Queue this turn's output for all peers."""
         self.sessions.end_turn()
-        self.led.end_turn()
+        self.queue_leaders.end_turn()
         self.cluster.end_turn(self._broker.now)
         # Lower `acked_position` now. Otherwise the local disk could store this turn, and release
         # its confirms, before the peers' acknowledgements are next checked.
@@ -465,7 +474,7 @@ class ClusterGateway(ClusterApi):
         before = self.acked_position
         self.acked_position = self._acked_up_to()
         if self.acked_position > before:
-            remote_sessions.retry_bounced(self._broker)
+            remote_sessions.retry_bounced_commands(self._broker)
         position_advanced, self._position_advanced = self._position_advanced, False
         return position_advanced or self.acked_position > before
 
@@ -473,18 +482,18 @@ class ClusterGateway(ClusterApi):
         """Return the journal position up to which all required acknowledgements from peers have
         arrived.
         """
-        position = min_position(POSITION_MAX, self.led.confirmed_up_to())
+        position = min_position(POSITION_MAX, self.queue_leaders.confirmed_up_to())
         position = min_position(position, self.forwarding.acked_up_to())
         position = min_position(position, self.deletions.completed_up_to())
         return min_position(position, self.cluster.commits.applied_up_to())
 
     def _process_acks(self) -> None:
-        self.led.check_stored()
+        self.queue_leaders.check_stored()
         self.forwarding.acknowledge(self.node_id, self.cluster.done_position())
         for each in self.nodes.links.values():
-            self.forwarding.acknowledge(each.id, each.peer_done)
+            self.forwarding.acknowledge(each.id, each.peer_done_position)
             self.forwarding.resume(each)
-            self.claims.acknowledge(each.id, each.peer_done)
+            self.claims.acknowledge(each.id, each.peer_done_position)
         controller = self.nodes.links.get(self.nodes.election.controller())
         self.deletions.drop_completed(controller, self.cluster.done_position())
 
@@ -507,8 +516,8 @@ class ClusterGateway(ClusterApi):
         """Notify all components that the link to `node` is lost."""
         self.forwarding.link_lost(node)
         self.commit_checks.link_lost(node)
-        self.led.link_lost(node)
-        self.mirrored.link_lost(node)
+        self.queue_leaders.link_lost(node)
+        self.mirrored_queues.link_lost(node)
         self.claims.link_lost(node)
         self.new_leader.link_changed(node)
         self.sessions.link_lost(node)

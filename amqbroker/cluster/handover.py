@@ -37,12 +37,12 @@ class Handover:
     an outdated placement.
     """
 
-    __slots__ = ("leader", "old_leader", "queue", "requested_at")
+    __slots__ = ("new_leader", "old_leader", "queue", "requested_at")
 
     def __init__(self, queue: Queue, old_leader: str, leader: str) -> None:
         self.queue = queue
         self.old_leader = old_leader
-        self.leader = leader
+        self.new_leader = leader
         self.requested_at = -RESEND_INTERVAL_S
 
 
@@ -98,7 +98,7 @@ class Handovers:
         loads = dict.fromkeys(self._nodes.members(), 0)
         queues: list[tuple[Queue, Placement]] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self._placements.latest(queue)
+            placement = self._placements.latest_placement(queue)
             if placement is not None and placement.leader in loads and not queue.deleted:
                 loads[placement.leader] += 1
                 queues.append((queue, placement))
@@ -122,7 +122,7 @@ class Handovers:
         """Start transferring a queue's leadership to node `leader`, which must have an in-sync
         replica.
         """
-        placement = self._placements.latest(queue)
+        placement = self._placements.latest_placement(queue)
         if placement is None or leader not in placement.in_sync or queue.id in self._handovers:
             return
         handover = Handover(queue, placement.leader, leader)
@@ -132,7 +132,7 @@ class Handovers:
     def _request_resignation(self, handover: Handover, now: float) -> None:
         """Ask the old leader to resign, unless it has already been replaced."""
         queue = handover.queue
-        placement = self._placements.latest(queue)
+        placement = self._placements.latest_placement(queue)
         if placement is None or placement.leader != handover.old_leader or queue.deleted:
             del self._handovers[queue.id]
             return
@@ -155,7 +155,7 @@ class Handovers:
 
     def _appoint_next_leader(self, node: str, queue_id: i64, version: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self._placements.latest(queue)
+        placement = None if queue is None else self._placements.latest_placement(queue)
         if queue is None or placement is None or placement.version != version:
             return
         incarnation_of = self._nodes.incarnation_of
@@ -163,13 +163,13 @@ class Handovers:
         if node != placement.leader or not eligible:
             return
         handover = self._handovers.pop(queue_id, None)
-        successor = "" if handover is None else handover.leader
+        successor = "" if handover is None else handover.new_leader
         if successor not in eligible:
-            loads = self._leader_counts.of(self._nodes.members())
+            loads = self._leader_counts.counts_for(self._nodes.members())
             successor = self._placements.next_leader(eligible, node, loads)
         self._placements.propose(
             queue,
-            placement.next(
+            placement.next_version(
                 placement.in_sync, placement.replicas, successor, incarnation_of(successor)
             ),
         )

@@ -63,7 +63,7 @@ def join(
     log = DefinitionLog.recover(broker_definitions, records)
     election = Election(identity.member, identity.incarnation, saved_register(records), broker.now)
     election.former_ids = former_ids(
-        broker_definitions, records, election.me, election.saved_register
+        broker_definitions, records, election.own_member, election.saved_register
     )
     cluster = Cluster(Nodes(election), broker_definitions, log, broker.journal, host)
     gateway = ClusterGateway(broker, cluster, numbers)

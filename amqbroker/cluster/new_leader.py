@@ -33,7 +33,7 @@ from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
-from amqbroker.sessions.ack_timeouts import watch_claim
+from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
@@ -43,7 +43,7 @@ from amqbroker.wire.tables import decode_table
 NO_TERM: Final = 1 << 62
 # Flags for the optional fields of a CLAIM message. Earlier releases know only HAS_CONSUMER.
 HAS_CONSUMER: Final = 1
-HAS_KEYS: Final = 2
+HAS_GROUP_KEYS: Final = 2
 
 
 @final
@@ -119,7 +119,8 @@ def send_settlements_ignored(link: Link, queue: Queue) -> None:
     """
     assert queue.placement is not None, queue.name
     link.send(
-        protocol.SETTLEMENTS_IGNORED, pack_integers(queue.id, link.seen, queue.placement.term)
+        protocol.SETTLEMENTS_IGNORED,
+        pack_integers(queue.id, link.seen_position, queue.placement.term),
     )
 
 
@@ -130,7 +131,7 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
         packer.number(number)
     consumer = claim.consumer
     has_keys = claim.queue.groups is not None
-    packer.number((0 if consumer is None else HAS_CONSUMER) + (HAS_KEYS if has_keys else 0))
+    packer.number((0 if consumer is None else HAS_CONSUMER) + (HAS_GROUP_KEYS if has_keys else 0))
     if consumer is not None:
         packer.text(consumer.tag)
         for number in (consumer.no_ack, consumer.exclusive, consumer.priority, consumer.prefetch):
@@ -154,11 +155,11 @@ class RemoteClaim:
         "arguments",
         "channel_number",
         "client_id",
-        "flags",
+        "consumer_settings",
+        "consumer_tag",
         "group_keys",
         "message_keys",
         "node",
-        "tag",
     )
 
     def __init__(self, node: str, unpacker: Unpacker) -> None:
@@ -168,14 +169,14 @@ class RemoteClaim:
         self.node = node
         self.client_id = unpacker.number()
         self.channel_number = unpacker.number()
-        self.tag: str | None = None
+        self.consumer_tag: str | None = None
         # The consumer's settings, in the order no_ack, exclusive, priority, prefetch.
-        self.flags: list[int] = []
+        self.consumer_settings: list[int] = []
         self.arguments: Table = {}
         parts = unpacker.number()
         if parts & HAS_CONSUMER:
-            self.tag = unpacker.text()
-            self.flags = [unpacker.number() for _ in range(4)]
+            self.consumer_tag = unpacker.text()
+            self.consumer_settings = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
         self.message_keys: list[tuple[int, int]] = []
         # The group keys of the claimed messages, if the queue has message groups.
@@ -183,7 +184,7 @@ class RemoteClaim:
         while unpacker.has_more():
             line_id = unpacker.number()
             self.message_keys.append((line_id, unpacker.number()))
-            if parts & HAS_KEYS:
+            if parts & HAS_GROUP_KEYS:
                 self.group_keys[self.message_keys[-1]] = unpacker.blob()
 
 
@@ -221,7 +222,7 @@ class NewLeader:
         self._queue_leaders = led
         self._forwarding = forwarding
         self._sessions = sessions
-        self.starting: dict[int, Takeover] = {}
+        self.takeovers: dict[int, Takeover] = {}
         # The definitions version up to which each peer has sent all claims on its current link.
         self._claimed_versions: dict[str, Version] = {}
         # The claims of remote clients, keyed by (queue id, term). The term is needed because a
@@ -242,15 +243,15 @@ class NewLeader:
                 replica.truncate_at_gap()
             replica.begin_term(term)
             replica.replicator = queue.replicator
-        self.starting[queue.id] = Takeover(queue, term, self._broker.now)
-        self._queue_leaders.queues[queue.id].is_starting = True
+        self.takeovers[queue.id] = Takeover(queue, term, self._broker.now)
+        self._queue_leaders.queues[queue.id].is_awaiting_claims = True
 
     def abandon(self, queue_id: i64, term: i64) -> list[Settlement]:
         """Abandon a takeover because a new term has begun or the queue is deleted (NO_TERM).
 
         Return the settlements to pass on to the next leader.
         """
-        self.starting.pop(queue_id, None)
+        self.takeovers.pop(queue_id, None)
         for own in self._local_claims.pop(queue_id, []):
             leader_changes.detach(own)
         for key in list(self._remote_claims):
@@ -277,7 +278,7 @@ class NewLeader:
         own_term = remote_sessions.term_of(queue)
         if term < own_term:
             return
-        if queue_id not in self.starting and queue.role != REMOTE_LEADER:
+        if queue_id not in self.takeovers and queue.role != REMOTE_LEADER:
             # The queue is already being served, so this claim follows a link reset.
             entries = self._reclaim(
                 queue, node, claim.client_id, claim.channel_number, claim.message_keys
@@ -287,7 +288,7 @@ class NewLeader:
                 queue.requeue([entry], True)
             queue.wake()
             return
-        if queue_id in self.starting or term > own_term:
+        if queue_id in self.takeovers or term > own_term:
             # Hold the claim until this node serves the queue. A claim that is not held here,
             # because this node has restarted or is handing the queue over, will be resent to the
             # next leader.
@@ -306,7 +307,7 @@ class NewLeader:
             return
         if queue.role == REMOTE_LEADER:
             placement = queue.placement
-            if queue.id in self.starting or placement is None or term > placement.term:
+            if queue.id in self.takeovers or placement is None or term > placement.term:
                 settlement.term = 0 if term == NO_TERM else term
                 self._settlements.setdefault(int(settlement.queue_id), []).append(settlement)
             else:
@@ -317,7 +318,7 @@ class NewLeader:
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
         key = settlement.message_key()
-        tag = None if channel is None else channel.claimed.pop(key, None)
+        tag = None if channel is None else channel.claimed_tags.pop(key, None)
         if channel is not None and tag is not None:
             entry = channel.unacked.take(tag)
             if entry is not None:
@@ -354,8 +355,8 @@ class NewLeader:
         """Cancel the consumer of a claim whose queue was deleted."""
         proxy = self._sessions.proxy(claim.node, claim.client_id)
         channel = None if proxy is None else proxy.channels.get(claim.channel_number)
-        if channel is not None and claim.tag is not None:
-            channel.client.cancels.notify(channel, claim.tag)
+        if channel is not None and claim.consumer_tag is not None:
+            channel.client.cancel_notifier.notify(channel, claim.consumer_tag)
 
     # Completing the takeover.
 
@@ -372,24 +373,26 @@ class NewLeader:
         """
         self._claimed_versions.pop(node, None)
 
-    def applied(self, version: Version) -> None:
+    def record_applied_version(self, version: Version) -> None:
         """Assign the just-applied definitions `version` to each takeover that has no version
         yet.
         """
-        for takeover in self.starting.values():
+        for takeover in self.takeovers.values():
             if takeover.version is None:
                 takeover.version = version
 
     def serve_ready_queues(self) -> None:
         """Start serving the queues for which all nodes have sent their claims."""
-        for takeover in list(self.starting.values()):
+        for takeover in list(self.takeovers.values()):
             if takeover.version is not None and self._has_all_claims(takeover, takeover.version):
                 self._serve(takeover)
 
     def _has_all_claims(self, takeover: Takeover, version: Version) -> bool:
         # With message groups or a single active consumer, only one worker may hold a message. Wait
         # longer for an unreachable node then, until it has closed its client connections.
-        is_exclusive = takeover.queue.groups is not None or takeover.queue.consumers.single_active
+        is_exclusive = (
+            takeover.queue.groups is not None or takeover.queue.consumers.is_single_active
+        )
         timeout_s = RESERVATION_TIMEOUT_S if is_exclusive else FAILURE_TIMEOUT_S
         for node in self._nodes.members():
             if node == self._nodes.own_id:
@@ -405,8 +408,8 @@ class NewLeader:
     def _serve(self, takeover: Takeover) -> None:
         queue = takeover.queue
         assert queue.role == REMOTE_LEADER, "the queue is already being served"
-        del self.starting[queue.id]
-        self._queue_leaders.queues[queue.id].is_starting = False
+        del self.takeovers[queue.id]
+        self._queue_leaders.queues[queue.id].is_awaiting_claims = False
         claims = self._remote_claims.pop((int(queue.id), int(takeover.term)), [])
         own = self._local_claims.pop(int(queue.id), [])
         # If one client requeued a message and another acked or rejected it, the requeue happened
@@ -430,7 +433,7 @@ class NewLeader:
             for index, entry in found.items():
                 entries[(int(line.id), index)] = entry
         queue.role = LEADER
-        self._queue_leaders.queues[queue.id].commit_inherited()
+        self._queue_leaders.queues[queue.id].hold_inherited_messages()
         for claim in own:
             leader_changes.restore_claim(claim, entries)
         for remote in claims:
@@ -450,7 +453,7 @@ class NewLeader:
         for claim in own:
             _revoke_ungranted(claim)
         self._forwarding.resend(self._nodes.own_id)
-        remote_sessions.retry_waiting(self._broker)
+        remote_sessions.retry_waiting_commands(self._broker)
 
     def _apply_remote_claim(
         self, queue: Queue, claim: RemoteClaim, entries: dict[tuple[int, int], QueueEntry]
@@ -461,22 +464,22 @@ class NewLeader:
         if channel is None:
             return
         consumer: ChannelConsumer | None = None
-        if claim.tag is not None and claim.tag not in channel.consumers:
-            no_ack, exclusive, priority, prefetch = claim.flags
+        if claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:
+            no_ack, exclusive, priority, prefetch = claim.consumer_settings
             consumer = ChannelConsumer(
                 channel,
                 queue,
-                claim.tag,
+                claim.consumer_tag,
                 no_ack != 0,
                 exclusive != 0,
                 priority,
                 prefetch,
                 claim.arguments,
             )
-            channel.consumers[claim.tag] = consumer
+            channel.consumers[claim.consumer_tag] = consumer
             queue.consumers.had_consumer = True
             queue.consumers.add(consumer)
-            self._sessions.reservations.resume(
+            self._sessions.reservations.replace_placeholder(
                 claim.node, claim.client_id, claim.channel_number, consumer
             )
         refused: list[tuple[int, int]] = []
@@ -490,16 +493,16 @@ class NewLeader:
             entry.delivery_tag = tag
             entry.consumer = consumer
             channel.unacked.add(entry)
-            channel.claimed[key] = int(tag)
+            channel.claimed_tags[key] = int(tag)
             queue.add_unacked(entry)
             if queue.groups is not None:
                 queue.groups.assign_slot(entry, claim.group_keys.get(key, NO_KEY))
             if consumer is not None:
                 consumer.unacked += 1
-        watch_claim(channel, queue, consumer)
+        watch_restored_deliveries(channel, queue, consumer)
         if refused:
             # A claim can be repeated, so do not revoke messages that the channel already holds.
-            held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held()}
+            held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held_entries()}
             lost = [(0, key[0], key[1]) for key in refused if key not in held]
             self._sessions.revoke(claim.node, claim.client_id, claim.channel_number, queue, lost)
 
@@ -509,7 +512,7 @@ def _revoke_ungranted(claim: Claim) -> None:
     back.
     """
     tags = {int(entry.delivery_tag) for entry in claim.deliveries}
-    remote = [entry for entry in claim.channel.held() if entry.file == ON_REMOTE_NODE]
+    remote = [entry for entry in claim.channel.held_entries() if entry.file == ON_REMOTE_NODE]
     revoked.drop_deliveries(
         claim.channel, [entry for entry in remote if entry.delivery_tag in tags]
     )
@@ -549,7 +552,9 @@ def _take_available(
     for line in queue.lines():
         for line_id, index in message_keys:
             entry = (
-                line.ready.take_by_index(index) if line_id == line.id and line.is_loaded() else None
+                line.ready.take_by_index(index)
+                if line_id == line.id and line.is_head_loaded()
+                else None
             )
             if entry is not None:
                 found[(line_id, index)] = entry
@@ -571,8 +576,8 @@ def _restore_active_consumer(queue: Queue) -> None:
     unacknowledged messages.
     """
     consumers = queue.consumers
-    if consumers.single_active:
+    if consumers.is_single_active:
         for consumer in consumers.all:
             if consumer.unacked > 0:
-                consumers.active = consumer
+                consumers.active_consumer = consumer
                 return

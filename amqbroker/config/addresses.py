@@ -30,7 +30,7 @@ def parse_listener(text: str, default_port: int = DEFAULT_PORT) -> Listener | No
     return Listener(host, int(port))
 
 
-def overlap(one: Listener, other: Listener) -> bool:
+def listeners_overlap(one: Listener, other: Listener) -> bool:
     """Return whether two listeners would bind the same address and port.
 
     Host names are compared as strings, without a DNS lookup.

@@ -23,7 +23,7 @@ def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, objec
 
 
 # Settings that are read only at startup.
-NEEDS_RESTART: Final = (
+SETTINGS_NEEDING_RESTART: Final = (
     *(path for path, _ in _iter_settings(Cluster(), "cluster.")),
     *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",
@@ -49,7 +49,7 @@ def reloaded_config(before: Config, after: Config) -> Config:
     Settings that need a restart keep their values from `before`. All others come from `after`.
     """
     result: Struct = after
-    for path in NEEDS_RESTART:
+    for path in SETTINGS_NEEDING_RESTART:
         result = _copy_setting(result, before, path)
     assert isinstance(result, Config)
     return result

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Final
 
-from amqbroker.config.addresses import overlap, parse_listener
+from amqbroker.config.addresses import listeners_overlap, parse_listener
 from amqbroker.config.model import Cluster, Config, NodeListener, NodeTls
 
 # The cluster name is restricted because it becomes part of a ZooKeeper path.
@@ -47,7 +47,7 @@ def advertised_address(cluster: Cluster, port: int) -> str:
 def _address_problems(config: Config) -> Iterator[tuple[str, str]]:
     bind, text = config.cluster.bind, config.cluster.address
     for listener in (*config.listeners, *config.tls_listeners):
-        if overlap(bind, listener):
+        if listeners_overlap(bind, listener):
             yield "bind", f"'{bind}' overlaps with the client listener '{listener}'"
     address = parse_listener(text or str(bind), bind.port)
     if address is None:

@@ -18,7 +18,7 @@ from msgspec import inspect
 
 from amqbroker.config.addresses import parse_listener
 from amqbroker.config.model import Amount, Config, Listener, struct_type_info
-from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree, merged
+from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree, merge_trees
 
 PREFIX: Final = "AMQBROKER_"
 DEFAULT_PREFIX: Final = "AMQBROKER_DEFAULT_"
@@ -62,7 +62,7 @@ def from_environment(
         path, kind = known[name]
         found = _parse_value(name, value, kind, problems)
         if found is not None:
-            tree = merged(tree, _nest_under(path, name, found))
+            tree = merge_trees(tree, _nest_under(path, name, found))
     return tree
 
 
@@ -74,9 +74,9 @@ def from_rabbitmq(environ: Mapping[str, str], where: str) -> Tree:
     tree: Tree = Table(where)
     for name, path in RABBITMQ_VARIABLES.items():
         if value := environ.get(name):
-            tree = merged(tree, _nest_under(path, name, Leaf(name, value, value)))
+            tree = merge_trees(tree, _nest_under(path, name, Leaf(name, value, value)))
     if environ.get(RABBITMQ_USER) in Config().loopback_users:
-        tree = merged(
+        tree = merge_trees(
             tree, _nest_under(("loopback_users",), RABBITMQ_USER, Sequence(RABBITMQ_USER, []))
         )
     return tree

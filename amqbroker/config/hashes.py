@@ -25,7 +25,7 @@ _ARGON2_PATTERN: Final = re.compile(
 # name can trigger a verification. At these limits (256 MiB with 4 passes, or 64 MiB with 16
 # passes), one verification takes a second or two.
 MEMORY_KIB_MAX: Final = 1 << 18
-WORK_KIB_MAX: Final = 1 << 20
+MEMORY_TIMES_PASSES_KIB_MAX: Final = 1 << 20
 LANES_MAX: Final = 16
 
 RABBIT_SALT_SIZE: Final = 4
@@ -49,12 +49,12 @@ def check_hash(stored: str) -> None:
     if not (
         8 * lanes <= memory <= MEMORY_KIB_MAX
         and passes >= 1
-        and memory * passes <= WORK_KIB_MAX
+        and memory * passes <= MEMORY_TIMES_PASSES_KIB_MAX
         and 1 <= lanes <= LANES_MAX
     ):
         raise ValueError(
             f"argon2id parameters out of range: m must be at most {MEMORY_KIB_MAX}, m "
-            f"times t at most {WORK_KIB_MAX}, p at most {LANES_MAX}"
+            f"times t at most {MEMORY_TIMES_PASSES_KIB_MAX}, p at most {LANES_MAX}"
         )
 
 

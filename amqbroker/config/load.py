@@ -17,7 +17,7 @@ from typing import Final
 
 from msgspec import inspect, structs
 
-from amqbroker.config.addresses import overlap, parse_listener
+from amqbroker.config.addresses import listeners_overlap, parse_listener
 from amqbroker.config.clusters import cluster_problems
 from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
 from amqbroker.config.hashes import check_hash
@@ -47,7 +47,7 @@ from amqbroker.config.tree import (
     Table,
     Tree,
     from_options,
-    merged,
+    merge_trees,
 )
 from amqbroker.patterns import Pattern, PatternError
 from amqbroker.spelling import did_you_mean
@@ -139,10 +139,10 @@ def _merge_sources(
     problems: list[Problem],
 ) -> Tree:
     tree: Tree = _from_yaml(text, source, problems) or Table(source)
-    tree = merged(from_rabbitmq(environ, tree.where), tree)
-    tree = merged(from_environment(environ, problems, DEFAULT_PREFIX, tree.where), tree)
-    tree = merged(tree, from_environment(environ, problems))
-    return merged(tree, from_options(options, "option")) if options else tree
+    tree = merge_trees(from_rabbitmq(environ, tree.where), tree)
+    tree = merge_trees(from_environment(environ, problems, DEFAULT_PREFIX, tree.where), tree)
+    tree = merge_trees(tree, from_environment(environ, problems))
+    return merge_trees(tree, from_options(options, "option")) if options else tree
 
 
 def _from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:
@@ -382,7 +382,9 @@ class _Checker:
         earlier: list[Listener] = []
         for key in ("listeners", "tls_listeners"):
             for i, item in enumerate(getattr(config, key)):
-                conflict = next((other for other in earlier if overlap(item, other)), None)
+                conflict = next(
+                    (other for other in earlier if listeners_overlap(item, other)), None
+                )
                 if conflict is not None:
                     text = f"{str(item)!r} appears twice"
                     if str(item) != str(conflict):

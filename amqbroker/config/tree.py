@@ -1,7 +1,7 @@
 """Unvalidated settings, as a tree in which every value records its source location.
 
 The YAML file (yaml_tree.py), environment variables and options given as Python values are each
-converted to such a tree, and `merged` overlays one tree on another. A leaf keeps its original
+converted to such a tree, and `merge_trees` overlays one tree on another. A leaf keeps its original
 spelling, so that `version: 3.13` and `name: no` can be read as strings, not as a float and a
 boolean.
 """
@@ -80,7 +80,7 @@ def from_options(value: object, where: str) -> Tree:
     return Leaf(where, value, value if isinstance(value, str) else None)
 
 
-def merged(under: Tree, over: Tree) -> Tree:
+def merge_trees(under: Tree, over: Tree) -> Tree:
     """Overlay `over` on `under`. Tables are merged key by key, and other values are replaced.
 
     If `over` is a table and `under` is a list or a non-null scalar, `under` is kept so that
@@ -95,6 +95,6 @@ def merged(under: Tree, over: Tree) -> Tree:
         for key, value in source.items.items():
             existing = table.items.get(key)
             table.put(
-                key, source.key_locations[key], merged(existing, value) if existing else value
+                key, source.key_locations[key], merge_trees(existing, value) if existing else value
             )
     return table

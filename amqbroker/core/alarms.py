@@ -20,7 +20,7 @@ DISK: Final = "disk"
 # The memory alarm clears once usage has fallen 5% (1/20) below the watermark.
 MEMORY_HYSTERESIS_DIVISOR: Final = 20
 # The alarm's log line blames deduplication ids if they use more than 1/10 of the watermark.
-IDS_DIVISOR: Final = 10
+DEDUPLICATION_SHARE_DIVISOR: Final = 10
 # The disk alarm clears once free space exceeds the limit by 1/10 of the limit.
 DISK_HYSTERESIS_DIVISOR: Final = 10
 # Free space is measured again once new data could have used half of the headroom above the limit,
@@ -40,20 +40,20 @@ class Alarms:
 
     def __init__(self) -> None:
         self.memory_bytes: i64 = 0
-        self.memory_accounted: i64 = 0
+        self.accounted_memory_bytes: i64 = 0
         # An estimate of the memory that the broker has freed but the allocator has not returned to
         # the operating system.
-        self.memory_retained: i64 = 0
+        self.retained_memory_bytes: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
         self.memory_is_low = False
         # The memory used by the deduplication ids of all queues.
-        self.id_bytes: i64 = 0
+        self.deduplication_bytes: i64 = 0
         # The queue whose deduplication ids use the most memory.
-        self.top_id_queue = ""
+        self.top_deduplication_queue = ""
         self.disk_free_bytes: i64 = 0
         self.disk_free_limit: i64 = 0
         # The bytes that were waiting to be written when free disk space was last measured.
-        self.disk_waiting_bytes: i64 = 0
+        self.disk_pending_bytes: i64 = 0
         # The bytes written since free disk space was last measured.
         self._disk_written_bytes: i64 = 0
         # Free disk space is measured again after this many new bytes.
@@ -61,7 +61,7 @@ class Alarms:
         self.disk_is_low = False
         self.disk_full = False
         # The alarms (MEMORY, DISK) that an administrator has forced on, whatever the measurements.
-        self.forced: list[str] = []
+        self.forced_alarms: list[str] = []
         # The names of other nodes with a memory or disk alarm, which blocks publishers here too.
         self.nodes_low_on_memory: list[str] = []
         self.nodes_low_on_disk: list[str] = []
@@ -69,9 +69,9 @@ class Alarms:
         # replica of a queue.
         self.excluded_nodes_low_on_disk: list[str] = []
         # A log phrase naming the other nodes that caused the alarm; empty if this node caused it.
-        self.causing_nodes = ""
+        self.remote_cause_text = ""
         # Whether the alarms have changed since clients were last notified.
-        self.changed = False
+        self.needs_notification = False
 
     def measure_memory(self, resident_bytes: i64, accounted_bytes: i64) -> None:
         """Record the resident and accounted memory of the process, and update the memory alarm.
@@ -84,11 +84,11 @@ class Alarms:
             0, min(self.retained_bytes(accounted_bytes), resident_bytes - accounted_bytes)
         )
         self.memory_bytes = resident_bytes
-        self.memory_accounted = accounted_bytes
-        self.memory_retained = retained
+        self.accounted_memory_bytes = accounted_bytes
+        self.retained_memory_bytes = retained
         used = max(accounted_bytes, resident_bytes - retained)
         watermark = self.memory_watermark
-        if MEMORY in self.forced:
+        if MEMORY in self.forced_alarms:
             self.memory_is_low = True
         elif watermark == NO_WATERMARK:
             self.memory_is_low = False
@@ -99,15 +99,15 @@ class Alarms:
 
     def retained_bytes(self, accounted_bytes: i64) -> i64:
         """Estimate the freed memory that allocators retain, given the current accounted memory."""
-        return max(0, self.memory_retained + self.memory_accounted - accounted_bytes)
+        return max(0, self.retained_memory_bytes + self.accounted_memory_bytes - accounted_bytes)
 
     def measure_disk(self, free_bytes: i64, waiting_bytes: i64 = 0) -> None:
         """Record the free disk space, less pending writes, and update the disk alarm."""
         self.disk_free_bytes = free_bytes
-        self.disk_waiting_bytes = waiting_bytes
+        self.disk_pending_bytes = waiting_bytes
         limit = self.disk_free_limit
         available_bytes = max(0, free_bytes - waiting_bytes)
-        if available_bytes < limit or DISK in self.forced:
+        if available_bytes < limit or DISK in self.forced_alarms:
             self.disk_is_low = True
         elif available_bytes >= limit + limit // DISK_HYSTERESIS_DIVISOR:
             self.disk_is_low = False
@@ -116,13 +116,13 @@ class Alarms:
             (available_bytes - limit) // DISK_RECHECK_DIVISOR, DISK_RECHECK_BYTES_MIN
         )
 
-    def disk_written(self, size: i64) -> None:
+    def record_disk_write(self, size: i64) -> None:
         """Add `size` to the bytes written since free disk space was last measured."""
         self._disk_written_bytes += size
 
     def needs_disk_check(self, waiting_bytes: i64) -> bool:
         """Return whether free disk space should be measured again because much data has arrived."""
-        added = self._disk_written_bytes + waiting_bytes - self.disk_waiting_bytes
+        added = self._disk_written_bytes + waiting_bytes - self.disk_pending_bytes
         return added > self._disk_recheck_bytes and not self.disk_is_low
 
     def is_disk_low_or_full(self) -> bool:
@@ -146,10 +146,14 @@ class Alarms:
         if self.disk_is_low:
             remedies.append("free space on the disk or lower disk.free_limit")
         advice = f". To end this, {', and '.join(remedies)}" if remedies else ""
-        if self.memory_is_low and self.id_bytes > self.memory_watermark // IDS_DIVISOR:
+        if (
+            self.memory_is_low
+            and self.deduplication_bytes > self.memory_watermark // DEDUPLICATION_SHARE_DIVISOR
+        ):
             advice += (
-                f". The ids that queues remember for deduplication take {megabytes(self.id_bytes)}"
-                f", most in {self.top_id_queue}. They are kept for x-cache-ttl, even after their "
+                ". The ids that queues remember for deduplication take "
+                f"{format_megabytes(self.deduplication_bytes)}, most in "
+                f"{self.top_deduplication_queue}. They are kept for x-cache-ttl, even after their "
                 "messages are consumed or purged. To free this memory now, lower x-cache-size "
                 "with change_queue or a policy: the queue then drops its oldest ids"
             )
@@ -172,6 +176,6 @@ class Alarms:
         return f"node {names[0]}: see its log" if names else ""
 
 
-def megabytes(count: int) -> str:
+def format_megabytes(count: int) -> str:
     """Format a byte count in megabytes."""
     return f"{count / 1_000_000:,.1f} MB"

@@ -46,7 +46,7 @@ def apply_config(broker: Broker) -> None:
             _apply_vhost(broker, Vhost(config.first_start.vhost))
         if not config.users and not imports:
             _create_first_user(broker, config.first_start)
-        broker.journal.define(definitions.node_key(definitions.DEFAULTS_CREATED), EMPTY)
+        broker.journal.define(definitions.node_key(definitions.DEFAULTS_CREATED), EMPTY_TABLE)
         broker.defaults_created = True
     if not imports:
         warn_if_no_users(broker)
@@ -83,7 +83,7 @@ def apply_changes(broker: Broker, before: Config) -> int:
     return position
 
 
-EMPTY: Final = definitions.encode({})
+EMPTY_TABLE: Final = definitions.encode({})
 
 
 def is_configured_user(broker: Broker, name: str) -> bool:

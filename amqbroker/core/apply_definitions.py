@@ -22,7 +22,7 @@ from amqbroker.queues.settings import read_settings
 from amqbroker.wire.tables import decode_table
 
 # The kinds of definitions, ordered so that each kind comes after the kinds it depends on.
-ORDER: Final = (
+KINDS_IN_DEPENDENCY_ORDER: Final = (
     definitions.VHOST_KIND,
     definitions.USER_KIND,
     definitions.EXCHANGE_KIND,
@@ -178,7 +178,7 @@ def _apply_queue(
     queue = read_queue(broker, name, table, not is_transient)
     if is_delay_queue:
         queue.is_delay_queue = True
-        delay_queues.add_shared(broker, vhost, queue)
+        delay_queues.add_shared_delay_queue(broker, vhost, queue)
     else:
         broker.add_queue(vhost, queue)
 

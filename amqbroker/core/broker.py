@@ -18,7 +18,7 @@ from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
-from amqbroker.core.alarms import Alarms, megabytes
+from amqbroker.core.alarms import Alarms, format_megabytes
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
 from amqbroker.core.delay_queues import delay_queue_for
@@ -29,7 +29,7 @@ from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
 from amqbroker.log import LogLine
 from amqbroker.queues.consumers import consumer_tag_of
-from amqbroker.queues.discard import DISCARDED_MAX
+from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import Memory
@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 # batch has to encode them all.
 PENDING_COUNT_MAX: Final = 32_768
 # The work units charged to the turn for deleting a queue. Handling one message costs one unit.
-DELETION_WORK: Final = 8
+QUEUE_DELETION_COST: Final = 8
 
 
 @final
@@ -71,7 +71,7 @@ class Broker:
     ) -> None:
         self.name = config.cluster.node
         self.config = config
-        self.offer = offer
+        self.handshake_offer = offer
         self.users = users
         self.journal = journal
         self.random = random
@@ -101,26 +101,26 @@ class Broker:
         self.clients_awaiting_space = 0
         self.next_queue_id: i64 = 1
         # Clients that have bytes to send or must be closed.
-        self.outputs: list[Client] = []
+        self.clients_with_output: list[Client] = []
         # Channels with publisher confirms that may be sent now.
         self.channels_to_confirm: list[Channel] = []
         # Unfinished jobs, which are resumed in order as the turn's work budget allows.
-        self.deferred: list[Work] = []
+        self.deferred_jobs: list[Work] = []
         # The pending commands of publishers that are paused by backpressure.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
         # Channels that cannot send a reply until the journal is durable.
-        self.awaiting_journal: list[Channel] = []
+        self.channels_awaiting_journal: list[Channel] = []
         # Clients whose close-ok is delayed until all nodes have deleted the client's exclusive
         # queues.
         self.closing_clients: list[Client] = []
         # Channels whose command waits for another node of the cluster.
-        self.awaiting_remote: list[Channel] = []
+        self.channels_awaiting_remote: list[Channel] = []
         # Channels whose forwarded command was bounced by another node and must be retried.
-        self.awaiting_retry: list[Channel] = []
+        self.channels_awaiting_retry: list[Channel] = []
         # Channels with publisher confirms that cannot be sent until the journal is durable.
-        self.unconfirmed: list[Channel] = []
+        self.channels_with_pending_confirms: list[Channel] = []
         # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
         self.throttled_clients: list[Client] = []
         # The ids of connections that are not being read and may have missed their heartbeats.
@@ -128,7 +128,7 @@ class Broker:
         self.reply_consumers: dict[str, ReplyConsumer] = {}
         self.authenticators = Authenticators(users)
         # The cached result of `alarms.reason()`: why publishers are blocked, or "" if they are not.
-        self.alarm = ""
+        self.alarm_reason = ""
         self.alarms = Alarms()
         self.events = Events(self)
         self.churn = Churn()
@@ -151,32 +151,34 @@ class Broker:
 
     def alarms_changed(self) -> None:
         """Block or unblock publishers after the alarms have been updated."""
-        before = self.alarm
-        self.alarm = self.alarms.reason()
-        if self.alarm == before:
+        before = self.alarm_reason
+        self.alarm_reason = self.alarms.reason()
+        if self.alarm_reason == before:
             return
-        self.alarms.changed = True
-        event = "alarm.set" if self.alarm else "alarm.cleared"
-        self.events.emit(event, {"reason": self.alarm or before})
-        if self.alarm:
-            self.alarms.causing_nodes = self.alarms.describe_other_nodes()
-        subject = "the cluster" if self.alarms.causing_nodes else "the broker"
-        details = self.alarms.causing_nodes or self._usage_summary()
-        if self.alarm:
-            text = f"{subject} is {self.alarm}: publishers are blocked ({details})"
+        self.alarms.needs_notification = True
+        event = "alarm.set" if self.alarm_reason else "alarm.cleared"
+        self.events.emit(event, {"reason": self.alarm_reason or before})
+        if self.alarm_reason:
+            self.alarms.remote_cause_text = self.alarms.describe_other_nodes()
+        subject = "the cluster" if self.alarms.remote_cause_text else "the broker"
+        details = self.alarms.remote_cause_text or self._usage_summary()
+        if self.alarm_reason:
+            text = f"{subject} is {self.alarm_reason}: publishers are blocked ({details})"
             self.log(log.WARNING, text + self.alarms.advice())
         else:
             self.log(log.INFO, f"{subject} is no longer {before}: publishers resume ({details})")
 
     def _usage_summary(self) -> str:
         alarms = self.alarms
-        memory = f"memory in use: {megabytes(alarms.memory_bytes)}"
+        memory = f"memory in use: {format_megabytes(alarms.memory_bytes)}"
         if alarms.memory_watermark >= 0:
-            memory += f" of {megabytes(alarms.memory_watermark)}"
-        disk = f"disk free: {megabytes(alarms.disk_free_bytes)}"
+            memory += f" of {format_megabytes(alarms.memory_watermark)}"
+        disk = f"disk free: {format_megabytes(alarms.disk_free_bytes)}"
         if alarms.disk_free_bytes >= alarms.disk_free_limit and alarms.disk_is_low:
-            disk += f", of which {megabytes(alarms.disk_waiting_bytes)} are about to be written"
-        return f"{memory}; {disk}, limit {megabytes(alarms.disk_free_limit)}"
+            disk += (
+                f", of which {format_megabytes(alarms.disk_pending_bytes)} are about to be written"
+            )
+        return f"{memory}; {disk}, limit {format_megabytes(alarms.disk_free_limit)}"
 
     def wall_ms(self) -> i64:
         """Return the wall-clock time in milliseconds since the epoch."""
@@ -254,9 +256,9 @@ class Broker:
         Return False during an alarm. Each publisher must then be read until its next publish, which
         is when it receives connection.blocked.
         """
-        if self.alarm:
+        if self.alarm_reason:
             return False
-        return self.is_disk_behind() or self.turn.discarded > DISCARDED_MAX
+        return self.is_disk_behind() or self.turn.discarded_count > NODE_UNROUTED_MAX
 
     def create_queue(
         self,
@@ -276,11 +278,11 @@ class Broker:
         queue = type_of(arguments).create_queue(
             self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
         )
-        self.next_queue_id += queue.id_count()
+        self.next_queue_id += queue.reserved_id_count()
         if self.cluster is not None:
             queue.vhost = vhost
             queue.set_rules(vhost.rules_for(queue))
-            self.cluster.place(client_node or self.cluster.node_id, queue)
+            self.cluster.assign_replicas(client_node or self.cluster.node_id, queue)
         return queue, self.add_queue(vhost, queue)
 
     def add_queue(self, vhost: VirtualHost, queue: Queue) -> int:
@@ -299,14 +301,14 @@ class Broker:
         self.events.queue_created(vhost.name, queue)
         return position
 
-    def targets(self, vhost: VirtualHost, result: RoutingResult) -> list[Queue]:
+    def target_queues(self, vhost: VirtualHost, result: RoutingResult) -> list[Queue]:
         """Return the queues that a message is routed to, including any delay queues."""
         queues = list(result.queues.values())
-        if result.delaying:
+        if result.delaying_exchanges:
             queues.extend(
                 [
                     delay_queue_for(self, vhost, exchange, result.delay_ms)
-                    for exchange in result.delaying
+                    for exchange in result.delaying_exchanges
                 ]
             )
         return queues
@@ -328,7 +330,7 @@ class Broker:
             return int(queue.ready_count()), vhost.drop_delay_queue(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
             self.cluster.queue_deleted(queue)
-        self.turn.work += DELETION_WORK
+        self.turn.work += QUEUE_DELETION_COST
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
             owned = self.exclusive_queues[queue.owner]
@@ -344,22 +346,22 @@ class Broker:
         self.events.queue_deleted(vhost.name, queue)
         return count, position
 
-    def consumer_left(self, vhost: VirtualHost, queue: Queue) -> None:
+    def on_consumer_removed(self, vhost: VirtualHost, queue: Queue) -> None:
         """Update a queue that has lost a consumer. An auto-delete queue with none left is
         deleted.
         """
         if queue.deleted:
             return
-        self.queue_used(vhost, queue)
+        self.mark_queue_used(vhost, queue)
         if queue.auto_delete and queue.consumers.had_consumer and not queue.consumers.all:
             self.delete_queue(vhost, queue)
         else:
             queue.wake()
 
-    def queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
+    def mark_queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
         """Reset the queue's idle timeout, for example after queue.declare or basic.get."""
         if queue.idle_timeout is not None:
-            queue.idle_timeout.used_at = self.now
+            queue.idle_timeout.last_used_at = self.now
 
     def limit_publishes(self, limit: PublishLimit, messages: int, size: int) -> None:
         """Set the publish limit of a user or virtual host, in messages and bytes per second."""

@@ -57,11 +57,11 @@ class Publisher:
         """Withhold the confirm for this publish until the publish is accepted or refused."""
         raise NotImplementedError
 
-    def accepted(self, sequence: i64) -> None:
+    def on_accepted(self, sequence: i64) -> None:
         """Report that a deferred publish has been stored on all required nodes."""
         raise NotImplementedError
 
-    def refused(self, sequence: i64) -> None:
+    def on_refused(self, sequence: i64) -> None:
         """Report that a queue has rejected this publish."""
         raise NotImplementedError
 
@@ -157,7 +157,9 @@ class ClusterApi(Forwarder):
         """Handle a change in the policies that apply to a queue."""
         raise NotImplementedError
 
-    def settled(self, client_id: int, number: int, entry: QueueEntry, outcome: int) -> None:
+    def on_delivery_settled(
+        self, client_id: int, number: int, entry: QueueEntry, outcome: int
+    ) -> None:
         """Record that a local client has settled a delivery from a remote, mirrored queue."""
         raise NotImplementedError
 
@@ -165,7 +167,7 @@ class ClusterApi(Forwarder):
         """Return a node's display name."""
         raise NotImplementedError
 
-    def place(self, client_node: str, queue: Queue) -> None:
+    def assign_replicas(self, client_node: str, queue: Queue) -> None:
         """Choose the leader and mirrors of a new queue, declared by a client on `client_node`."""
         raise NotImplementedError
 
@@ -215,7 +217,7 @@ class ClusterApi(Forwarder):
         """
         raise NotImplementedError
 
-    def delay_session(self, node: str, client_id: int, delay_ms: int) -> None:
+    def report_input_delay(self, node: str, client_id: int, delay_ms: int) -> None:
         """Notify `node` that a local client's input is being executed `delay_ms` late.
 
         A delay of 0 means that the client has no buffered input.

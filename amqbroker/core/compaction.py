@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from amqbroker.message import WRITTEN, Entry
-from amqbroker.queues.memory import SEGMENT_COUNT_MIN
+from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN
 from amqbroker.queues.replica import Replica
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ def compact_file(broker: Broker, number: int) -> None:
     """Free a journal file by rewriting its live entries or moving them to segments."""
     lines = broker.all_lines()
     for line in lines:
-        is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
+        is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
         if is_long and _has_entries(line, number):
             line.memory.spill(line, 0)
     broker.journal.rewrite(_entries_in_file(broker, number, lines))
@@ -32,7 +32,7 @@ def compact_sparse_file(broker: Broker, number: int) -> None:
     """
     short_or_active: list[Line] = []
     for line in broker.all_lines():
-        is_long = line.ready.tail_count() >= SEGMENT_COUNT_MIN
+        is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
         if is_long and _has_entries_only_in(line, number):
             line.memory.spill(line, 0)
         else:
@@ -61,7 +61,7 @@ def _entries_in_file(broker: Broker, number: int, lines: list[Line]) -> list[Ent
         if queue.deduplication is not None:
             entries.extend(_filter_by_file(queue.deduplication.entries(), number))
     for holder in broker.holders():
-        entries.extend(_filter_by_file(holder.held(), number))
+        entries.extend(_filter_by_file(holder.held_entries(), number))
     return list(dict.fromkeys(entries))
 
 

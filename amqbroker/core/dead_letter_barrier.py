@@ -82,7 +82,7 @@ class DeadLetterBarrier:
         broker = self._broker
         if self._phase == IDLE:
             self._phase = COMMITTING
-            self._messages_in_round = broker.turn.discarded
+            self._messages_in_round = broker.turn.discarded_count
             self._awaited_position = broker.journal.barrier_position()
         if self._phase == COMMITTING and broker.is_durable(self._awaited_position):
             self._phase = AWAITING_MIRRORS

@@ -1,11 +1,11 @@
 """Routes dead letters to their target queues without losing them.
 
-`Queue.discard` only records a message. At the end of the turn, `DeadLettering.work` routes a
-limited number of them through the current dead-letter exchange, to queues that may discard them
-again. The rest waits for the next turn, so long chains and wide fanouts can neither overflow the
-stack nor prolong a turn.
+`Queue.discard` only records a message. At the end of the turn, `DeadLettering.route_discarded`
+routes a limited number of them through the current dead-letter exchange, to queues that may discard
+them again. The rest waits for the next turn, so long chains and wide fanouts can neither overflow
+the stack nor prolong a turn.
 
-Dead letters wait for a slow disk whenever publishers would (`waits_for_disk`). Meanwhile, queue
+Dead letters wait for a slow disk whenever publishers would (`must_wait_for_disk`). Meanwhile, queue
 rules stop discarding messages that would need dead-lettering, and their queues wait in
 `turn.stalled`. If the backlog still grows, because consumers reject messages or new messages
 displace old ones, publishers are paused. Dead letters from a replicated queue also wait for its
@@ -51,13 +51,13 @@ from amqbroker.queues.dead_letters import (
 from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
-    DISCARDED_MAX,
     MAXLEN,
+    NODE_UNROUTED_MAX,
     PENDING_DEAD_LETTER_BYTES_MAX,
     PENDING_DEAD_LETTERS_MAX,
     REASONS,
     REJECTED,
-    Discard,
+    DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import SOLE_REPLICA
@@ -73,7 +73,7 @@ if TYPE_CHECKING:
 UNSYNCED_MAX: Final = 65_536
 # The interval between retries of dead letters that a full queue has rejected. A retry happens
 # sooner if that queue delivers a message.
-RETRY_S: Final = 1.0
+RETRY_INTERVAL_S: Final = 1.0
 # The maximum number of dead letters in one capacity request to another node.
 CAPACITY_REQUEST_MAX: Final = 256
 # The value of `PendingDeadLetter.position` once the entry has left its source queue.
@@ -91,14 +91,14 @@ class PendingDeadLetter:
     once the entry has left its source queue.
     """
 
-    __slots__ = ("copies_pending", "entry", "position", "queue", "sent")
+    __slots__ = ("copies_pending", "entry", "position", "queue", "sent_letter_keys")
 
     def __init__(self, queue: Queue, entry: QueueEntry) -> None:
         self.queue = queue
         self.entry = entry
         self.copies_pending: i64 = 1
         self.position: i64 = 0
-        self.sent: list[tuple[int, int]] = []
+        self.sent_letter_keys: list[tuple[int, int]] = []
 
 
 @final
@@ -138,7 +138,7 @@ class DeadLettering(TimerTarget):
         self._builder = DeadLetterBuilder()
         self._barrier = DeadLetterBarrier(broker)
         # Dead letters whose target queue is full or unreachable, keyed by the target's id.
-        self.blocked: dict[int, list[OutgoingLetter]] = {}
+        self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
         self._timer_is_set = False
         # Dead letters rejected by a full `reject-publish-dlx` queue. They must now be routed to
         # that queue's own dead-letter exchange.
@@ -154,7 +154,7 @@ class DeadLettering(TimerTarget):
         self.blocked_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.blocked_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
 
-    def work(self) -> None:
+    def route_discarded(self) -> None:
         """Dead-letter discarded messages, up to the limit for one turn."""
         turn = self._broker.turn
         discards = turn.discards
@@ -162,7 +162,7 @@ class DeadLettering(TimerTarget):
         if self.should_retry:
             budget -= self._retry_blocked(budget)
         done = 0
-        while budget > 0 and not self.waits_for_disk():
+        while budget > 0 and not self.must_wait_for_disk():
             if self._overflowed_letters:
                 letter = self._overflowed_letters.pop()
                 budget -= self._send(
@@ -176,7 +176,7 @@ class DeadLettering(TimerTarget):
                 break
             entry = discard.entries[discard.position]
             discard.position += 1
-            turn.discarded -= 1
+            turn.discarded_count -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
             pending = PendingDeadLetter(discard.queue, entry)
             may_wait = discard.reason != MAXLEN and not discard.queue.rules.at_most_once
@@ -184,9 +184,9 @@ class DeadLettering(TimerTarget):
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
-        if turn.stalled and turn.discarded < DISCARDED_MAX:
-            stalled = turn.stalled
-            turn.stalled = {}
+        if turn.stalled_queues and turn.discarded_count < NODE_UNROUTED_MAX:
+            stalled = turn.stalled_queues
+            turn.stalled_queues = {}
             for queue in stalled.values():
                 queue.wake()
 
@@ -196,15 +196,15 @@ class DeadLettering(TimerTarget):
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
         return (
             self.should_retry or can_send or bool(self._overflowed_letters)
-        ) and not self.waits_for_disk()
+        ) and not self.must_wait_for_disk()
 
-    def waits_for_disk(self) -> bool:
+    def must_wait_for_disk(self) -> bool:
         """Return whether dead-lettering must pause until disk writes have caught up."""
         return len(self._unsynced_entries) >= self.unsynced_max or self._broker.is_disk_behind()
 
     def check_capacity(self, queue: Queue) -> None:
         """Schedule a retry if `queue` can now accept the dead letters that are waiting for it."""
-        letters = self.blocked.get(queue.id)
+        letters = self.blocked_letters.get(queue.id)
         if (
             letters is not None
             and not self._needs_grant(queue)
@@ -212,7 +212,7 @@ class DeadLettering(TimerTarget):
         ):
             self.should_retry = True
 
-    def synced(self, position: i64) -> None:
+    def on_journal_synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
         done = 0
         for required_position, pending in self._unsynced_entries:
@@ -229,7 +229,7 @@ class DeadLettering(TimerTarget):
         for discard in self._broker.turn.discards:
             entries.extend(discard.entries[discard.position :])
         entries.extend([letter.pending.entry for letter in self._overflowed_letters])
-        for letters in self.blocked.values():
+        for letters in self.blocked_letters.values():
             entries.extend([letter.pending.entry for letter in letters])
         return entries
 
@@ -241,11 +241,11 @@ class DeadLettering(TimerTarget):
         """
         entries: list[QueueEntry] = []
         turn = self._broker.turn
-        kept: list[Discard] = []
+        kept: list[DiscardBatch] = []
         for discard in turn.discards:
             if discard.queue is queue:
                 unrouted = discard.entries[discard.position :]
-                turn.discarded -= len(unrouted)
+                turn.discarded_count -= len(unrouted)
                 self._barrier.reset()
                 entries.extend(unrouted)
             else:
@@ -257,19 +257,21 @@ class DeadLettering(TimerTarget):
             if pending.queue is queue:
                 entries.append(pending.entry)
                 self._forget_sent(pending)
-        for letters in [self._overflowed_letters, *self.blocked.values()]:
+        for letters in [self._overflowed_letters, *self.blocked_letters.values()]:
             entries.extend(
                 [letter.pending.entry for letter in letters if letter.pending.queue is queue]
             )
             letters[:] = [letter for letter in letters if letter.pending.queue is not queue]
-        self.blocked = {target: letters for target, letters in self.blocked.items() if letters}
+        self.blocked_letters = {
+            target: letters for target, letters in self.blocked_letters.items() if letters
+        }
         entries.extend(queue.loading_dead_letters())
         # An entry appears once per target, so remove duplicates.
         return list({id(entry): entry for entry in entries}.values())
 
     def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
-        self.blocked = {}
+        self.blocked_letters = {}
         self._overflowed_letters = []
         self._unsynced_entries = []
         self._broker.turn.discards = []
@@ -330,7 +332,7 @@ class DeadLettering(TimerTarget):
         position: i64 = 0
         for target in targets:
             if letter.has_bcc:
-                target.expect_bcc()
+                target.enable_bcc_stripping()
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
         self._copy_arrived(pending, position)
         return max(len(targets), 1)
@@ -365,12 +367,12 @@ class DeadLettering(TimerTarget):
         keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
         header = without_bcc(header)
         result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
-        queues = self._broker.targets(vhost, result)
+        queues = self._broker.target_queues(vhost, result)
         for queue in queues:
             if bcc:
-                queue.expect_bcc()
+                queue.enable_bcc_stripping()
             if flags_of(header) & EXPIRATION != 0:
-                queue.expect_expiry()
+                queue.enable_expiry_checks()
         return queues
 
     def _route(self, vhost: VirtualHost, exchange: Exchange, letter: DeadLetter) -> list[Queue]:
@@ -379,11 +381,11 @@ class DeadLettering(TimerTarget):
         if len(letter.keys) == 1:
             route = vhost.route(message.address)
             message.address = route.address
-            if not route.by_headers:
+            if not route.needs_per_message_routing:
                 return route.queues
         header = without_bcc(message.header)
         result = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
-        return self._broker.targets(vhost, result)
+        return self._broker.target_queues(vhost, result)
 
     def _without_cycles(
         self, vhost: VirtualHost, letter: DeadLetter, targets: list[Queue]
@@ -424,10 +426,10 @@ class DeadLettering(TimerTarget):
             return 0
         if needs_grant and may_wait and not self._refuses(target, message):
             pending.copies_pending += 1
-            self.should_retry = self.should_retry or target.id not in self.blocked
+            self.should_retry = self.should_retry or target.id not in self.blocked_letters
             self._block(letter)
             return 0
-        if under_replicated or needs_grant or target.id not in self.blocked:
+        if under_replicated or needs_grant or target.id not in self.blocked_letters:
             if self._refuses(target, message):
                 # Delivering or expiring messages may free up capacity.
                 target.catch_up()
@@ -492,7 +494,7 @@ class DeadLettering(TimerTarget):
         if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
             self._sent_letters[key] = letter
-            pending.sent.append(key)
+            pending.sent_letter_keys.append(key)
         if turn.may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
         turn.may_be_duplicate = False
@@ -526,7 +528,7 @@ class DeadLettering(TimerTarget):
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED
-        for key in pending.sent:
+        for key in pending.sent_letter_keys:
             self._sent_letters.pop(key, None)
 
     def on_rejected(self, message: Message, target: Queue) -> None:
@@ -541,7 +543,7 @@ class DeadLettering(TimerTarget):
 
     def on_target_full(self, target: Queue) -> None:
         """Log a warning after another node has reported that the target is full."""
-        letters = self.blocked.get(target.id)
+        letters = self.blocked_letters.get(target.id)
         if letters is not None:
             self._warn_blocked(letters[0])
 
@@ -559,7 +561,7 @@ class DeadLettering(TimerTarget):
         queue.ensure_dead_letters().block(letter.message)
         if self._must_suspend(queue):
             queue.is_suspended = True
-        self.blocked.setdefault(target.id, []).append(letter)
+        self.blocked_letters.setdefault(target.id, []).append(letter)
         self._set_timer()
 
     def _warn_blocked(self, letter: OutgoingLetter) -> None:
@@ -574,20 +576,22 @@ class DeadLettering(TimerTarget):
         )
 
     def _must_suspend(self, queue: Queue) -> bool:
-        if queue.ensure_dead_letters().has_blocked(self.blocked_max, self.blocked_bytes_max):
+        if queue.ensure_dead_letters().is_blocked_limit_reached(
+            self.blocked_max, self.blocked_bytes_max
+        ):
             return True
         return queue.retries is not None and queue.retries.is_full
 
     def _set_timer(self) -> None:
-        if self.blocked and not self._timer_is_set:
+        if self.blocked_letters and not self._timer_is_set:
             self._timer_is_set = True
-            self._broker.timers.set(self._broker.now + RETRY_S, self, 0)
+            self._broker.timers.set(self._broker.now + RETRY_INTERVAL_S, self, 0)
 
     def _retry_blocked(self, count_max: i64) -> i64:
         """Retry blocked dead letters in order, and return how many were delivered."""
         self.should_retry = False
         delivered: i64 = 0
-        for target_id, letters in list(self.blocked.items()):
+        for target_id, letters in list(self.blocked_letters.items()):
             target = letters[0].target
             under_replicated = self._is_under_replicated(target)
             allowed = -1
@@ -598,7 +602,7 @@ class DeadLettering(TimerTarget):
                     or self._refuses(target, letter.message)
                 ):
                     break
-                if delivered == count_max or done == allowed or self.waits_for_disk():
+                if delivered == count_max or done == allowed or self.must_wait_for_disk():
                     self.should_retry = True
                     break
                 if done == 0:
@@ -610,7 +614,7 @@ class DeadLettering(TimerTarget):
                 delivered += 1
             del letters[:done]
             if not letters:
-                del self.blocked[target_id]
+                del self.blocked_letters[target_id]
         self._set_timer()
         return delivered
 

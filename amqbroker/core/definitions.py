@@ -51,13 +51,13 @@ GLOBAL_PARAMETER_KIND: Final = b"g"
 NODE_KIND: Final = b"n"
 
 # The name of the field that records the oldest release able to use a definition.
-NEEDS: Final = "needs"
+REQUIRED_RELEASE_FIELD: Final = "needs"
 # The name of a marker stored once the default user and virtual host have been created, so that they
 # are not created again.
 DEFAULTS_CREATED: Final = "defaults"
 
 
-def short(text: str) -> bytes:
+def encode_short_string(text: str) -> bytes:
     """Encode a name as an AMQP short string."""
     raw = text.encode("utf-8", "surrogateescape")
     return bytes([len(raw)]) + raw
@@ -69,7 +69,7 @@ def encode(table: Table) -> bytes:
 
 
 def exchange_key(vhost: str, name: str) -> bytes:
-    return EXCHANGE_KIND + short(vhost) + short(name)
+    return EXCHANGE_KIND + encode_short_string(vhost) + encode_short_string(name)
 
 
 def exchange_value(exchange: Exchange) -> bytes:
@@ -85,7 +85,7 @@ def exchange_value(exchange: Exchange) -> bytes:
 
 
 def queue_key(vhost: str, name: str) -> bytes:
-    return QUEUE_KIND + short(vhost) + short(name)
+    return QUEUE_KIND + encode_short_string(vhost) + encode_short_string(name)
 
 
 def queue_value(
@@ -99,12 +99,12 @@ def queue_value(
     table: Table = {
         "id": int(queue.id),
         "auto_delete": queue.auto_delete,
-        **(settings or queue.settings()).table(),
+        **(settings or queue.settings()).to_table(),
     }
     placement = placement or queue.placement
     if placement is not None:
         table["leader"] = placement.leader
-        table["mirrors"] = placement.table()
+        table["mirrors"] = placement.to_table()
     elif queue.leader:
         table["leader"] = queue.leader
     if queue.owner != 0:
@@ -118,18 +118,18 @@ def binding_key(vhost: str, source: str, binding: Binding) -> bytes:
     return b"".join(
         (
             BINDING_KIND,
-            short(vhost),
-            short(source),
+            encode_short_string(vhost),
+            encode_short_string(source),
             bytes([destination.kind]),
-            short(destination.name),
-            short(binding.key),
+            encode_short_string(destination.name),
+            encode_short_string(binding.key),
             encode(dict(sorted(binding.arguments.items()))),
         )
     )
 
 
 def vhost_key(name: str) -> bytes:
-    return VHOST_KIND + short(name)
+    return VHOST_KIND + encode_short_string(name)
 
 
 def vhost_value(vhost: VirtualHost) -> bytes:
@@ -147,7 +147,7 @@ def vhost_value(vhost: VirtualHost) -> bytes:
 
 
 def user_key(name: str) -> bytes:
-    return USER_KIND + short(name)
+    return USER_KIND + encode_short_string(name)
 
 
 def user_value(user: User) -> bytes:
@@ -184,18 +184,22 @@ def _publish_limit_fields(limit: PublishLimit) -> Table:
     return {
         "max_publish_rate": int(limit.messages.per_second),
         "max_publish_byte_rate": int(limit.bytes.per_second),
-        NEEDS: release_for(PUBLISH_LIMITS),
+        REQUIRED_RELEASE_FIELD: release_for(PUBLISH_LIMITS),
     }
 
 
 def node_key(name: str) -> bytes:
     """Return the journal key for a record that is not replicated to other nodes."""
-    return NODE_KIND + short(name)
+    return NODE_KIND + encode_short_string(name)
 
 
 def policy_key(vhost: str, name: str, operator: bool) -> bytes:
     """Return the key of a policy or an operator policy."""
-    return (OPERATOR_POLICY_KIND if operator else POLICY_KIND) + short(vhost) + short(name)
+    return (
+        (OPERATOR_POLICY_KIND if operator else POLICY_KIND)
+        + encode_short_string(vhost)
+        + encode_short_string(name)
+    )
 
 
 def policy_value(policy: Policy) -> bytes:
@@ -207,17 +211,22 @@ def policy_value(policy: Policy) -> bytes:
         "definition": policy.definition,
     }
     if release_for(policy.definition) > 0:
-        table[NEEDS] = release_for(policy.definition)
+        table[REQUIRED_RELEASE_FIELD] = release_for(policy.definition)
     return encode(table)
 
 
 def parameter_key(vhost: str, component: str, name: str) -> bytes:
     """Return the key of a runtime parameter."""
-    return PARAMETER_KIND + short(vhost) + short(component) + short(name)
+    return (
+        PARAMETER_KIND
+        + encode_short_string(vhost)
+        + encode_short_string(component)
+        + encode_short_string(name)
+    )
 
 
 def global_parameter_key(name: str) -> bytes:
-    return GLOBAL_PARAMETER_KIND + short(name)
+    return GLOBAL_PARAMETER_KIND + encode_short_string(name)
 
 
 def parameter_value(text: str) -> bytes:

@@ -63,7 +63,7 @@ def delay_queue_for(
     return queue
 
 
-def create_shared(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
+def create_shared_delay_queues(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:
     """Create an exchange's missing cluster-wide delay queues. Call this only on the controller.
 
     Return the journal position to wait for.
@@ -77,12 +77,12 @@ def create_shared(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int
             queue = _new_queue(broker, exchange, int(broker.next_queue_id), ttl_ms)
             broker.next_queue_id += 1
             queue.is_delay_queue = True
-            cluster.place(cluster.node_id, queue)
-            position = add_shared(broker, vhost, queue)
+            cluster.assign_replicas(cluster.node_id, queue)
+            position = add_shared_delay_queue(broker, vhost, queue)
     return position
 
 
-def add_shared(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
+def add_shared_delay_queue(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
     """Register a cluster-wide delay queue, and return the journal position to wait for."""
     cluster = broker.cluster
     assert cluster is not None, queue.name

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast, final
 
-from amqbroker.core.definitions import short
+from amqbroker.core.definitions import encode_short_string
 from amqbroker.core.vhost import EVENT_VHOST
 from amqbroker.exchanges.base import QUEUE, Binding, Exchange, Table
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
@@ -103,7 +103,9 @@ class Events:
                 "timestamp": wall_ms // 1000,
             },
         )
-        message = Message(0, short(EVENT_EXCHANGE) + short(name), 0, header, b"", True)
+        message = Message(
+            0, encode_short_string(EVENT_EXCHANGE) + encode_short_string(name), 0, header, b"", True
+        )
         for queue in vhost.find_queues(exchange, [name], headers, header).queues.values():
             queue.enqueue(message)
 

@@ -18,7 +18,7 @@ from amqbroker.timers import TimerTarget
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-RETRY_S: Final = 1.0
+RETRY_INTERVAL_S: Final = 1.0
 # Every fifth retry attempts all writes, even if the measured free space seems insufficient.
 FORCED_RETRY_INTERVAL: Final = 5
 # Extra free space required before writes are retried, to allow for file system overhead.
@@ -41,7 +41,7 @@ class WriteRetryTimer(TimerTarget):
         self._retry_count += 1
         fits = broker.alarms.disk_free_bytes >= journal.needed_disk_bytes() + SPARE_BYTES
         journal.retry(tries_all=fits or self._retry_count % FORCED_RETRY_INTERVAL == 0)
-        broker.timers.set(now + RETRY_S, self, kind)
+        broker.timers.set(now + RETRY_INTERVAL_S, self, kind)
 
 
 def on_disk_full(broker: Broker, reason: str) -> None:
@@ -58,7 +58,7 @@ def on_disk_full(broker: Broker, reason: str) -> None:
     broker.alarms_changed()
     for line in broker.memory.writing_lines + broker.memory.next_batch_lines:
         line.queue.wake()
-    broker.timers.set(broker.now + RETRY_S, WriteRetryTimer(broker), 0)
+    broker.timers.set(broker.now + RETRY_INTERVAL_S, WriteRetryTimer(broker), 0)
 
 
 def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
@@ -71,7 +71,7 @@ def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
     remaining: list[ReadRequest] = []
     # Serving a request may append a new request to `memory.reads` during this loop.
     for request in memory.reads:
-        data = outbox.read_refused(request.name, request.offset, request.length)
+        data = outbox.read_unwritten(request.name, request.offset, request.length)
         if data is None:
             remaining.append(request)
         else:
@@ -80,7 +80,7 @@ def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
     return remaining
 
 
-def check_recovered(broker: Broker) -> None:
+def clear_alarm_if_recovered(broker: Broker) -> None:
     """Clear the disk-full alarm after a successful write, if no data is left to retry."""
     if broker.alarms.disk_full and not broker.journal.is_disk_full() and not broker.journal.broken:
         broker.log(log.INFO, "the disk has free space again: all pending messages were written")

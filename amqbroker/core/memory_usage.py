@@ -42,9 +42,9 @@ class MemoryUsage:
         self.messages: i64 = 0
         self.unacked: i64 = 0
         # The memory used by the deduplication ids of all queues.
-        self.ids: i64 = 0
+        self.deduplication_ids: i64 = 0
         # The queue whose deduplication ids use the most memory.
-        self.top_id_queue = ""
+        self.top_deduplication_queue = ""
         self._top_id_bytes: i64 = 0
         self.queues: i64 = 0
         self.bindings: i64 = 0
@@ -56,7 +56,7 @@ class MemoryUsage:
         # writes.
         self.buffers: i64 = 0
         # Freed memory that allocators probably retain for reuse.
-        self.unused: i64 = 0
+        self.retained_by_allocator: i64 = 0
 
     def add_connection(self, tls: bool, buffered: i64) -> None:
         """Add the memory of one connection, which has `buffered` bytes in its buffers."""
@@ -69,26 +69,26 @@ class MemoryUsage:
         self.consumers += consumers * CONSUMER_BYTES
         self.unacked += unacked * UNACKED_BYTES
 
-    def add_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
+    def add_deduplication_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
         """Add the memory of one queue's deduplication ids.
 
         The id records were already counted as messages, so their size is subtracted from
         `messages`.
         """
-        size = cache.log_bytes + cache.index_bytes()
+        size = cache.log_bytes + cache.lookup_table_bytes()
         self.messages -= cache.log_bytes
-        self.ids += size
+        self.deduplication_ids += size
         if size > self._top_id_bytes:
             self._top_id_bytes = size
-            self.top_id_queue = queue_resource(queue, vhost)
+            self.top_deduplication_queue = queue_resource(queue, vhost)
 
-    def parts(self) -> dict[str, int]:
+    def by_category(self) -> dict[str, int]:
         """Return the usage by category name."""
         return {
             "base": self.base,
             "messages": self.messages,
             "unacked": self.unacked,
-            "deduplication_ids": self.ids,
+            "deduplication_ids": self.deduplication_ids,
             "queues": self.queues,
             "bindings": self.bindings,
             "routes": self.routes,
@@ -96,22 +96,22 @@ class MemoryUsage:
             "channels": self.channels,
             "consumers": self.consumers,
             "buffers": self.buffers,
-            "unused": self.unused,
+            "unused": self.retained_by_allocator,
         }
 
     def total(self) -> int:
-        return sum(self.parts().values())
+        return sum(self.by_category().values())
 
-    def used(self) -> int:
+    def used_bytes(self) -> int:
         """Return the total usage, excluding freed memory that the allocator retains."""
-        return self.total() - int(self.unused)
+        return self.total() - int(self.retained_by_allocator)
 
 
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate memory usage. Takes a few milliseconds with tens of thousands of objects."""
     usage = MemoryUsage(base)
     usage.messages = broker.memory.bytes
-    usage.unacked = broker.memory.unloaded * ENTRY_OVERHEAD_BYTES
+    usage.unacked = broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
     usage.buffers = broker.journal.encoded_bytes()
     for client in broker.clients.values():
         client.add_memory_usage(usage)
@@ -120,11 +120,11 @@ def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
             lines: i64 = len(queue.lines())
             usage.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
             if queue.deduplication is not None:
-                usage.add_ids(queue.deduplication, queue.name, vhost.name)
+                usage.add_deduplication_ids(queue.deduplication, queue.name, vhost.name)
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()
         usage.bindings += bindings * BINDING_BYTES
         usage.routes += i64(len(vhost.routes)) * ROUTE_BYTES
-    usage.unused = broker.alarms.retained_bytes(usage.total())
+    usage.retained_by_allocator = broker.alarms.retained_bytes(usage.total())
     return usage

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core import definitions
-from amqbroker.core.definitions import NEEDS, KeyReader
+from amqbroker.core.definitions import REQUIRED_RELEASE_FIELD, KeyReader
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.releases import release_for, release_for_argument
@@ -61,7 +61,7 @@ def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release:
     """Describe the first stored definition that `release` does not support, or return ""."""
     for key, value in stored:
         if _ENCODED_NEEDS_FIELD in value:
-            needed = decode_table(value, 0).get(NEEDS)
+            needed = decode_table(value, 0).get(REQUIRED_RELEASE_FIELD)
             if isinstance(needed, int) and needed > release:
                 return _describe_definition(key)
     return ""

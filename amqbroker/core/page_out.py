@@ -61,7 +61,7 @@ def _evict_stored_messages(broker: Broker, can_write: bool) -> i64:
                 unwritten_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
             budget -= 1
     if unwritten_bytes > 0 and can_write:
-        memory.unloading = True
+        memory.is_evicting_unacked = True
         return before - memory.bytes + unwritten_bytes
     return before - memory.bytes
 
@@ -85,14 +85,14 @@ def page_out_unacked(broker: Broker) -> None:
                 candidates.append(entry)
             else:
                 skipped.append(int(entry.index))
-        if candidates and budget > stored and memory.excess() > 0:
+        if candidates and budget > stored and memory.excess_bytes() > 0:
             candidates.sort(key=index_of)
             last = candidates[-1].index
             unchecked = entries[memory.unacked_scan_max :]
             skipped.extend([int(entry.index) for entry in unchecked if entry.index < last])
             stored += line.page_out_unacked(candidates, skipped, budget - stored)
-    if (stored == 0 and memory.bytes >= before) or memory.excess() <= 0:
-        memory.unloading = False
+    if (stored == 0 and memory.bytes >= before) or memory.excess_bytes() <= 0:
+        memory.is_evicting_unacked = False
         memory.end_paging_round()
 
 
@@ -110,7 +110,7 @@ def _loaded_entries_by_line(holders: list[Holder]) -> dict[int, list[QueueEntry]
     line: Line | None = None
     entries: list[QueueEntry] = []
     for holder in holders:
-        for entry in holder.loaded():
+        for entry in holder.loaded_entries():
             if entry.line is not line:
                 line = entry.line
                 entries = [] if line.queue.deleted else by_line.setdefault(int(line.id), [])

@@ -29,8 +29,8 @@ from amqbroker.queues.queue import Queue
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-PARTITION_OF: Final = "x-partition-of"
-WEIGHT: Final = "1"
+PARTITION_OF_ARGUMENT: Final = "x-partition-of"
+BINDING_WEIGHT: Final = "1"
 NAME_BYTES_MAX: Final = 255
 
 
@@ -75,7 +75,7 @@ def make_partitions(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> i
             continue
         arguments = _partition_arguments(vhost, exchange)
         _, created = broker.create_queue(vhost, name, exchange.durable, False, 0, arguments)
-        bound = vhost.bind(exchange, Binding(Destination(QUEUE, name), WEIGHT, {}))
+        bound = vhost.bind(exchange, Binding(Destination(QUEUE, name), BINDING_WEIGHT, {}))
         position = max(position, created, bound)
     return position
 
@@ -85,12 +85,12 @@ def partitions_of(vhost: VirtualHost, exchange: Exchange) -> list[Queue]:
     partitions: list[Queue] = []
     for name in partition_names(exchange):
         queue = vhost.queues.get(name)
-        if queue is not None and queue.arguments.get(PARTITION_OF) == exchange.name:
+        if queue is not None and queue.arguments.get(PARTITION_OF_ARGUMENT) == exchange.name:
             partitions.append(queue)
     return partitions
 
 
-def in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
+def is_exchange_in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
     """Return whether the exchange is in use, as exchange.delete with `if-unused` defines it.
 
     An exchange is in use if it has a binding to anything other than its own partitions, or if one
@@ -121,7 +121,7 @@ def partition_names(exchange: Exchange) -> list[str]:
 
 def partition_number(queue: Queue) -> int:
     """Return the queue's zero-based partition number, or -1 if it is not a partition."""
-    exchange = queue.arguments.get(PARTITION_OF)
+    exchange = queue.arguments.get(PARTITION_OF_ARGUMENT)
     if not isinstance(exchange, str) or not queue.name.startswith(f"{exchange}-"):
         return -1
     number = queue.name[len(exchange) + 1 :]
@@ -131,7 +131,7 @@ def partition_number(queue: Queue) -> int:
 def _partition_arguments(vhost: VirtualHost, exchange: Exchange) -> Table:
     arguments: Table = dict(exchange.partition_arguments)
     add_queue_type(vhost, arguments, exchange.durable, False, False)
-    arguments[PARTITION_OF] = exchange.name
+    arguments[PARTITION_OF_ARGUMENT] = exchange.name
     return arguments
 
 

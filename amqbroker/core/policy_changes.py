@@ -33,7 +33,7 @@ def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: boo
     """Create or replace a policy, and return the journal position to wait for."""
     replaced = _policies(vhost, operator).put(policy)
     PolicyChange(broker, vhost, policy, replaced, operator).begin()
-    vhost.apply_alternates()
+    vhost.update_alternate_exchanges()
     fields: Table = {
         "name": policy.name,
         "vhost": vhost.name,
@@ -53,17 +53,17 @@ def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) 
     removed = _policies(vhost, operator).remove(name)
     assert removed is not None, name
     PolicyChange(broker, vhost, None, removed, operator).begin()
-    vhost.apply_alternates()
+    vhost.update_alternate_exchanges()
     event = "operator_policy.cleared" if operator else "policy.cleared"
     broker.events.emit(event, {"name": name, "vhost": vhost.name})
     return broker.journal.undefine(definitions.policy_key(vhost.name, name, operator))
 
 
-def apply_all(broker: Broker, vhost: VirtualHost) -> None:
+def apply_all_policies(broker: Broker, vhost: VirtualHost) -> None:
     """Apply the policies loaded at startup to all queues and exchanges of a virtual host."""
     for queue in vhost.queues.values():
         broker.change_rules(vhost, queue, vhost.rules_for(queue))
-    vhost.apply_alternates()
+    vhost.update_alternate_exchanges()
 
 
 @final
@@ -108,7 +108,7 @@ class PolicyChange(Work):
         if end == len(self._queues):
             del changes[0]
         if changes:
-            self._broker.deferred.append(changes[0])
+            self._broker.deferred_jobs.append(changes[0])
 
     def _update_queue(self, queue: Queue) -> None:
         policy = self._policy

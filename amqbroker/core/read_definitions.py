@@ -10,7 +10,7 @@ from amqbroker.config.hashes import check_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
-from amqbroker.patterns import NOTHING, Pattern, PatternError
+from amqbroker.patterns import MATCH_NOTHING, Pattern, PatternError
 from amqbroker.queues.placement import read_placement
 from amqbroker.queues.policies import Policy
 from amqbroker.queues.queue import Queue
@@ -94,7 +94,7 @@ def _read_patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...
                 "Set it again"
             )
             broker.log(log.ERROR, error_text)
-            texts.append(NOTHING)
+            texts.append(MATCH_NOTHING)
     return tuple(texts)
 
 

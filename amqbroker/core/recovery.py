@@ -14,7 +14,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.policy_changes import apply_all
+from amqbroker.core.policy_changes import apply_all_policies
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
@@ -45,13 +45,13 @@ def restore(broker: Broker, recovered: Recovered) -> None:
     _restore_each_definition(broker, recovered, _restore_definition, queues)
     for vhost in broker.vhosts.values():
         if vhost.policies.by_name or vhost.operator_policies.by_name:
-            apply_all(broker, vhost)
+            apply_all_policies(broker, vhost)
     _restore_each_definition(broker, recovered, _restore_binding, queues)
     # Avoid reusing any queue id that the journal found in a stored message or definition.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)
     if recovered.problems:
         _recover_orphans(broker, recovered, queues)
-    dropped = broker.journal.drop_unclaimed()
+    dropped = broker.journal.drop_unopened_queues()
     if dropped:
         broker.log(
             log.INFO, f"{dropped} messages of deleted queues were still on disk and are removed"
@@ -74,10 +74,10 @@ def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) 
     was removed.
     """
     deleted: list[tuple[int, int]] = []
-    for key, value in recovered.superseded:
+    for key, value in recovered.superseded_definitions:
         if key[:1] == definitions.QUEUE_KIND:
             deleted_queue = read_queue(broker, "", dict(decode_table(value, 0)))
-            deleted.append((deleted_queue.id, deleted_queue.id + deleted_queue.id_count()))
+            deleted.append((deleted_queue.id, deleted_queue.id + deleted_queue.reserved_id_count()))
     states = broker.journal.queue_states
     for queue_id in sorted(
         [line_id for line_id, state in states.items() if state.live or state.segments]
@@ -197,7 +197,7 @@ def _restore_exchange(vhost: VirtualHost, name: str, table: Table) -> None:
 def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) -> Queue:
     queue = read_queue(broker, name, table)
     queue.open_log(broker.journal)
-    broker.next_queue_id = max(broker.next_queue_id, queue.id + queue.id_count())
+    broker.next_queue_id = max(broker.next_queue_id, queue.id + queue.reserved_id_count())
     if name.startswith(DELAY_QUEUE_PREFIX):
         vhost.add_delay_queue(queue)
         return queue
@@ -221,5 +221,5 @@ def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None
     restore_ready(line, recovered)
     line.next_index = next_index
     line.offered_index = next_index
-    if line.queue.has_rules:
+    if line.queue.needs_message_checks:
         line.queue.wake()

@@ -60,7 +60,14 @@ class Route:
     `is_reply` is set, the routing key is a direct reply-to address.
     """
 
-    __slots__ = ("address", "by_headers", "exchange", "is_reply", "queues", "routing_key")
+    __slots__ = (
+        "address",
+        "exchange",
+        "is_reply",
+        "needs_per_message_routing",
+        "queues",
+        "routing_key",
+    )
 
     def __init__(
         self,
@@ -75,7 +82,7 @@ class Route:
         self.exchange = exchange
         self.routing_key = routing_key
         self.queues = queues
-        self.by_headers = by_headers
+        self.needs_per_message_routing = by_headers
         self.is_reply = is_reply
 
 
@@ -85,9 +92,9 @@ class RoutingResult:
 
     def __init__(self) -> None:
         self.queues: dict[str, Queue] = {}
-        self.by_headers = False
+        self.depends_on_headers = False
         # Exchanges that hold the message for `delay_ms` before routing it.
-        self.delaying: list[Exchange] = []
+        self.delaying_exchanges: list[Exchange] = []
         self.delay_ms = 0
 
 
@@ -125,11 +132,11 @@ class VirtualHost(QueueHost):
         # JSON values of runtime parameters, by component and name.
         self.parameters: dict[tuple[str, str], str] = {}
         # Whether all messages are copied to the trace exchange.
-        self.traced = False
+        self.is_traced = False
         self.routes: dict[bytes, Route] = {}
         # Incremented whenever a route may have changed. A channel discards its cached route when
         # this number changes.
-        self.version: i64 = 0
+        self.routing_version: i64 = 0
         self._has_policy_alternates = False
         # For each destination, the number of bindings from each source exchange.
         self._binding_counts: dict[Destination, dict[str, int]] = {}
@@ -418,9 +425,9 @@ class VirtualHost(QueueHost):
             self.operator_policies.for_queue(queue.name, kind),
         )
 
-    def apply_alternates(self) -> None:
+    def update_alternate_exchanges(self) -> None:
         """Recompute the alternate exchanges after a policy change."""
-        sets_alternates = self.policies.sets_alternates()
+        sets_alternates = self.policies.sets_alternate_exchange()
         if not sets_alternates and not self._has_policy_alternates:
             return
         self._has_policy_alternates = sets_alternates
@@ -450,22 +457,22 @@ class VirtualHost(QueueHost):
 
     def trace(self, on: bool) -> None:
         """Start or stop copying messages to the trace exchange (sessions/tracing.py)."""
-        self.traced = on
+        self.is_traced = on
         self.invalidate_routes()
 
     def invalidate_routes(self) -> None:
         """Invalidate all cached routes."""
         self.routes = {}
-        self.version += 1
+        self.routing_version += 1
 
     def permissions_changed(self) -> None:
         """Make channels recheck their cached routes after a permission change."""
-        self.version += 1
+        self.routing_version += 1
 
     def _invalidate_queue_route(self, name: str) -> None:
         """Invalidate the default exchange's route to a queue that was created or deleted."""
-        self.routes.pop(b"\0" + definitions.short(name), None)
-        self.version += 1
+        self.routes.pop(b"\0" + definitions.encode_short_string(name), None)
+        self.routing_version += 1
 
     def route(self, address: bytes) -> Route:
         """Return the route for an address, computing and caching it if necessary.
@@ -485,7 +492,7 @@ class VirtualHost(QueueHost):
         exchange = self.exchange(address[1:end].decode("utf-8", "surrogateescape"))
         routing_key = address[end + 1 :].decode("utf-8", "surrogateescape")
         result = self.find_queues(exchange, [routing_key], None)
-        by_headers = result.by_headers or self.traced
+        by_headers = result.depends_on_headers or self.is_traced
         queues = list(result.queues.values())
         return Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
 
@@ -514,13 +521,13 @@ class VirtualHost(QueueHost):
             if current.delays and headers is not None:
                 result.delay_ms = delay_ms(headers)
                 if result.delay_ms > 0:
-                    result.delaying.append(current)
+                    result.delaying_exchanges.append(current)
                     continue
             text: str | None = None
             if current.needs_property and header is not None:
                 text = property_as_text(header, current.needs_property)
             destinations = current.route_all(routing_keys, headers, text)
-            result.by_headers = result.by_headers or current.needs_headers
+            result.depends_on_headers = result.depends_on_headers or current.needs_headers
             if not destinations:
                 alternate = current.alternate
                 if alternate is not None:

@@ -151,10 +151,10 @@ def merge(buckets: list[Bucket]) -> list[Destination]:
     found: dict[int, Binding] = {}
     for bucket in buckets:
         found.update(bucket.bindings)
-    return in_order(found)
+    return ordered_destinations(found)
 
 
-def in_order(found: dict[int, Binding]) -> list[Destination]:
+def ordered_destinations(found: dict[int, Binding]) -> list[Destination]:
     """Return the distinct destinations of `found` (bindings by serial), in binding order."""
     distinct: dict[Destination, None] = {}
     for serial in sorted(found):

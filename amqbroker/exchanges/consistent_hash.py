@@ -51,7 +51,7 @@ PARTITIONS_MAX: Final = 1000
 
 SLOTS: Final = 65_536
 # The divisor that scales a 32-bit hash to the interval [0, 1).
-RANGE: Final = 4_294_967_296.0
+HASH_RANGE: Final = 4_294_967_296.0
 
 
 @final
@@ -81,7 +81,7 @@ class _Member:
         winning is proportional to the weight.
         """
         uniform = mix(mix(slot ^ self.low) ^ self.high)
-        return -math.log((float(uniform) + 0.5) / RANGE) * self.scale
+        return -math.log((float(uniform) + 0.5) / HASH_RANGE) * self.scale
 
     def precedes(self, other: _Member) -> bool:
         """Return whether this member wins over `other` when their scores are equal."""

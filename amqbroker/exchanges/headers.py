@@ -20,7 +20,14 @@ from datetime import datetime
 from typing import Final, final
 
 from amqbroker.errors import precondition_failed
-from amqbroker.exchanges.base import Binding, Destination, Exchange, Table, freeze, in_order
+from amqbroker.exchanges.base import (
+    Binding,
+    Destination,
+    Exchange,
+    Table,
+    freeze,
+    ordered_destinations,
+)
 from amqbroker.exchanges.terms import field_type, term
 from amqbroker.values import LateTimestamp
 
@@ -94,7 +101,7 @@ class HeadersExchange(Exchange):
                 _collect_matches(by_value.get(None), headers, frozen, found)
                 if frozen_value is not None:
                     _collect_matches(by_value.get(frozen_value), headers, frozen, found)
-        return in_order(found)
+        return ordered_destinations(found)
 
     def _validate(self, key: str, arguments: Table) -> None:
         if MATCH not in arguments:

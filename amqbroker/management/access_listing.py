@@ -9,7 +9,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
 from amqbroker.management.columns import Column
-from amqbroker.management.listing import Kind
+from amqbroker.management.listing import ListingSpec
 from amqbroker.management.values import to_json
 
 Item = dict[str, object]
@@ -20,8 +20,8 @@ def _make_listing(
     columns: tuple[str, ...],
     items: Callable[[Broker, list[VirtualHost]], Iterator[Item]],
     defaults: tuple[str, ...] = (),
-) -> Kind[Item]:
-    return Kind(
+) -> ListingSpec[Item]:
+    return ListingSpec(
         name,
         defaults or columns,
         [Column(column, _column_getter(column)) for column in columns],
@@ -53,10 +53,10 @@ def _vhost_limits(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
     return (item for item in vhosts.list_vhost_limits(broker) if item["vhost"] in names)
 
 
-PERMISSIONS: Final = ("configure", "write", "read")
-POLICY: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
+PERMISSION_COLUMNS: Final = ("configure", "write", "read")
+POLICY_COLUMNS: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 
-ACCESS_KINDS: Final = (
+ACCESS_LISTINGS: Final = (
     _make_listing("users", ("user", "tags"), _node_wide(users.list_users)),
     _make_listing(
         "vhosts",
@@ -66,9 +66,9 @@ ACCESS_KINDS: Final = (
     ),
     _make_listing(
         "permissions",
-        ("user", *PERMISSIONS, "vhost"),
+        ("user", *PERMISSION_COLUMNS, "vhost"),
         _per_vhost(users.list_permissions),
-        ("user", *PERMISSIONS),
+        ("user", *PERMISSION_COLUMNS),
     ),
     _make_listing(
         "topic_permissions",
@@ -77,8 +77,8 @@ ACCESS_KINDS: Final = (
         ("user", "exchange", "write", "read"),
     ),
     _make_listing("vhost_limits", ("vhost", "limits"), _vhost_limits),
-    _make_listing("policies", POLICY, _per_vhost(policies.list_policies)),
-    _make_listing("operator_policies", POLICY, _per_vhost(policies.list_operator_policies)),
+    _make_listing("policies", POLICY_COLUMNS, _per_vhost(policies.list_policies)),
+    _make_listing("operator_policies", POLICY_COLUMNS, _per_vhost(policies.list_operator_policies)),
     _make_listing(
         "parameters",
         ("component", "name", "value", "vhost"),

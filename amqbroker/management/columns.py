@@ -16,7 +16,7 @@ QUEUE_METRICS: Final = "queue_metrics"
 QUEUE_COARSE_METRICS: Final = "queue_coarse_metrics"
 
 
-class InApi(Enum):
+class ApiVisibility(Enum):
     """The condition under which the HTTP API includes a column in a queue's JSON object."""
 
     ALWAYS = auto()
@@ -53,7 +53,7 @@ class Column(Generic[T]):
         *,
         since: int = 0,
         leader_only: bool = False,
-        in_api: InApi = InApi.WITH_STATS,
+        in_api: ApiVisibility = ApiVisibility.WITH_STATS,
         sort_key: str = "",
         gauges: tuple[Gauge, ...] = (),
     ) -> None:

@@ -11,10 +11,12 @@ from typing import Final
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 
 DOWN: Final = "down"
-LEADER_ONLY: Final = frozenset(column.name for column in QUEUE_COLUMNS if column.leader_only)
+LEADER_ONLY_COLUMNS: Final = frozenset(
+    column.name for column in QUEUE_COLUMNS if column.leader_only
+)
 
 
-def reason(count: int, node: str) -> str:
+def down_queues_notice(count: int, node: str) -> str:
     """Return a notice that `count` queues are down because `node` is not running."""
     queues = "1 queue is" if count == 1 else f"{count} queues are"
     return f"{queues} down: the messages are on node {node}, which is not running"

@@ -17,14 +17,14 @@ REFUSED: Final = "refused"
 # The user on whose behalf the request was made lacks permission.
 ACCESS_REFUSED: Final = "access-refused"
 # The suffix of a REFUSED error's text that marks the error as temporary, as during a failover.
-TRY_AGAIN: Final = ": try again"
+TRY_AGAIN_SUFFIX: Final = ": try again"
 
 
 class Reason(NamedTuple):
     """An error message in two versions: RabbitMQ's wording (`text`) and a clearer one (`plain`)."""
 
     text: str
-    plain: str
+    plain_text: str
 
 
 class ManagementError(Exception):
@@ -38,27 +38,27 @@ class ManagementError(Exception):
         super().__init__(code, text)
         self.code = code
         self.text = text
-        self.plain = plain or text
+        self.plain_text = plain or text
 
 
 def leader_changed_text(queue: str) -> str:
     """Return the error text for a request during which the queue's leader changed."""
-    return f"queue '{queue}' has moved to another node{TRY_AGAIN}"
+    return f"queue '{queue}' has moved to another node{TRY_AGAIN_SUFFIX}"
 
 
 def is_temporary(code: str, text: str) -> bool:
     """Return whether the request may succeed if it is retried after a failover."""
-    return code == REFUSED and text.endswith(TRY_AGAIN)
+    return code == REFUSED and text.endswith(TRY_AGAIN_SUFFIX)
 
 
 def invalid_request_error(error: AmqpError) -> ManagementError:
     """Convert an AMQP error about an invalid or forbidden request into a `ManagementError`."""
     code = ACCESS_REFUSED if error.code == reply_codes.ACCESS_REFUSED else BAD_ARGUMENT
     found = refused_error(error)
-    return found if found.code == NOT_FOUND else ManagementError(code, found.text, found.plain)
+    return found if found.code == NOT_FOUND else ManagementError(code, found.text, found.plain_text)
 
 
 def refused_error(error: AmqpError) -> ManagementError:
     """Convert an AMQP error into a `ManagementError` with the code NOT_FOUND or REFUSED."""
     code = NOT_FOUND if error.code == reply_codes.NOT_FOUND else REFUSED
-    return ManagementError(code, error.explanation, error.plain)
+    return ManagementError(code, error.explanation, error.plain_explanation)

@@ -12,14 +12,14 @@ from typing import Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.management.idle import PAUSED, idle_reason
 from amqbroker.management.listing import client_provided_name, oldest_ready_s
-from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERIES, READY
+from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, READY_COUNT_INDEX
 from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.traffic import SAMPLE_S
+from amqbroker.traffic import SAMPLE_INTERVAL_S
 
 # The kinds of findings. UNCONSUMED, IDLE, BLOCKED and GROWING apply only to non-empty queues.
 UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
@@ -30,11 +30,11 @@ RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last 
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 # The minor release that added BLOCKED findings. An older node's web UI fails on unknown kinds.
-BLOCKED_SINCE: Final = 4
+BLOCKED_FINDING_RELEASE: Final = 4
 
 # The `reason` of an UNCONSUMED finding if the queue is a dead-letter queue, for which having no
 # consumers is normal.
-DEAD_LETTERS: Final = "the queue holds dead letters"
+HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"
@@ -49,17 +49,19 @@ COLUMNS: Final = (
     "client",
 )
 # The maximum number of queues that are listed for each kind of finding.
-LISTED_MAX: Final = 10
+LISTED_QUEUES_MAX: Final = 10
 # The period over which a queue's growth, idleness and blocking are measured.
 WINDOW_S: Final = 60
-WINDOW_SAMPLES: Final = WINDOW_S // SAMPLE_S
+WINDOW_SAMPLES: Final = WINDOW_S // SAMPLE_INTERVAL_S
 # The slowest growth that is reported, in messages per second.
 GROWTH_MIN: Final = 1.0
-HOUR_SAMPLES: Final = 3600 // SAMPLE_S
+SAMPLES_IN_ONE_HOUR: Final = 3600 // SAMPLE_INTERVAL_S
 # The index of the dead-letter counter in a queue's sample history.
-DEAD_LETTERED: Final = COUNTER_INDEXES["dead_letter"]
+DEAD_LETTER_COUNTER_INDEX: Final = COUNTER_INDEXES["dead_letter"]
 # The indexes of the delivery and acknowledgement counters in a queue's sample history.
-CONSUMED: Final = tuple(COUNTER_INDEXES[name] for name in (*DELIVERIES, "ack"))
+CONSUMPTION_COUNTER_INDEXES: Final = tuple(
+    COUNTER_INDEXES[name] for name in (*DELIVERY_COUNTERS, "ack")
+)
 
 Row = list[object]
 # Placeholders for the columns after `count`, for findings that have no such details.
@@ -68,7 +70,7 @@ NO_DETAILS: Final = (0.0, 0.0, "", "", "")
 
 def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding: one of SEVERITIES."""
-    if kind in (RECENT_DEAD_LETTERS, UNREPLICATED) or reason == DEAD_LETTERS:
+    if kind in (RECENT_DEAD_LETTERS, UNREPLICATED) or reason == HOLDS_DEAD_LETTERS_REASON:
         return INFO
     return CRITICAL if kind == IDLE and reason != PAUSED else WARNING
 
@@ -90,7 +92,9 @@ class Findings:
         self._lacks_replicas = lacks_replicas
         self._sample_number = int(broker.turn.sample_number)
         cluster = broker.cluster
-        self._reports_blocked = cluster is None or not cluster.why_unsupported(BLOCKED_SINCE)
+        self._reports_blocked = cluster is None or not cluster.why_unsupported(
+            BLOCKED_FINDING_RELEASE
+        )
         self._rows: dict[str, list[Row]] = {
             kind: []
             for kind in (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS, UNREPLICATED, BLOCKED)
@@ -113,7 +117,9 @@ class Findings:
             self._inspect_backlog(queue, ready)
         if queue.traffic.dead_lettered > 0:
             dead_lettered = int(queue.traffic.dead_lettered) - int(
-                queue.traffic.history.at(self._sample_number - HOUR_SAMPLES, DEAD_LETTERED)
+                queue.traffic.history.value_at(
+                    self._sample_number - SAMPLES_IN_ONE_HOUR, DEAD_LETTER_COUNTER_INDEX
+                )
             )
             if dead_lettered > 0:
                 self._rows[RECENT_DEAD_LETTERS].append(
@@ -122,15 +128,19 @@ class Findings:
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
         history, now = queue.traffic.history, self._sample_number
-        before = int(history.at(now - WINDOW_SAMPLES, READY))
-        growth = (int(history.at(now, READY)) - before) / WINDOW_S
+        before = int(history.value_at(now - WINDOW_SAMPLES, READY_COUNT_INDEX))
+        growth = (int(history.value_at(now, READY_COUNT_INDEX)) - before) / WINDOW_S
         reason = connection = client = ""
         if queue.consumers.is_paused:
             kind, reason = IDLE if queue.consumers.all else UNCONSUMED, PAUSED
         elif not queue.consumers.all:
-            kind, reason = UNCONSUMED, DEAD_LETTERS if _starts_with_dead_letter(queue) else ""
+            kind, reason = (
+                UNCONSUMED,
+                HOLDS_DEAD_LETTERS_REASON if _starts_with_dead_letter(queue) else "",
+            )
         elif before > 0 and not any(
-            history.at(now, index) > history.at(now - WINDOW_SAMPLES, index) for index in CONSUMED
+            history.value_at(now, index) > history.value_at(now - WINDOW_SAMPLES, index)
+            for index in CONSUMPTION_COUNTER_INDEXES
         ):
             kind = IDLE
             reason, connection, client = _first_idle_reason(queue.consumers.all)
@@ -152,7 +162,7 @@ class Findings:
         """Return the findings as rows of COLUMNS."""
         found: list[Row] = []
         for kind, rows in self._rows.items():
-            found += nsmallest(LISTED_MAX, rows, key=_rank_of)
+            found += nsmallest(LISTED_QUEUES_MAX, rows, key=_rank_of)
             found.append([kind, "", "", len(rows), *NO_DETAILS])
         cluster = self._broker.cluster
         if cluster is not None:

@@ -18,7 +18,7 @@ def idle_reason(consumer: Consumer) -> str:
     consumers = queue.consumers
     if consumers.is_paused:
         return PAUSED
-    if consumers.single_active and consumers.active is not consumer:
+    if consumers.is_single_active and consumers.active_consumer is not consumer:
         return "another consumer is the single active consumer"
     if queue.retries is not None and queue.retries.is_full:
         return "too many messages are waiting for a retry"
@@ -30,7 +30,7 @@ def idle_reason(consumer: Consumer) -> str:
             return "the client is not reading from its socket"
         if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
             return f"the prefetch limit of {consumer.prefetch} is reached"
-        if channel.prefetch_global != 0 and channel.unacked_global >= channel.prefetch_global:
+        if channel.prefetch_global != 0 and channel.global_prefetch_used >= channel.prefetch_global:
             return f"the channel prefetch limit of {channel.prefetch_global} is reached"
     groups = queue.groups
     if groups is not None and groups.blocked_count == queue.ready_count():

@@ -33,8 +33,8 @@ from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.management.statistics import (
     CHANNEL_COUNTERS,
     COUNTER_INDEXES,
-    DELIVERIES,
-    READY,
+    DELIVERY_COUNTERS,
+    READY_COUNT_INDEX,
     exchange_stats,
     length_rate,
     message_stats,
@@ -58,7 +58,7 @@ Row = list[object]
 
 PROTOCOL: Final = "AMQP 0-9-1"
 # The number of samples per queue in a listing: five minutes of history.
-SAMPLES_LISTED: Final = 60
+LISTED_SAMPLE_COUNT: Final = 60
 
 HANDSHAKE_STATES: Final = {
     handshake.HEADER_DUE: "starting",
@@ -70,7 +70,7 @@ HANDSHAKE_STATES: Final = {
 
 
 @final
-class Kind(Generic[T]):
+class ListingSpec(Generic[T]):
     """The definition of a listing, such as queues: its columns and a function that yields
     objects.
     """
@@ -86,7 +86,7 @@ class Kind(Generic[T]):
         """`find_by_name`, if given, looks up objects by name without a full scan."""
         self.name = name
         self.find_by_name = find_by_name
-        self.defaults = defaults
+        self.default_columns = defaults
         self.columns = {column.name: column for column in columns}
         self.items = items
 
@@ -101,7 +101,7 @@ class Kind(Generic[T]):
                     BAD_ARGUMENT,
                     f"{self.name} have no column '{column}'{hint}; valid columns: {known}",
                 )
-        return columns or list(self.defaults)
+        return columns or list(self.default_columns)
 
     def rows(
         self, broker: Broker, columns: list[str], vhost: str = "", names: list[str] | None = None
@@ -224,7 +224,7 @@ class QueueItem(NamedTuple):
         """Return the total body size of the queue's messages that are in `state`."""
         return states.bytes_in(self.queue, state)
 
-    def oldest_s(self, state: str) -> float:
+    def oldest_age_s(self, state: str) -> float:
         """Return the age, in seconds, of the queue's oldest message in `state`."""
         return states.oldest_age_s(self.queue, state)
 
@@ -232,7 +232,7 @@ class QueueItem(NamedTuple):
         """Return the age of the oldest ready or blocked message."""
         return oldest_ready_s(self.queue)
 
-    def paged_out(self) -> int:
+    def paged_out_count(self) -> int:
         """Return the number of ready messages that are only on disk."""
         return paged_out_count(self.queue)
 
@@ -248,23 +248,23 @@ class QueueItem(NamedTuple):
     def active_consumer(self) -> ConsumerName:
         """Return the channel pid and tag of the single active consumer, if any."""
         consumers = self.queue.consumers
-        return _consumer_name(consumers.active if consumers.single_active else None)
+        return _consumer_name(consumers.active_consumer if consumers.is_single_active else None)
 
     def leader(self) -> str:
         """Return the name of the leader's node."""
         return queue_nodes.leader_of(self.broker, self.queue)
 
-    def in_sync(self) -> list[str]:
+    def in_sync_nodes(self) -> list[str]:
         """Return the nodes whose replicas are in sync."""
-        return queue_nodes.in_sync(self.broker, self.queue)
+        return queue_nodes.in_sync_nodes(self.broker, self.queue)
 
     def members(self) -> list[str]:
         """Return the nodes that have a replica of a quorum queue."""
         return queue_nodes.members(self.broker, self.queue)
 
-    def online(self) -> list[str]:
+    def online_members(self) -> list[str]:
         """Return the running nodes that have a replica of a quorum queue."""
-        return queue_nodes.online(self.broker, self.queue)
+        return queue_nodes.online_members(self.broker, self.queue)
 
     def mirrors(self) -> list[str]:
         """Return the nodes that mirror a classic queue."""
@@ -277,7 +277,10 @@ class QueueItem(NamedTuple):
     def ready_samples(self) -> list[int]:
         """Return the number of ready messages in each recent sample, newest first."""
         return samples(
-            self.queue.traffic.history, _sample_number(self.broker), (READY,), SAMPLES_LISTED
+            self.queue.traffic.history,
+            _sample_number(self.broker),
+            (READY_COUNT_INDEX,),
+            LISTED_SAMPLE_COUNT,
         )
 
     def rate(self, *counters: str) -> float:
@@ -287,7 +290,7 @@ class QueueItem(NamedTuple):
 
     def delivery_rate(self) -> float:
         """Return the rate of deliveries and gets, per second."""
-        return self.rate(*DELIVERIES)
+        return self.rate(*DELIVERY_COUNTERS)
 
     def length_rate(self, name: str) -> dict[str, object]:
         """Return the change per second of the message count `name`, such as `messages_ready`."""
@@ -336,7 +339,7 @@ def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
 
 def paged_out_count(queue: Queue) -> int:
     """Return the number of ready messages that are paged out."""
-    return sum(int(line.ready.on_disk) for line in queue.lines())
+    return sum(int(line.ready.on_disk_count) for line in queue.lines())
 
 
 def memory_of(queue: Queue) -> int:
@@ -353,7 +356,7 @@ def oldest_ready_s(queue: Queue) -> float:
     )
 
 
-QUEUES: Final = Kind("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _queues_named)
+QUEUES: Final = ListingSpec("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _queues_named)
 
 
 # Exchanges and bindings.
@@ -374,7 +377,7 @@ def _exchanges(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ExchangeIt
                 yield ExchangeItem(vhost, exchange, broker)
 
 
-EXCHANGES: Final[Kind[ExchangeItem]] = Kind(
+EXCHANGES: Final[ListingSpec[ExchangeItem]] = ListingSpec(
     "exchanges",
     ("name", "type"),
     (
@@ -411,7 +414,7 @@ class BindingItem(NamedTuple):
 
 def _bindings(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[BindingItem]:
     for vhost, queue in _all_queues(vhosts):
-        yield BindingItem(vhost, DEFAULT_EXCHANGE, implied_binding(queue))
+        yield BindingItem(vhost, DEFAULT_EXCHANGE, default_exchange_binding(queue))
     for vhost, exchange, _ in _exchanges(broker, vhosts):
         for binding in exchange.bindings():
             yield BindingItem(vhost, exchange.name, binding)
@@ -422,14 +425,14 @@ def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterat
     for vhost in vhosts:
         queue = vhost.queues.get(name)
         if queue is not None and not queue.deleted:
-            yield BindingItem(vhost, DEFAULT_EXCHANGE, implied_binding(queue))
+            yield BindingItem(vhost, DEFAULT_EXCHANGE, default_exchange_binding(queue))
     for vhost, exchange, _ in _exchanges(broker, vhosts):
         for binding in exchange.bindings():
             if binding.destination.name == name:
                 yield BindingItem(vhost, exchange.name, binding)
 
 
-def implied_binding(queue: Queue) -> Binding:
+def default_exchange_binding(queue: Queue) -> Binding:
     """Return the implicit binding from the default exchange to a queue."""
     return Binding(Destination(QUEUE, queue.name), queue.name, {})
 
@@ -439,7 +442,7 @@ def destination_kind(binding: Binding) -> str:
     return "exchange" if binding.destination.kind == EXCHANGE else "queue"
 
 
-BINDINGS: Final[Kind[BindingItem]] = Kind(
+BINDINGS: Final[ListingSpec[BindingItem]] = ListingSpec(
     "bindings",
     (
         "source_name",
@@ -489,7 +492,7 @@ def connection_state(client: Client) -> str:
         return HANDSHAKE_STATES[client.handshake.state]
     if client.reading_blocked:
         return "blocked"
-    return "flow" if client.is_over_limit else "running"
+    return "flow" if client.is_throttled else "running"
 
 
 def parse_address(name: str, end: int) -> tuple[str, int]:
@@ -507,8 +510,8 @@ def _client_properties(client: Client) -> dict[str, object]:
 
 
 # The indexes of the received and sent byte counters in a connection's sample history.
-RECEIVED: Final = 0
-SENT: Final = 1
+RECEIVED_BYTES_INDEX: Final = 0
+SENT_BYTES_INDEX: Final = 1
 
 
 def _byte_rate(client: Client, index: int) -> dict[str, object]:
@@ -517,7 +520,7 @@ def _byte_rate(client: Client, index: int) -> dict[str, object]:
     }
 
 
-CONNECTIONS: Final[Kind[Client]] = Kind(
+CONNECTIONS: Final[ListingSpec[Client]] = ListingSpec(
     "connections",
     ("user", "peer_host", "peer_port", "state"),
     (
@@ -545,19 +548,19 @@ CONNECTIONS: Final[Kind[Client]] = Kind(
         Column("channel_max", lambda client: client.channel_max),
         Column("client_properties", _client_properties),
         Column("send_pend", lambda client: int(client.output.size())),
-        Column("recv_oct", lambda client: int(client.byte_counters.received)),
+        Column("recv_oct", lambda client: int(client.byte_counters.bytes_received)),
         Column("recv_cnt", lambda client: int(client.byte_counters.reads)),
-        Column("send_oct", lambda client: int(client.byte_counters.sent)),
+        Column("send_oct", lambda client: int(client.byte_counters.bytes_sent)),
         Column("send_cnt", lambda client: int(client.byte_counters.writes)),
-        Column("recv_oct_details", lambda client: _byte_rate(client, RECEIVED)),
-        Column("send_oct_details", lambda client: _byte_rate(client, SENT)),
-        Column("connected_at", lambda client: int(client.byte_counters.since_ms)),
+        Column("recv_oct_details", lambda client: _byte_rate(client, RECEIVED_BYTES_INDEX)),
+        Column("send_oct_details", lambda client: _byte_rate(client, SENT_BYTES_INDEX)),
+        Column("connected_at", lambda client: int(client.byte_counters.opened_at_ms)),
         Column("node", lambda client: client.broker.name),
     ),
     _connections,
 )
 
-CHANNELS: Final[Kind[Channel]] = Kind(
+CHANNELS: Final[ListingSpec[Channel]] = ListingSpec(
     "channels",
     ("pid", "user", "consumer_count", "messages_unacknowledged"),
     (
@@ -623,10 +626,10 @@ def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerIt
 def is_active(consumer: Consumer) -> bool:
     """Return whether the consumer is active, rather than a standby for a single active consumer."""
     consumers = consumer.queue.consumers
-    return not consumers.single_active or consumers.active is consumer
+    return not consumers.is_single_active or consumers.active_consumer is consumer
 
 
-CONSUMERS: Final[Kind[ConsumerItem]] = Kind(
+CONSUMERS: Final[ListingSpec[ConsumerItem]] = ListingSpec(
     "consumers",
     (
         "queue_name",

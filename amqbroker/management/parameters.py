@@ -26,7 +26,7 @@ COMPONENTS: Final = (
     "federation-upstream-set",
     "shovel",
 )
-POLICIES: Final = ("policy", "operator_policy")
+POLICY_COMPONENTS: Final = ("policy", "operator_policy")
 # The component under which RabbitMQ lists the limits of a virtual host.
 VHOST_LIMITS: Final = "vhost-limits"
 
@@ -34,7 +34,7 @@ VHOST_LIMITS: Final = "vhost-limits"
 def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: object) -> int:
     """Create or replace a parameter. `value` is decoded JSON."""
     found = find_vhost(broker, vhost)
-    if component in POLICIES:
+    if component in POLICY_COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, "policies may not be set using this method")
     if component == VHOST_LIMITS:
         raise ManagementError(BAD_ARGUMENT, "use set_vhost_limits to set virtual host limits")
@@ -53,7 +53,7 @@ def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: 
 def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> int:
     """Remove a parameter."""
     found = find_vhost(broker, vhost)
-    if component in POLICIES:
+    if component in POLICY_COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, "policies may not be cleared using this method")
     if found.parameters.pop((component, name), None) is None:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")

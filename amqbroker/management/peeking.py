@@ -17,7 +17,7 @@ from typing import Final, final
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.evicted import EvictedMessages
+from amqbroker.queues.evicted import EvictedMessageReader
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, READY
@@ -69,9 +69,9 @@ class Peek:
             found += len(line.messages())
         return None
 
-    def is_in_flight(self) -> bool:
+    def is_waiting_for_write(self) -> bool:
         """Return whether the next range to read is still being written, so the caller must wait."""
-        return any(line.in_flight for line in self._lines)
+        return any(line.is_waiting_for_write for line in self._lines)
 
     def piece_read(self, data: bytes) -> None:
         """Process the bytes that were read for the range that `next_piece` returned."""
@@ -98,7 +98,7 @@ class _LinePeek:
         """`extra_entries` are the entries to show that are not in the ready list."""
         ready = line.ready
         self.problems: list[str] = []
-        self.in_flight = False
+        self.is_waiting_for_write = False
         self._count = count
         found = ready.first(count) if shows_ready else []
         found += [entry for entry in extra_entries if entry.line is line]
@@ -107,7 +107,7 @@ class _LinePeek:
             for entry in found
         ]
         self._line = line
-        self.evicted = EvictedMessages()
+        self.evicted = EvictedMessageReader()
         # Messages outside the ready list whose bodies were evicted and must still be read from
         # disk. The last element is read first.
         self._pending_evicted = [
@@ -117,8 +117,10 @@ class _LinePeek:
         self._evicted_piece: SegmentSlice | None = None
         self._fill_evicted_bodies()
         self._disk_messages: list[PeekedMessage] = []
-        before = sum(1 for peeked in self._memory_messages if peeked.index < ready.disk_next)
-        self._disk_messages_wanted = count - before if shows_ready and ready.on_disk > 0 else 0
+        before = sum(1 for peeked in self._memory_messages if peeked.index < ready.first_disk_index)
+        self._disk_messages_wanted = (
+            count - before if shows_ready and ready.on_disk_count > 0 else 0
+        )
         self._outbox = line.memory.outbox
         self._backlog = line.backlog
         self._segments: list[Segment] = []
@@ -164,9 +166,9 @@ class _LinePeek:
         if self._pending_evicted:
             return self._evicted_piece
         segment = self._segments[0]
-        available = int(segment.readable) - self._offset
-        self.in_flight = available <= 0
-        if self.in_flight:
+        available = int(segment.readable_bytes) - self._offset
+        self.is_waiting_for_write = available <= 0
+        if self.is_waiting_for_write:
             return None
         length = min(self._read_length, available)
         length = self._outbox.read_length(segment.name, self._offset, length)
@@ -182,7 +184,7 @@ class _LinePeek:
         segment = self._segments[0]
         redelivered = self._backlog.redelivered
         reader = SegmentReader(
-            data, self._offset, segment.readable, segment.crc, self._is_searching_for_block
+            data, self._offset, segment.readable_bytes, segment.crc, self._is_searching_for_block
         )
         while reader.next_block():
             while (message := reader.next_record()) is not None:
@@ -200,7 +202,7 @@ class _LinePeek:
         ]
         stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset
-        self._is_searching_for_block = reader.searching
+        self._is_searching_for_block = reader.is_searching_for_block
         self._read_length = max(PIECE_BYTES, reader.needed_bytes)
         if self._offset >= segment.size or stuck:
             del self._segments[0]

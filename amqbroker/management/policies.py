@@ -143,7 +143,7 @@ def _validate_and_set(
             errors.append(Reason(text, text))
     if policy is None:
         text = VALIDATION_FAILED + "\n".join([error.text for error in errors])
-        raise ManagementError(BAD_ARGUMENT, text, "\n".join([error.plain for error in errors]))
+        raise ManagementError(BAD_ARGUMENT, text, "\n".join([error.plain_text for error in errors]))
     setting, reason = first_unsupported_feature(broker.cluster, checked)
     if reason:
         raise ManagementError(REFUSED, f"{setting}: {reason}")

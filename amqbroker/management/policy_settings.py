@@ -21,7 +21,7 @@ from amqbroker.queue_options import (
     INTEGER,
     OPERATOR_POLICY_KEYS,
     POLICY_KEYS,
-    Values,
+    AllowedValues,
 )
 from amqbroker.queues.arguments import NO_RETRY
 from amqbroker.spelling import did_you_mean
@@ -67,7 +67,7 @@ def definition_error(definition: Mapping[str, object], operator: bool) -> Reason
     return Reason(f"{pairs_term(unknown)} are not recognised policy settings", plain)
 
 
-def _accepts(values: Values, value: object) -> bool:
+def _accepts(values: AllowedValues, value: object) -> bool:
     if values.choices:
         # Compare types too, because True == 1 == 1.0.
         return type(value) is type(values.choices[0]) and value in values.choices

@@ -8,8 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.management.columns import QUEUE_COARSE_METRICS, Column, Gauge, InApi
-from amqbroker.management.state_columns import AGES, BYTES, COUNTS
+from amqbroker.management.columns import QUEUE_COARSE_METRICS, ApiVisibility, Column, Gauge
+from amqbroker.management.state_columns import (
+    AGE_COLUMN_BY_STATE,
+    BYTES_COLUMN_BY_STATE,
+    COUNT_COLUMN_BY_STATE,
+)
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 
 if TYPE_CHECKING:
@@ -22,7 +26,7 @@ def _state_columns(
     *,
     count_since: int,
     metric: str = "",
-    count_in_api: InApi = InApi.WITH_STATS,
+    count_in_api: ApiVisibility = ApiVisibility.WITH_STATS,
 ) -> tuple[Column[QueueItem], ...]:
     """Return the columns for the count, size and age of the messages in `state`.
 
@@ -34,39 +38,52 @@ def _state_columns(
     age = Gauge(f"queue_oldest_{word}_message_seconds", f"Age of the oldest message {description}")
     return (
         Column(
-            COUNTS[state],
+            COUNT_COLUMN_BY_STATE[state],
             lambda row: row.count_in(state),
             since=count_since,
             leader_only=True,
             in_api=count_in_api,
-            sort_key=COUNTS[state],
+            sort_key=COUNT_COLUMN_BY_STATE[state],
             gauges=(count,),
         ),
         Column(
-            BYTES[state], lambda row: row.bytes_in(state), since=4, leader_only=True, gauges=(size,)
+            BYTES_COLUMN_BY_STATE[state],
+            lambda row: row.bytes_in(state),
+            since=4,
+            leader_only=True,
+            gauges=(size,),
         ),
         Column(
-            AGES[state], lambda row: row.oldest_s(state), since=4, leader_only=True, gauges=(age,)
+            AGE_COLUMN_BY_STATE[state],
+            lambda row: row.oldest_age_s(state),
+            since=4,
+            leader_only=True,
+            gauges=(age,),
         ),
     )
 
 
 QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
-    Column("name", lambda row: row.queue.name, in_api=InApi.ALWAYS, sort_key="name"),
-    Column("vhost", lambda row: row.vhost.name, in_api=InApi.ALWAYS, sort_key="vhost"),
-    Column("type", lambda row: row.type_name(), in_api=InApi.ALWAYS, sort_key="type"),
-    Column("durable", lambda row: row.queue.durable, in_api=InApi.ALWAYS, sort_key="durable"),
+    Column("name", lambda row: row.queue.name, in_api=ApiVisibility.ALWAYS, sort_key="name"),
+    Column("vhost", lambda row: row.vhost.name, in_api=ApiVisibility.ALWAYS, sort_key="vhost"),
+    Column("type", lambda row: row.type_name(), in_api=ApiVisibility.ALWAYS, sort_key="type"),
+    Column(
+        "durable", lambda row: row.queue.durable, in_api=ApiVisibility.ALWAYS, sort_key="durable"
+    ),
     Column(
         "auto_delete",
         lambda row: row.queue.auto_delete,
-        in_api=InApi.ALWAYS,
+        in_api=ApiVisibility.ALWAYS,
         sort_key="auto_delete",
     ),
     Column(
-        "exclusive", lambda row: row.queue.owner != 0, in_api=InApi.ALWAYS, sort_key="exclusive"
+        "exclusive",
+        lambda row: row.queue.owner != 0,
+        in_api=ApiVisibility.ALWAYS,
+        sort_key="exclusive",
     ),
-    Column("owner_pid", lambda row: row.owner_pid(), in_api=InApi.NEVER),
-    Column("arguments", lambda row: row.arguments(), in_api=InApi.ALWAYS),
+    Column("owner_pid", lambda row: row.owner_pid(), in_api=ApiVisibility.NEVER),
+    Column("arguments", lambda row: row.arguments(), in_api=ApiVisibility.ALWAYS),
     Column("policy", lambda row: row.policy()["policy"], sort_key="policy"),
     Column("operator_policy", lambda row: row.policy()["operator_policy"]),
     Column("effective_policy_definition", lambda row: row.policy()["effective_policy_definition"]),
@@ -76,7 +93,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
             row.queue.ready_count() + row.queue.unacked_count + row.queue.retrying_count()
         ),
         leader_only=True,
-        in_api=InApi.ALWAYS,
+        in_api=ApiVisibility.ALWAYS,
         sort_key="messages",
         gauges=(
             Gauge(
@@ -88,7 +105,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         "messages_ready",
         lambda row: int(row.queue.ready_count()),
         leader_only=True,
-        in_api=InApi.ALWAYS,
+        in_api=ApiVisibility.ALWAYS,
         sort_key="messages_ready",
         gauges=(Gauge("queue_messages_ready", "Messages ready", QUEUE_COARSE_METRICS),),
     ),
@@ -99,25 +116,25 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         "delivered and not yet acknowledged",
         count_since=0,
         metric="unacked",
-        count_in_api=InApi.ALWAYS,
+        count_in_api=ApiVisibility.ALWAYS,
     ),
     *_state_columns(DEAD_LETTERING, "being dead-lettered", count_since=4),
     Column(
         "deduplicated",
-        lambda row: 0 if row.queue.deduplication is None else row.queue.deduplication.dropped,
+        lambda row: 0 if row.queue.deduplication is None else row.queue.deduplication.dropped_count,
         since=3,
         leader_only=True,
     ),
     Column("messages_grouped", lambda row: row.count_in(BLOCKED), since=3, leader_only=True),
     Column(
         "messages_ram",
-        lambda row: int(row.queue.ready_count() - row.paged_out() + row.queue.unacked_count),
+        lambda row: int(row.queue.ready_count() - row.paged_out_count() + row.queue.unacked_count),
         leader_only=True,
         gauges=(Gauge("queue_messages_ram", "Messages in memory"),),
     ),
     Column(
         "messages_paged_out",
-        lambda row: row.paged_out(),
+        lambda row: row.paged_out_count(),
         leader_only=True,
         gauges=(Gauge("queue_messages_paged_out", "Messages on disk only"),),
     ),
@@ -169,23 +186,25 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         "exclusive_consumer_pid",
         lambda row: row.exclusive_consumer().pid,
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
     ),
     Column("exclusive_consumer_tag", lambda row: row.exclusive_consumer().tag, leader_only=True),
     Column(
         "single_active_consumer_pid",
         lambda row: row.active_consumer().pid,
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
     ),
     Column("single_active_consumer_tag", lambda row: row.active_consumer().tag, leader_only=True),
-    Column("state", lambda row: row.state(), in_api=InApi.ALWAYS, sort_key="state"),
-    Column("leader", lambda row: row.leader(), in_api=InApi.ALWAYS, sort_key="node"),
-    Column("in_sync", lambda row: row.in_sync(), in_api=InApi.ALWAYS),
-    Column("members", lambda row: row.members(), in_api=InApi.ALWAYS),
-    Column("online", lambda row: row.online(), in_api=InApi.ALWAYS),
-    Column("slave_pids", lambda row: row.mirrors(), in_api=InApi.ALWAYS),
-    Column("synchronised_slave_pids", lambda row: row.mirrors_in_sync(), in_api=InApi.ALWAYS),
+    Column("state", lambda row: row.state(), in_api=ApiVisibility.ALWAYS, sort_key="state"),
+    Column("leader", lambda row: row.leader(), in_api=ApiVisibility.ALWAYS, sort_key="node"),
+    Column("in_sync", lambda row: row.in_sync_nodes(), in_api=ApiVisibility.ALWAYS),
+    Column("members", lambda row: row.members(), in_api=ApiVisibility.ALWAYS),
+    Column("online", lambda row: row.online_members(), in_api=ApiVisibility.ALWAYS),
+    Column("slave_pids", lambda row: row.mirrors(), in_api=ApiVisibility.ALWAYS),
+    Column(
+        "synchronised_slave_pids", lambda row: row.mirrors_in_sync(), in_api=ApiVisibility.ALWAYS
+    ),
     Column(
         "oldest_message_s",
         lambda row: row.oldest_ready_s(),
@@ -198,27 +217,27 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         lambda row: row.ready_samples(),
         since=3,
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
     ),
     Column(
         "publish_rate",
         lambda row: row.rate("publish"),
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
         sort_key="message_stats.publish_details.rate",
     ),
     Column(
         "deliver_rate",
         lambda row: row.delivery_rate(),
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
         sort_key="message_stats.deliver_get_details.rate",
     ),
     Column(
         "ack_rate",
         lambda row: row.rate("ack"),
         leader_only=True,
-        in_api=InApi.NEVER,
+        in_api=ApiVisibility.NEVER,
         sort_key="message_stats.ack_details.rate",
     ),
     Column("message_stats", lambda row: row.message_stats(), leader_only=True),

@@ -18,7 +18,7 @@ def leader_of(broker: Broker, queue: Queue) -> str:
     return broker.cluster.name_of(queue.leader)
 
 
-def in_sync(broker: Broker, queue: Queue) -> list[str]:
+def in_sync_nodes(broker: Broker, queue: Queue) -> list[str]:
     """Return the nodes whose replicas of the queue are in sync."""
     return [] if queue.placement is None else _names(broker, queue.placement.in_sync)
 
@@ -32,7 +32,7 @@ def members(broker: Broker, queue: Queue) -> list[str]:
     return _names(broker, queue.placement.replicas)
 
 
-def online(broker: Broker, queue: Queue) -> list[str]:
+def online_members(broker: Broker, queue: Queue) -> list[str]:
     """Return the members of a quorum queue that are running."""
     cluster = broker.cluster
     if cluster is None or queue.placement is None or not queue.type.has_members:

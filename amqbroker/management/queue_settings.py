@@ -37,7 +37,7 @@ def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
     if is_paused != before.is_paused:
         state = "paused: delivery stops until resume_queue" if is_paused else "resumed"
         _log_change(broker, queue, f"is {state}")
-    settings = Settings(before.arguments, before.declared, is_paused, before.history)
+    settings = Settings(before.arguments, before.declared_arguments, is_paused, before.history)
     return int(change_settings(broker, queue, settings))
 
 

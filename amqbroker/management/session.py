@@ -43,7 +43,7 @@ NAME: Final = "amqbroker ctl"
 NO_CONNECTION: Final = 0
 
 
-def why_down(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
+def queue_down_reason(broker: Broker, queue: Queue, vhost: VirtualHost) -> str:
     """Return an error text if the queue's leader is down, or "" otherwise."""
     cluster = broker.cluster
     if cluster is None or queue.role != REMOTE_LEADER or cluster.is_up(queue.leader):
@@ -106,8 +106,8 @@ class Session:
         Return whether the message was routed to any queue, and the journal position to wait for.
         Another node may still reject the message while its confirm is pending.
         """
-        if self._broker.alarm:
-            text = f"publishers are blocked: the broker is {self._broker.alarm}"
+        if self._broker.alarm_reason:
+            text = f"publishers are blocked: the broker is {self._broker.alarm_reason}"
             raise ManagementError(REFUSED, text)
         confirms = self._confirms
         # Discard the confirms of earlier publishes.
@@ -126,7 +126,7 @@ class Session:
         """Return an error text if the last message was routed to a queue that is down, else ""."""
         route = self._channel.last_route
         for queue in [] if route is None else route.queues:
-            if why := why_down(self._broker, queue, self._channel.vhost):
+            if why := queue_down_reason(self._broker, queue, self._channel.vhost):
                 return why
         return ""
 
@@ -136,13 +136,13 @@ class Session:
 
     def accepted_count(self) -> int:
         """Return the number of messages that were published before the first rejected one."""
-        refused = self._confirms.first_nacked
+        refused = self._confirms.first_nacked_seq
         return int(refused - 1 if refused > 0 else self._confirms.publish_seq)
 
     def get(self, queue: str) -> None:
         """Fetch the queue's next message, if any, or raise `ManagementError`.
 
-        A paged-out message arrives only in a later turn (see `is_waiting`).
+        A paged-out message arrives only in a later turn (see `is_waiting_for_page_in`).
         """
         self._client.output.take()
         try:
@@ -152,18 +152,18 @@ class Session:
         except AmqpError as error:
             raise refused_error(error) from None
 
-    def is_waiting(self) -> bool:
+    def is_waiting_for_page_in(self) -> bool:
         """Return whether the last `get` is waiting for a message to be paged in."""
         return self._channel.waiting_get is not None
 
-    def fetched(self) -> list[QueueEntry]:
+    def fetched_entries(self) -> list[QueueEntry]:
         """Return the fetched, unsettled messages in order."""
         return self._channel.unacked.entries()
 
     def settle(self, count: int) -> None:
         """Acknowledge the first `count` fetched messages."""
         if count > 0:
-            tag = self.fetched()[count - 1].delivery_tag
+            tag = self.fetched_entries()[count - 1].delivery_tag
             settling.apply_outcome(
                 self._channel, settling.take_deliveries(self._channel, tag, True), ACK
             )

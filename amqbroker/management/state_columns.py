@@ -12,9 +12,15 @@ from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACK
 
 STATES_WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
 # The names of the count, size and age columns, each by message state.
-COUNTS: Final = {state: f"messages_{state}" for state in STATES_WITH_COLUMNS}
-BYTES: Final = {state: f"message_bytes_{state}" for state in STATES_WITH_COLUMNS}
-AGES: Final = {state: f"oldest_{state}_s" for state in STATES_WITH_COLUMNS}
-STATE_COLUMNS: Final = (*COUNTS.values(), *BYTES.values(), *AGES.values())
+COUNT_COLUMN_BY_STATE: Final = {state: f"messages_{state}" for state in STATES_WITH_COLUMNS}
+BYTES_COLUMN_BY_STATE: Final = {state: f"message_bytes_{state}" for state in STATES_WITH_COLUMNS}
+AGE_COLUMN_BY_STATE: Final = {state: f"oldest_{state}_s" for state in STATES_WITH_COLUMNS}
+STATE_COLUMNS: Final = (
+    *COUNT_COLUMN_BY_STATE.values(),
+    *BYTES_COLUMN_BY_STATE.values(),
+    *AGE_COLUMN_BY_STATE.values(),
+)
 # Maps the name of each total that RabbitMQ does not report to the message state that it counts.
-TOTALS: Final = {COUNTS[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING)}
+TOTALS: Final = {
+    COUNT_COLUMN_BY_STATE[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING)
+}

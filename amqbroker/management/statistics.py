@@ -14,7 +14,7 @@ from typing import Final
 from amqbroker.management.state_columns import TOTALS
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import count_in
-from amqbroker.traffic import SAMPLE_S, TRAFFIC_COUNTERS, History, Traffic
+from amqbroker.traffic import SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS, History, Traffic
 
 QUEUE_COUNTERS: Final = (
     *("publish", "deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "redeliver", "ack"),
@@ -22,16 +22,16 @@ QUEUE_COUNTERS: Final = (
 CHANNEL_COUNTERS: Final = (*QUEUE_COUNTERS, "confirm", "return_unroutable", "drop_unroutable")
 # Maps traffic counter names to the names that the HTTP API uses for exchanges.
 EXCHANGE_COUNTERS: Final = {"publish": "publish_in", "publish_out": "publish_out"}
-DELIVERIES: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
+DELIVERY_COUNTERS: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 COUNTER_INDEXES: Final = {name: index for index, name in enumerate(TRAFFIC_COUNTERS)}
 # The indexes of the ready and unacknowledged message counts in a sample. They come after the
 # traffic counters in the history of a queue, virtual host or node.
-READY: Final = len(TRAFFIC_COUNTERS)
-UNACKED: Final = READY + 1
-LENGTHS: Final = {
-    "messages": (READY, UNACKED),
-    "messages_ready": (READY,),
-    "messages_unacknowledged": (UNACKED,),
+READY_COUNT_INDEX: Final = len(TRAFFIC_COUNTERS)
+UNACKED_COUNT_INDEX: Final = READY_COUNT_INDEX + 1
+MESSAGE_COUNT_INDEXES: Final = {
+    "messages": (READY_COUNT_INDEX, UNACKED_COUNT_INDEX),
+    "messages_ready": (READY_COUNT_INDEX,),
+    "messages_unacknowledged": (UNACKED_COUNT_INDEX,),
 }
 
 Stats = dict[str, object]
@@ -41,8 +41,8 @@ def rate(history: History, sample_number: int, indexes: tuple[int, ...]) -> floa
     """Return the combined increase per second of the counters at `indexes`."""
     increase = 0
     for index in indexes:
-        increase += int(history.change(sample_number, index))
-    return increase / SAMPLE_S
+        increase += int(history.increase_at(sample_number, index))
+    return increase / SAMPLE_INTERVAL_S
 
 
 def message_stats(
@@ -57,7 +57,7 @@ def message_stats(
         index = COUNTER_INDEXES[name]
         stats[name] = counters[index]
         stats[f"{name}_details"] = {"rate": rate(traffic.history, sample_number, (index,))}
-    indexes = tuple(COUNTER_INDEXES[name] for name in DELIVERIES)
+    indexes = tuple(COUNTER_INDEXES[name] for name in DELIVERY_COUNTERS)
     stats["deliver_get"] = sum(counters[index] for index in indexes)
     stats["deliver_get_details"] = {"rate": rate(traffic.history, sample_number, indexes)}
     return stats
@@ -78,7 +78,7 @@ def exchange_stats(traffic: Traffic, sample_number: int) -> Stats:
 
 def length_rate(history: History, sample_number: int, name: str) -> Stats:
     """Return the rate of change of one of the message counts in LENGTHS."""
-    return {"rate": rate(history, sample_number, LENGTHS[name])}
+    return {"rate": rate(history, sample_number, MESSAGE_COUNT_INDEXES[name])}
 
 
 def samples(
@@ -89,7 +89,7 @@ def samples(
     The newest sample comes first.
     """
     return [
-        sum(int(history.at(sample_number - back, index)) for index in indexes)
+        sum(int(history.value_at(sample_number - back, index)) for index in indexes)
         for back in range(count)
     ]
 

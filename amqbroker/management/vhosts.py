@@ -33,7 +33,7 @@ from amqbroker.releases import PUBLISH_LIMITS
 MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
-TEXT_BYTES_MAX: Final = 4096
+DESCRIPTION_BYTES_MAX: Final = 4096
 # The kinds of journal records (policies and parameters) that are deleted with their virtual host.
 RULE_RECORD_KINDS: Final = (
     definitions.POLICY_KIND,
@@ -92,8 +92,10 @@ def add_vhost(
 def check_description(text: str) -> None:
     """Reject a description that is too long or not valid Unicode."""
     check_text("the description", text)
-    if len(text.encode()) > TEXT_BYTES_MAX:
-        raise ManagementError(BAD_ARGUMENT, f"the description is limited to {TEXT_BYTES_MAX} bytes")
+    if len(text.encode()) > DESCRIPTION_BYTES_MAX:
+        raise ManagementError(
+            BAD_ARGUMENT, f"the description is limited to {DESCRIPTION_BYTES_MAX} bytes"
+        )
 
 
 def update_vhost(
@@ -140,7 +142,7 @@ def delete_vhost(broker: Broker, name: str) -> int:
             value = definitions.user_value(user)
             broker.journal.define(definitions.user_key(user.name), value)
     for kind in RULE_RECORD_KINDS:
-        prefix = kind + definitions.short(name)
+        prefix = kind + definitions.encode_short_string(name)
         for key in [key for key in broker.journal.definitions if key.startswith(prefix)]:
             broker.journal.undefine(key)
     del broker.vhosts[name]
@@ -158,7 +160,7 @@ def list_vhosts(broker: Broker) -> list[dict[str, object]]:
             "description": vhost.description,
             "tags": list(vhost.tags),
             "default_queue_type": vhost.default_queue_type,
-            "tracing": vhost.traced,
+            "tracing": vhost.is_traced,
         }
         for name, vhost in sorted(broker.vhosts.items())
     ]

@@ -18,7 +18,7 @@ from amqbroker.queue_options import (
     BOOLEAN,
     ID_HEADERS_MAX,
     INTEGER,
-    Values,
+    AllowedValues,
 )
 from amqbroker.queues.types import CLASSIC_TYPE, TYPES, QueueType, is_registered, type_of
 
@@ -111,7 +111,7 @@ def describe_invalid(key: str, value: object) -> str:
     return f"{key} must be {expected}, not {formatted}"
 
 
-def value_error(values: Values, value: object) -> str:
+def value_error(values: AllowedValues, value: object) -> str:
     """Return RabbitMQ's reason for rejecting the value, or an empty string if it is valid."""
     if values.accepts_list and _is_header_list(value):
         return ""
@@ -126,7 +126,7 @@ def value_error(values: Values, value: object) -> str:
     return ""
 
 
-def _integer_error(values: Values, value: object) -> str:
+def _integer_error(values: AllowedValues, value: object) -> str:
     minimum, maximum = values.minimum or 0, values.maximum
     if minimum == -1 and value == -1:
         # -1 means unlimited, whatever its numeric type.
@@ -136,7 +136,7 @@ def _integer_error(values: Values, value: object) -> str:
     if value < 0:
         return f"{{value_negative,{value}}}"
     if value < minimum:
-        return values.low_reason.replace("VALUE", str(value))
+        return values.too_small_reason.replace("VALUE", str(value))
     if maximum is not None and value > maximum:
         return values.reason.replace("VALUE", str(value))
     return ""
@@ -224,7 +224,9 @@ def are_equivalent(received: Table, current: Table) -> bool:
 def _is_equivalent(key: str, new: object, old: object) -> bool:
     if key == "x-queue-type" and (new or CLASSIC_TYPE.name) == (old or CLASSIC_TYPE.name):
         return True
-    return (key in ARGUMENTS and not ARGUMENTS[key].compared) or same_value(new, old)
+    return (key in ARGUMENTS and not ARGUMENTS[key].is_compared_on_redeclare) or same_value(
+        new, old
+    )
 
 
 def _inequivalent_error(name: str, resource: str, difference: str) -> AmqpError:

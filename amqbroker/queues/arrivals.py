@@ -16,7 +16,7 @@ CHECKPOINTS_MAX: Final = 64
 
 
 @final
-class Arrivals:
+class ArrivalTimes:
     """The arrival-time checkpoints of one line or channel."""
 
     __slots__ = ("_all_state_checkpoints", "_indexes", "_times")
@@ -27,7 +27,7 @@ class Arrivals:
         # A second set of checkpoints, which also covers older messages that are no longer ready.
         # With a single set, one old unacknowledged message would make the ages of ready messages
         # less precise.
-        self._all_state_checkpoints: Arrivals | None = None
+        self._all_state_checkpoints: ArrivalTimes | None = None
 
     def record_all_states(
         self, now: float, oldest_index: i64, first_index: i64, next_index: i64
@@ -39,7 +39,7 @@ class Arrivals:
             self._all_state_checkpoints = None
         else:
             if self._all_state_checkpoints is None:
-                self._all_state_checkpoints = Arrivals()
+                self._all_state_checkpoints = ArrivalTimes()
                 self._all_state_checkpoints._indexes = self._indexes.copy()
                 self._all_state_checkpoints._times = self._times.copy()
             self._all_state_checkpoints.record(now, oldest_index, next_index)

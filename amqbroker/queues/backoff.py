@@ -23,11 +23,11 @@ class Backoff:
     0 means that no maximum is set.
     """
 
-    __slots__ = ("delays_failed", "delays_returned", "max_ms", "min_ms", "multiplier")
+    __slots__ = ("applies_to_failed", "applies_to_returned", "max_ms", "min_ms", "multiplier")
 
     def __init__(self, kind: str, min_ms: i64, max_ms: i64, multiplier: i64) -> None:
-        self.delays_failed = kind in ("all", "failed")
-        self.delays_returned = kind in ("all", "returned")
+        self.applies_to_failed = kind in ("all", "failed")
+        self.applies_to_returned = kind in ("all", "returned")
         self.min_ms: i64 = min(min_ms, TIME_MS_MAX)
         self.multiplier: i64 = multiplier
         # As in RabbitMQ, a linear delay stays constant unless a maximum is set.
@@ -40,7 +40,7 @@ class Backoff:
         """Return the delay for a message that has been requeued `requeues` times, or 0 for no
         delay.
         """
-        if not (self.delays_failed if failed else self.delays_returned):
+        if not (self.applies_to_failed if failed else self.applies_to_returned):
             return 0
         max_delay = self.max_ms
         delay = self.min_ms

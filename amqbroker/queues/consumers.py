@@ -76,7 +76,7 @@ class Consumer:
         """Return whether the consumer can accept another message now."""
         raise NotImplementedError
 
-    def must_wait(self, publisher: int) -> bool:
+    def must_defer_delivery(self, publisher: int) -> bool:
         """Return whether a message from the connection `publisher` must wait until the end of the
         turn, instead of being delivered directly.
         """
@@ -208,20 +208,20 @@ class Consumers:
         "_eligible_groups",
         "_only_consumer",
         "_unblocked_groups",
-        "active",
+        "active_consumer",
         "all",
         "had_consumer",
         "had_direct_delivery",
         "is_paused",
-        "single_active",
+        "is_single_active",
         "waiting_gets",
     )
 
     def __init__(self, single_active: bool, is_paused: bool = False) -> None:
         self.all: list[Consumer] = []
-        self.single_active = single_active
+        self.is_single_active = single_active
         self.is_paused = is_paused
-        self.active: Consumer | None = None
+        self.active_consumer: Consumer | None = None
         # The unblocked consumers, grouped by priority, highest first.
         self._unblocked_groups: list[PriorityGroup] = []
         # The groups to deliver to: all unblocked groups, or none while the queue is paused.
@@ -246,8 +246,8 @@ class Consumers:
     def add(self, consumer: Consumer) -> None:
         """Add a consumer. The first consumer of a single-active queue becomes the active one."""
         self.all.append(consumer)
-        if self.active is None:
-            self.active = consumer
+        if self.active_consumer is None:
+            self.active_consumer = consumer
         self.add_to_rotation(consumer)
 
     def remove(self, consumer: Consumer) -> None:
@@ -259,22 +259,29 @@ class Consumers:
         # Otherwise, settling the consumer's remaining deliveries would call `unblock` and return it
         # to the rotation.
         consumer.blocked = False
-        if self.active is consumer:
-            self.active = None
+        if self.active_consumer is consumer:
+            self.active_consumer = None
             for candidate in self.all:
-                if self.active is None or candidate.priority > self.active.priority:
-                    self.active = candidate
+                if (
+                    self.active_consumer is None
+                    or candidate.priority > self.active_consumer.priority
+                ):
+                    self.active_consumer = candidate
 
     def can_any_take(self) -> bool:
         """Return whether at least one consumer is unblocked and eligible for deliveries."""
-        if self.single_active:
-            return self.active is not None and not self.active.blocked and not self.is_paused
+        if self.is_single_active:
+            return (
+                self.active_consumer is not None
+                and not self.active_consumer.blocked
+                and not self.is_paused
+            )
         return bool(self._eligible_groups)
 
     def available_credit(self, count_max: i64) -> i64:
         """Return how many messages the consumers can accept now, up to `count_max`."""
-        if self.single_active:
-            active = self.active
+        if self.is_single_active:
+            active = self.active_consumer
             if active is None or active.blocked or self.is_paused:
                 return 0
             return min(count_max, active.available_credit())
@@ -317,8 +324,8 @@ class Consumers:
         only = self._only_consumer
         if only is not None and only.can_take():
             return only
-        if self.single_active:
-            active = self.active
+        if self.is_single_active:
+            active = self.active_consumer
             if active is None or active.blocked or self.is_paused:
                 return None
             if active.can_take():
@@ -339,7 +346,7 @@ class Consumers:
 
     def rotate(self) -> None:
         """Advance the rotation past the consumer that `next_consumer` returned."""
-        if self._only_consumer is None and not self.single_active:
+        if self._only_consumer is None and not self.is_single_active:
             self._eligible_groups[0].cursor += 1
 
     def add_to_rotation(self, consumer: Consumer) -> None:
@@ -388,7 +395,7 @@ class Consumers:
         if (
             len(self._eligible_groups) == 1
             and len(self._eligible_groups[0].consumers) == 1
-            and not self.single_active
+            and not self.is_single_active
         ):
             self._only_consumer = self._eligible_groups[0].consumers[0]
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.discard import Discard
+from amqbroker.queues.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.page_in import DeadLetterLoader, any_paged_out
 
@@ -36,14 +36,14 @@ class DeadLetterBacklog:
         "blocked_dead_letters",
         "loader",
         "queue",
-        "unrouted",
         "unrouted_bytes",
+        "unrouted_count",
     )
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
         self.loader: DeadLetterLoader | None = None
-        self.unrouted: i64 = 0
+        self.unrouted_count: i64 = 0
         self.unrouted_bytes: i64 = 0
         self.blocked_dead_letters: i64 = 0
         self.blocked_dead_letter_bytes: i64 = 0
@@ -65,23 +65,26 @@ class DeadLetterBacklog:
         """Schedule entries whose messages are in memory for routing at the end of the turn."""
         queue = self.queue
         turn = queue.turn
-        turn.discards.append(Discard(queue, entries, reason))
-        turn.discarded += len(entries)
-        turn.deaths[reason] += len(entries)
+        turn.discards.append(DiscardBatch(queue, entries, reason))
+        turn.discarded_count += len(entries)
+        turn.dead_letter_counts[reason] += len(entries)
         queue.traffic.dead_lettered += len(entries)
-        self.unrouted += len(entries)
+        self.unrouted_count += len(entries)
         for entry in entries:
             self.unrouted_bytes += entry.message.cost
 
     def is_full(self) -> bool:
         """Return whether the unrouted dead letters have reached their count or size limit."""
         turn = self.queue.turn
-        return self.unrouted >= turn.unrouted_max or self.unrouted_bytes >= turn.unrouted_bytes_max
+        return (
+            self.unrouted_count >= turn.unrouted_max
+            or self.unrouted_bytes >= turn.unrouted_bytes_max
+        )
 
     def mark_routed(self, entry: QueueEntry) -> None:
         """Stop counting an entry as unrouted, and resume deliveries if that frees capacity."""
         was_full = self.is_full()
-        self.unrouted -= 1
+        self.unrouted_count -= 1
         self.unrouted_bytes -= entry.message.cost
         if was_full and not self.is_full():
             self.queue.wake()
@@ -96,7 +99,7 @@ class DeadLetterBacklog:
         self.blocked_dead_letters -= 1
         self.blocked_dead_letter_bytes -= letter.cost
 
-    def has_blocked(self, count: i64, size: i64) -> bool:
+    def is_blocked_limit_reached(self, count: i64, size: i64) -> bool:
         """Return whether the blocked dead letters number at least `count` or occupy at least `size`
         bytes.
         """
@@ -108,7 +111,7 @@ class DeadLetterBacklog:
         """
         if self.loader is not None:
             self.loader.close()
-        self.unrouted = 0
+        self.unrouted_count = 0
         self.unrouted_bytes = 0
         self.blocked_dead_letters = 0
         self.blocked_dead_letter_bytes = 0

@@ -48,12 +48,16 @@ X_DEATH: Final = "x-death"
 # The broker writes this header first in every dead letter, which marks the `x-death` as genuine.
 MARKER_HEADER: Final = "x-last-death-reason"
 ENCODED_MARKER: Final = bytes([len(MARKER_HEADER)]) + MARKER_HEADER.encode()
-FIRST_HEADERS: Final = ("x-first-death-exchange", "x-first-death-queue", "x-first-death-reason")
-LAST_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARKER_HEADER)
+FIRST_DEATH_HEADERS: Final = (
+    "x-first-death-exchange",
+    "x-first-death-queue",
+    "x-first-death-reason",
+)
+LAST_DEATH_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARKER_HEADER)
 
 SHORT_STRING_MAX: Final = 255
 # The largest death count that can be incremented without overflowing a signed 64-bit integer.
-COUNT_MAX: Final = (1 << 63) - 2
+DEATH_COUNT_MAX: Final = (1 << 63) - 2
 # The CC and BCC keys as encoded in a headers table, with their length prefix.
 CC_FIELD: Final = b"\x02CC"
 BCC_FIELD: Final = b"\x03BCC"
@@ -81,7 +85,9 @@ class DeathHistory:
                 if existing.get("queue") == queue and existing.get("reason") == death["reason"]:
                     count = existing.get("count")
                     # The count may come from a publisher, so it can have any type or value.
-                    existing["count"] = min(count, COUNT_MAX) + 1 if isinstance(count, int) else 1
+                    existing["count"] = (
+                        min(count, DEATH_COUNT_MAX) + 1 if isinstance(count, int) else 1
+                    )
                     death = existing
                     del self.entries[position]
                     break
@@ -116,7 +122,7 @@ class DeathHistory:
 
 
 @final
-class Origin:
+class DeadLetterOrigin:
     """The queue and reason of a message's last death, and the exchange and routing key through
     which it had reached that queue.
     """
@@ -156,7 +162,7 @@ class Death:
     trusted.
     """
 
-    __slots__ = ("exchange", "key", "queue", "reason", "seconds", "trust_publisher")
+    __slots__ = ("exchange", "key", "queue", "reason", "timestamp_s", "trust_publisher")
 
     def __init__(
         self,
@@ -169,7 +175,7 @@ class Death:
     ) -> None:
         self.queue = queue
         self.reason = reason
-        self.seconds: i64 = seconds
+        self.timestamp_s: i64 = seconds
         self.exchange = exchange
         self.key = key
         self.trust_publisher = trust_publisher
@@ -177,7 +183,7 @@ class Death:
     def equals(self, other: Death) -> bool:
         """Return whether all fields are equal."""
         return (
-            self.seconds == other.seconds
+            self.timestamp_s == other.timestamp_s
             and self.queue == other.queue
             and self.reason == other.reason
             and self.exchange == other.exchange
@@ -203,7 +209,7 @@ def build_dead_letter(message: Message, details: Death) -> DeadLetter:
     death["count"] = 1
     death["reason"] = reason
     death["queue"] = name
-    death["time"] = EPOCH + timedelta(seconds=int(details.seconds))
+    death["time"] = EPOCH + timedelta(seconds=int(details.timestamp_s))
     death["exchange"] = from_exchange
     death["routing-keys"] = [name_to_field(key) for key in own_keys]
     deaths = DeathHistory(history_of(header, details.trust_publisher))
@@ -212,12 +218,12 @@ def build_dead_letter(message: Message, details: Death) -> DeadLetter:
         "x-last-death-queue": name,
         "x-last-death-exchange": from_exchange,
     }
-    removed = [X_DEATH, *LAST_HEADERS]
+    removed = [X_DEATH, *LAST_DEATH_HEADERS]
     if not deaths.entries:
         new_headers["x-first-death-reason"] = reason
         new_headers["x-first-death-queue"] = name
         new_headers["x-first-death-exchange"] = from_exchange
-        removed.extend(FIRST_HEADERS)
+        removed.extend(FIRST_DEATH_HEADERS)
     deaths.record(death)
     keys = own_keys + bcc_keys
     if details.key is not None:
@@ -260,7 +266,7 @@ class DeadLetterBuilder:
             not self._keys
             or message.address != self._address
             or not death.equals(self._death)
-            or header[properties.FLAGS_AT :] != self._header[properties.FLAGS_AT :]
+            or header[properties.FLAGS_OFFSET :] != self._header[properties.FLAGS_OFFSET :]
         ):
             letter = build_dead_letter(message, death)
             self._death = death
@@ -275,7 +281,9 @@ class DeadLetterBuilder:
         letter_header = self._letter_header
         if header != self._header:
             # Only the body size differs.
-            letter_header = header[: properties.FLAGS_AT] + letter_header[properties.FLAGS_AT :]
+            letter_header = (
+                header[: properties.FLAGS_OFFSET] + letter_header[properties.FLAGS_OFFSET :]
+            )
         letter_message = Message(
             0, self._letter_address, 0, letter_header, message.body, message.persistent
         )
@@ -336,7 +344,7 @@ def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
     return list(entries.values())
 
 
-def origin_of(header: bytes) -> Origin | None:
+def origin_of(header: bytes) -> DeadLetterOrigin | None:
     """Return the last death that the broker recorded, or None if the message is not a dead
     letter.
     """
@@ -345,7 +353,7 @@ def origin_of(header: bytes) -> Origin | None:
         return None
     death = decode_checked_table(entries[0], 1)
     keys = death.get("routing-keys")
-    return Origin(
+    return DeadLetterOrigin(
         _as_name(death.get("queue")),
         _as_name(death.get("reason")),
         _as_name(death.get("exchange")),

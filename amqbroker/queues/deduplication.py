@@ -35,10 +35,10 @@ from amqbroker.queues.message_ids import (
     NO_ID,
     NUMBER_TYPES,
     digest_of,
+    encode_in_other_widths,
     is_compound,
     is_number,
-    normalized,
-    other_widths,
+    normalize_id,
     read_id,
 )
 from amqbroker.store.ranges import Ranges, difference
@@ -58,7 +58,7 @@ SHARD_COUNT: Final = 16
 # The memory for one digest and its deadline on CPython 3.11, including allocator overhead.
 ID_OBJECTS_BYTES: Final = 88
 # Dictionaries never shrink, so a shard that uses more than this many bytes per id is rebuilt.
-SPARSE_BYTES: Final = 256
+SHARD_BYTES_PER_ID_MAX: Final = 256
 # The number of small log entries that are merged at a time.
 MERGE_COUNT: Final = 256
 # The maximum number of ids evicted in one pass.
@@ -69,12 +69,12 @@ EVICTION_PAUSE_S: Final = 0.01
 EVICTION_INTERVAL_S: Final = 1.0
 # The first index of a deduplication log is the wall-clock time shifted left by this many bits. This
 # keeps indexes increasing when deduplication is switched off and on again.
-TIME_BITS: Final = 10
+INDEX_TIME_SHIFT: Final = 10
 # The minimum interval between a queue's log messages about dropped duplicates.
 LOG_INTERVAL_S: Final = 60.0
 
-ADDRESS: Final = b"\0\0"
-HEADER: Final = b"\0\x3c" + bytes(12)
+LOG_ENTRY_ADDRESS: Final = b"\0\0"
+LOG_ENTRY_HEADER: Final = b"\0\x3c" + bytes(12)
 
 
 def create_deduplication_cache(queue: Queue, journal: Journal | None) -> DeduplicationCache | None:
@@ -115,7 +115,7 @@ class DeduplicationCache(TimerTarget):
         "_timer",
         "_unknown_types_until",
         "_unmerged_count",
-        "dropped",
+        "dropped_count",
         "log_bytes",
     )
 
@@ -154,20 +154,20 @@ class DeduplicationCache(TimerTarget):
         self._has_warned_full = False
         # The earliest time at which another dropped duplicate is logged.
         self._next_duplicate_log_at = 0.0
-        self.dropped = 0
+        self.dropped_count = 0
         # The memory used by the log entries, which is accounted as message memory (memory.py).
         self.log_bytes: i64 = 0
 
     def open_log(self, journal: Journal) -> None:
         """Open the log that preserves a durable queue's ids across restarts."""
         self._log = journal.open_queue(-self._queue.id)
-        self._next_index = max(self._log.next_index, self._queue.turn.wall_ms() << TIME_BITS)
+        self._next_index = max(self._log.next_index, self._queue.turn.wall_ms() << INDEX_TIME_SHIFT)
 
     def count(self) -> int:
         """Return the number of cached ids."""
         return sum([len(shard) for shard in self._deadlines])
 
-    def index_bytes(self) -> i64:
+    def lookup_table_bytes(self) -> i64:
         """Return the memory used by the lookup tables, which `log_bytes` does not include."""
         size: i64 = 0
         for shard in [*self._deadlines, *self._old_deadlines]:
@@ -190,7 +190,7 @@ class DeduplicationCache(TimerTarget):
         message_id = (
             NO_ID if _is_exempt_from_deduplication(message) else self._read_id(message.header)
         )
-        return normalized(message_id) if message_id else NO_ID
+        return normalize_id(message_id) if message_id else NO_ID
 
     def is_duplicate(self, message: Message) -> bool:
         """Return whether the queue would drop this message, without counting or logging it."""
@@ -205,7 +205,7 @@ class DeduplicationCache(TimerTarget):
         has_unknown_types = wall_ms < self._unknown_types_until
         if is_number(message_id):
             types = NUMBER_TYPES if has_unknown_types else self._number_types
-            for other in other_widths(message_id, types):
+            for other in encode_in_other_widths(message_id, types):
                 if self._contains(digest_of(other), wall_ms):
                     return True
         elif has_unknown_types and is_compound(message_id):
@@ -220,7 +220,7 @@ class DeduplicationCache(TimerTarget):
         """Return whether an incoming message is a duplicate, and if so count it as dropped."""
         if not self.is_duplicate(message):
             return False
-        self.dropped += 1
+        self.dropped_count += 1
         if self._queue.turn.now >= self._next_duplicate_log_at:
             self._log_dropped()
         return True
@@ -232,7 +232,8 @@ class DeduplicationCache(TimerTarget):
         headers = " and ".join([f"'{name}'" for name in self._header_names])
         queue.turn.log(
             log.INFO,
-            f"queue '{queue.name}' in vhost '{vhost}' dropped a duplicate ({self.dropped} so far): "
+            f"queue '{queue.name}' in vhost '{vhost}' dropped a duplicate "
+            f"({self.dropped_count} so far): "
             f"it accepted a message with the same {headers} less than {queue.rules.cache_ttl_ms} "
             "ms ago. This is logged at most once a minute",
         )
@@ -276,7 +277,7 @@ class DeduplicationCache(TimerTarget):
             self._header = header
             self._header_id = message_id
             if message_id:
-                stored = normalized(message_id) if is_compound(message_id) else message_id
+                stored = normalize_id(message_id) if is_compound(message_id) else message_id
                 self._header_digest = digest_of(stored)
         return self._header_id
 
@@ -299,7 +300,9 @@ class DeduplicationCache(TimerTarget):
 
     def _append(self, body: bytes, is_persistent: bool) -> None:
         entry = Entry(
-            Message(0, ADDRESS, 0, HEADER, body, is_persistent), -self._queue.id, self._next_index
+            Message(0, LOG_ENTRY_ADDRESS, 0, LOG_ENTRY_HEADER, body, is_persistent),
+            -self._queue.id,
+            self._next_index,
         )
         self._next_index += 1
         self._track_entry(entry)
@@ -389,7 +392,7 @@ class DeduplicationCache(TimerTarget):
         self._timer = None
         self._evict_batch()
         for number, shard in enumerate(self._deadlines):
-            if shard.__sizeof__() > (len(shard) + 1) * SPARSE_BYTES:
+            if shard.__sizeof__() > (len(shard) + 1) * SHARD_BYTES_PER_ID_MAX:
                 self._deadlines[number] = dict(shard.items())
 
     def rules_changed(self) -> None:

@@ -21,14 +21,14 @@ REASONS: Final = ("expired", "maxlen", "rejected", "delivery_limit")
 # The maximum number of dead letters routed in one turn. A dead letter counts once per target queue.
 DEAD_LETTERS_PER_TURN: Final = 1024
 # Once a node has this many unrouted dead letters, its queues postpone expiry and overflow drops.
-DISCARDED_MAX: Final = 2048
+NODE_UNROUTED_MAX: Final = 2048
 # A queue suspends deliveries when its blocked or unrouted dead letters reach this count or size.
 PENDING_DEAD_LETTERS_MAX: Final = 10_000
 PENDING_DEAD_LETTER_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 @final
-class Discard:
+class DiscardBatch:
     """A batch of entries that one queue discards for the same reason. `position` is the offset of
     the next entry to process.
     """

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
     from amqbroker.queues.line import Line
 
-DELIVERY_COUNT: Final = "x-delivery-count"
+DELIVERY_COUNT_HEADER: Final = "x-delivery-count"
 # RabbitMQ 4.3 counts every requeue in this header, but only failures in `x-delivery-count`. This
 # broker counts every requeue in both.
-ACQUIRED_COUNT: Final = "x-acquired-count"
+ACQUIRED_COUNT_HEADER: Final = "x-acquired-count"
 # The `delivery_tag` of an entry that a full queue refused and dead-lettered. Such an entry has the
 # same index as the next message that the queue accepts.
 NEVER_ENQUEUED: Final = -1
@@ -37,7 +37,7 @@ class QueueEntry(Entry):
     because the message may no longer be in memory when it is subtracted.
 
     Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry and
-    the due time of a delayed one. `is_dead` marks an entry that is being dead-lettered.
+    the due time of a delayed one. `is_dead_lettering` marks an entry that is being dead-lettered.
 
     `acyclic` exempts entries from cyclic garbage collection, which saves 16 bytes and 80
     instructions each. An entry and its queue do form a cycle, but deleting the queue breaks it.
@@ -48,7 +48,7 @@ class QueueEntry(Entry):
         "counted_bytes",
         "counts_in_global_prefetch",
         "delivery_tag",
-        "is_dead",
+        "is_dead_lettering",
         "line",
         "outstanding",
     )
@@ -61,7 +61,7 @@ class QueueEntry(Entry):
         self.counted_bytes: i64 = 0
         self.counts_in_global_prefetch = False
         self.outstanding = False
-        self.is_dead = False
+        self.is_dead_lettering = False
 
     def is_from_earlier_term(self) -> bool:
         """Return whether the message was enqueued under an earlier leader of its replicated
@@ -80,7 +80,7 @@ class QueueEntry(Entry):
             header = without_bcc(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:
             requeues = int(self.deliveries)
-            counts: FieldTable = {DELIVERY_COUNT: requeues, ACQUIRED_COUNT: requeues}
+            counts: FieldTable = {DELIVERY_COUNT_HEADER: requeues, ACQUIRED_COUNT_HEADER: requeues}
             header = with_edited_headers(header, counts, [])
         if header is message.header:
             return message

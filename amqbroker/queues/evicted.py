@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 @final
-class EvictedMessages:
+class EvictedMessageReader:
     """A cursor that reads paged-out messages from a queue's segments. `problems` describes any
     corruption found.
     """

@@ -67,7 +67,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
         ready = line.ready
         if ready.count == 0 or line.is_head_uncommitted():
             break
-        on_disk = not line.is_loaded()
+        on_disk = not line.is_head_loaded()
         if on_disk:
             if not _segment_has_expired(queue, line, wall_ms, include_new):
                 break
@@ -112,7 +112,7 @@ def _take_expired_blocked_or_skipped(
 
 def _next_expiring_blocked_or_skipped(queue: Queue) -> QueueEntry | None:
     """Return the blocked or skipped message that expires next."""
-    blocked = None if queue.groups is None else queue.groups.expiring.first()
+    blocked = None if queue.groups is None else queue.groups.expiring_entries.first()
     skipped = None if queue.skipped is None else queue.skipped.entries.first()
     if skipped is None or skipped.expires_at == 0:
         return blocked
@@ -137,7 +137,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bo
         and (include_new or segment.last < line.offered_index)
     ):
         return True
-    queue.ensure_pruner().wants_head = True
+    queue.ensure_pruner().needs_head_read = True
     return False
 
 
@@ -146,12 +146,12 @@ def _head_expiry(queue: Queue) -> i64:
     line = queue.first_line()
     if line.ready.count == 0 or line.is_head_uncommitted():
         return 0
-    if line.is_loaded():
+    if line.is_head_loaded():
         return line.ready.head().expires_at
     backlog = line.backlog
     assert backlog is not None, queue.name
     # No timer is needed while the head is being read: the completed read wakes the queue.
-    return 0 if queue.ensure_pruner().wants_head else backlog.next_segment().expires_from
+    return 0 if queue.ensure_pruner().needs_head_read else backlog.next_segment().expires_from
 
 
 def next_expiry(queue: Queue) -> i64:

@@ -98,24 +98,31 @@ class MessageGroup:
     """The state of one group key.
 
     A group has one slot for each message that may be in flight. `in_flight` counts the messages
-    that hold a slot. `released` counts the messages that have returned to the ready list and are
-    expected to take a slot; `last_released` is an upper bound on their indexes. Blocked entries
-    refer to the group by its `number`.
+    that hold a slot. `released_count` counts the messages that have returned to the ready list and
+    are expected to take a slot; `last_released_index` is an upper bound on their indexes. Blocked
+    entries refer to the group by its `number`.
     """
 
-    __slots__ = ("blocked", "in_flight", "key", "last_released", "number", "released")
+    __slots__ = (
+        "blocked_entries",
+        "in_flight",
+        "key",
+        "last_released_index",
+        "number",
+        "released_count",
+    )
 
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.in_flight: i64 = 0
-        self.released: i64 = 0
-        self.last_released: i64 = 0
+        self.released_count: i64 = 0
+        self.last_released_index: i64 = 0
         self.number: i64 = 0
-        self.blocked: SortedEntries | None = None
+        self.blocked_entries: SortedEntries | None = None
 
-    def blocks_before(self, index: i64) -> bool:
+    def has_blocked_before(self, index: i64) -> bool:
         """Return whether a blocked message of this key precedes the given index."""
-        first = None if self.blocked is None else self.blocked.first()
+        first = None if self.blocked_entries is None else self.blocked_entries.first()
         return first is not None and first.index < index
 
 
@@ -139,7 +146,7 @@ class MessageGroups(WaitingMessages):
         "_released_indexes",
         "_slot_holders",
         "_vacated_groups",
-        "expiring",
+        "expiring_entries",
         "header",
         "is_head_deliverable",
     )
@@ -156,7 +163,7 @@ class MessageGroups(WaitingMessages):
         self._groups_by_number: dict[int, MessageGroup] = {}
         self._last_group_number: i64 = 0
         # The blocked messages that have a TTL.
-        self.expiring = SortedEntries(BY_EXPIRY)
+        self.expiring_entries = SortedEntries(BY_EXPIRY)
         # The group of each message that holds an in-flight slot, by index.
         self._slot_holders: dict[int, MessageGroup] = {}
         # The group of each message that was released back to the ready list, by index.
@@ -193,7 +200,11 @@ class MessageGroups(WaitingMessages):
         while True:
             if queue.restore_skipped():
                 return work + 1
-            if ready.count == 0 or not self._line.is_loaded() or self._line.is_head_uncommitted():
+            if (
+                ready.count == 0
+                or not self._line.is_head_loaded()
+                or self._line.is_head_uncommitted()
+            ):
                 return work
             entry = ready.head()
             group = self._released_groups.get(entry.index) or self._groups_by_key.get(
@@ -202,7 +213,7 @@ class MessageGroups(WaitingMessages):
             if group is None:
                 return work
             if group.in_flight < queue.rules.group_limit:
-                earlier = None if group.blocked is None else group.blocked.first()
+                earlier = None if group.blocked_entries is None else group.blocked_entries.first()
                 if earlier is None or earlier.index > entry.index:
                     return work
                 self._release([earlier])
@@ -278,7 +289,7 @@ class MessageGroups(WaitingMessages):
             if group is not None:
                 group.in_flight -= 1
                 self._add_released(group, entry.index)
-                if group.blocks_before(entry.index):
+                if group.has_blocked_before(entry.index):
                     self._fill_slots(group, 1)
 
     def free_slot(self, entry: QueueEntry) -> None:
@@ -335,7 +346,7 @@ class MessageGroups(WaitingMessages):
             return True
         taken: i64 = claimed.get(key, 0)
         group = self._groups_by_key.get(key)
-        in_use = taken if group is None else taken + group.in_flight + group.released
+        in_use = taken if group is None else taken + group.in_flight + group.released_count
         if in_use >= self._queue.rules.group_limit:
             return False
         claimed[key] = taken + 1
@@ -346,12 +357,12 @@ class MessageGroups(WaitingMessages):
         group = self._slot_holders.get(index)
         return NO_KEY if group is None else group.key
 
-    def largest(self, count_max: int) -> list[tuple[str, int]]:
+    def largest_groups(self, count_max: int) -> list[tuple[str, int]]:
         """Return the keys with the most blocked messages, each with its count."""
         sizes = [
-            (-int(group.blocked.count), group.key)
+            (-int(group.blocked_entries.count), group.key)
             for group in self._groups_by_number.values()
-            if group.blocked is not None
+            if group.blocked_entries is not None
         ]
         return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
 
@@ -366,7 +377,7 @@ class MessageGroups(WaitingMessages):
         ready = self._line.ready
         if ready.count == 0:
             return True
-        return self._line.is_loaded() and ready.head().index > index
+        return self._line.is_head_loaded() and ready.head().index > index
 
     # Released messages.
 
@@ -374,18 +385,18 @@ class MessageGroups(WaitingMessages):
         """Unblock one message for each free in-flight slot of a group. `freed` is the maximum
         number of slots that have just become free.
         """
-        if group.blocked is None:
+        if group.blocked_entries is None:
             self._remove_if_idle(group)
             return
         unused = self._queue.rules.group_limit - group.in_flight
-        free = unused - group.released
-        if group.released > 0 and group.blocks_before(group.last_released):
+        free = unused - group.released_count
+        if group.released_count > 0 and group.has_blocked_before(group.last_released_index):
             # A message already released to the ready list must not reserve a slot ahead of an older
             # blocked message. Unblocking too many messages is harmless, because the excess is
             # blocked again.
             free = max(free, min(freed, unused))
         if free > 0:
-            self._release(group.blocked.first_n(free))
+            self._release(group.blocked_entries.first_n(free))
 
     def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:
@@ -394,9 +405,9 @@ class MessageGroups(WaitingMessages):
         self._queue.wake()
 
     def _add_released(self, group: MessageGroup, index: i64) -> None:
-        if group.released == 0 or index > group.last_released:
-            group.last_released = index
-        group.released += 1
+        if group.released_count == 0 or index > group.last_released_index:
+            group.last_released_index = index
+        group.released_count += 1
         self._released_groups[index] = group
         heapq.heappush(self._released_indexes, int(index))
 
@@ -404,13 +415,15 @@ class MessageGroups(WaitingMessages):
         """Stop counting a message as released. Return its group, or None if it was not released."""
         group = self._released_groups.pop(index, None)
         if group is not None:
-            group.released -= 1
+            group.released_count -= 1
             if not self._released_groups:
                 self._released_indexes = []
         return group
 
     def _remove_if_idle(self, group: MessageGroup) -> None:
-        is_idle = group.in_flight == 0 and group.released == 0 and group.blocked is None
+        is_idle = (
+            group.in_flight == 0 and group.released_count == 0 and group.blocked_entries is None
+        )
         # Check identity, because this group may already have been removed and replaced by a new
         # group with the same key.
         if is_idle and self._groups_by_key.get(group.key) is group:
@@ -435,10 +448,10 @@ class MessageGroups(WaitingMessages):
 
     def _block(self, group: MessageGroup, entry: QueueEntry) -> None:
         self._remove_released(entry.index)
-        blocked = group.blocked
+        blocked = group.blocked_entries
         if blocked is None:
             blocked = SortedEntries()
-            group.blocked = blocked
+            group.blocked_entries = blocked
             self._last_group_number += 1
             group.number = self._last_group_number
             self._groups_by_number[group.number] = group
@@ -450,20 +463,20 @@ class MessageGroups(WaitingMessages):
         blocked.add(entry)
         self.add_entry(entry)
         if entry.expires_at != 0:
-            self.expiring.add(entry)
+            self.expiring_entries.add(entry)
 
     def _unblock(self, entry: QueueEntry) -> MessageGroup:
         """Remove a message from the blocked lists, and return its group."""
         group = self._groups_by_number[entry.delivery_tag]
-        blocked = group.blocked
+        blocked = group.blocked_entries
         assert blocked is not None, group.key
         blocked.remove(entry)
         if blocked.count == 0:
-            group.blocked = None
+            group.blocked_entries = None
             del self._groups_by_number[group.number]
         self.remove_entry(entry)
         if entry.expires_at != 0:
-            self.expiring.remove(entry)
+            self.expiring_entries.remove(entry)
         turn = self._queue.turn
         if self.entries.count == 0:
             del turn.blocked_groups[self._queue.id]
@@ -481,10 +494,10 @@ class MessageGroups(WaitingMessages):
     def take_all(self) -> list[QueueEntry]:
         """Remove and return all blocked messages."""
         for group in self._groups_by_number.values():
-            group.blocked = None
+            group.blocked_entries = None
             self._remove_if_idle(group)
         self._groups_by_number = {}
-        self.expiring = SortedEntries(BY_EXPIRY)
+        self.expiring_entries = SortedEntries(BY_EXPIRY)
         turn = self._queue.turn
         turn.blocked_groups.pop(self._queue.id, None)
         turn.blocked_quota.release(self.entries.count)

@@ -47,8 +47,9 @@ class HoleReader(ReadHandler):
                     continue
                 length = segment.size - FILE_HEADER_BYTES
                 outbox = line.memory.outbox
-                is_on_disk = segment.readable == segment.size and length == outbox.read_length(
-                    segment.name, FILE_HEADER_BYTES, length
+                is_on_disk = (
+                    segment.readable_bytes == segment.size
+                    and length == outbox.read_length(segment.name, FILE_HEADER_BYTES, length)
                 )
                 if is_on_disk and not self._is_reading:
                     self._is_reading = True

@@ -21,7 +21,7 @@ class IdleTimeout(TimerTarget):
 
     def __init__(self, queue: Queue, now: float) -> None:
         self.queue = queue
-        self.used_at = now
+        self.last_used_at = now
         self._timer: Timer = queue.turn.timers.set(self._deadline(), self, 0)
 
     def expire(self) -> None:
@@ -41,7 +41,7 @@ class IdleTimeout(TimerTarget):
             queue.idle_timeout = None
             return
         if queue.consumers.all or queue.consumers.is_paused:
-            self.used_at = now
+            self.last_used_at = now
         deadline = self._deadline()
         if deadline <= now:
             self.expire()
@@ -49,4 +49,4 @@ class IdleTimeout(TimerTarget):
             self._timer = queue.turn.timers.set(deadline, self, kind)
 
     def _deadline(self) -> float:
-        return self.used_at + self.queue.rules.expires_ms / 1000
+        return self.last_used_at + self.queue.rules.expires_ms / 1000

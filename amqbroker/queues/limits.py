@@ -8,7 +8,7 @@ Requeued messages are never refused; any excess that they cause is dropped befor
 
 After a restart, the size of a queue is an estimate until its partly settled segment has been read
 (store/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the queue
-exceeds its limit, and if a requeue caused the excess it delivers nothing (`Pruner.surplus`).
+exceeds its limit, and if a requeue caused the excess it delivers nothing (`Pruner.surplus_count`).
 
 A dropped message stays on disk until the message that displaced it is written, so a crash cannot
 lose both.
@@ -182,7 +182,7 @@ def enforce_after_requeue(queue: Queue, entries: list[QueueEntry], drops_max: i6
     for entry in entries:
         size += entry.message.body_bytes()
     pruner = queue.ensure_pruner()
-    pruner.surplus += len(entries)
+    pruner.surplus_count += len(entries)
     pruner.surplus_bytes += size
     return drop_surplus(queue, drops_max)
 
@@ -190,8 +190,8 @@ def enforce_after_requeue(queue: Queue, entries: list[QueueEntry], drops_max: i6
 def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     """Drop the excess caused by requeued messages, and return the number of drops.
 
-    Any excess that must wait for a disk read or a later turn remains in the pruner's `surplus`,
-    which suspends deliveries.
+    Any excess that must wait for a disk read or a later turn remains in the pruner's
+    `surplus_count`, which suspends deliveries.
     """
     rules = queue.rules
     pruner = queue.ensure_pruner()
@@ -199,10 +199,10 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     if rules.overflow == DROP_HEAD:
         count = _committed_count(queue)
         size = _committed_bytes(queue)
-        keep = _clamp_to_limit(count - pruner.surplus, rules.max_length)
+        keep = _clamp_to_limit(count - pruner.surplus_count, rules.max_length)
         keep_bytes = _clamp_to_limit(size - pruner.surplus_bytes, rules.max_length_bytes)
         drops = _drop_until_within_limits(queue, keep, keep_bytes, drops_max, False)
-        pruner.surplus = _excess(_committed_count(queue), keep)
+        pruner.surplus_count = _excess(_committed_count(queue), keep)
         pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
     else:
         pruner.clear_surplus()
@@ -234,9 +234,9 @@ def _drop_until_within_limits(
         if drops == drops_max:
             queue.ensure_pruner().is_overdue = True
             break
-        if not line.is_loaded():
+        if not line.is_head_loaded():
             if not _drop_whole_segment(queue, line, excess, excess_bytes):
-                queue.ensure_pruner().wants_head = True
+                queue.ensure_pruner().needs_head_read = True
                 break
         else:
             entry = ready.take()
@@ -285,7 +285,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     if segment.evicted.total > 0:
         # Messages that were paged out again after a read must be settled individually.
         return False
-    line.memory.outbox.replaced[segment.name] = True
+    line.memory.outbox.replaced_segments[segment.name] = True
     if line.log is None:
         line.drop_segment()
         return True

@@ -31,7 +31,7 @@ from amqbroker.message import (
     Message,
     index_of,
 )
-from amqbroker.queues.arrivals import Arrivals
+from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import NOTHING_TO_SPILL, READ_BYTES, SMALL_READ_BYTES, ReadRequest
 from amqbroker.queues.ready import ReadyList
@@ -52,7 +52,7 @@ NOT_TIMED: Final = -1
 # The minimum interval between two queueing latency samples of one line.
 LATENCY_SAMPLE_INTERVAL_S: Final = 1.0
 # The number of messages at the head that stay in memory when a line with consumers is paged out.
-KEPT_FOR_CONSUMERS: Final = 4096
+HEAD_MESSAGES_KEPT: Final = 4096
 
 
 @final
@@ -64,26 +64,26 @@ class Line:
         "backlog",
         "dead_letter_bytes",
         "dead_letters",
+        "first_uncommitted_index",
         "id",
         "is_in_next_batch",
         "log",
         "memory",
         "next_index",
+        "next_read_bytes",
         "offered_index",
-        "oldest_unacked",
+        "oldest_unacked_index",
         "overflow_drops",
         "queue",
-        "read_window",
         "ready",
         "requeue_counts",
-        "spill_down_to",
+        "spill_target_bytes",
         "stores_transient",
-        "timed_at",
         "timed_index",
+        "timing_started_at",
+        "unacked_being_written",
         "unacked_bytes",
-        "unacked_writing",
         "unacked_writing_bytes",
-        "uncommitted_from",
     )
 
     def __init__(self, queue: Queue, line_id: i64, memory: Memory) -> None:
@@ -97,32 +97,32 @@ class Line:
         self.backlog: Backlog | None = None
         # The size in bytes to which paging is reducing the in-memory tail, or -1 if no paging is
         # scheduled.
-        self.spill_down_to: i64 = -1
+        self.spill_target_bytes: i64 = -1
         # Maps an index to its requeue count, for paged-out messages whose counts are not in the
         # journal.
         self.requeue_counts: dict[int, int] = {}
         # Whether the next journal batch contains segment data of this line.
         self.is_in_next_batch = False
         # Outstanding entries whose messages are being written to segments.
-        self.unacked_writing: list[QueueEntry] = []
+        self.unacked_being_written: list[QueueEntry] = []
         self.unacked_writing_bytes: i64 = 0
         # The size in bytes of the next segment read.
-        self.read_window: i64 = SMALL_READ_BYTES
+        self.next_read_bytes: i64 = SMALL_READ_BYTES
         self.ready = ReadyList()
         self.next_index: i64 = 0
         # All messages below this index have been offered to consumers.
         self.offered_index: i64 = 0
         # The high watermark: messages from this index on are not delivered yet (watermark.py).
-        self.uncommitted_from: i64 = ALL_COMMITTED
+        self.first_uncommitted_index: i64 = ALL_COMMITTED
         # The index of the message whose queueing latency is being measured.
         self.timed_index: i64 = NOT_TIMED
         # The time at which the latest latency measurement started.
-        self.timed_at = 0.0
-        self.arrivals = Arrivals()
+        self.timing_started_at = 0.0
+        self.arrivals = ArrivalTimes()
         # The total body size of the unacknowledged messages.
         self.unacked_bytes: i64 = 0
         # The lowest unacknowledged index at the last statistics sample.
-        self.oldest_unacked: i64 = 0
+        self.oldest_unacked_index: i64 = 0
         # The messages that are being dead-lettered. Created on first use.
         self.dead_letters: SortedEntries | None = None
         self.dead_letter_bytes: i64 = 0
@@ -139,10 +139,10 @@ class Line:
         queue.traffic.published += 1
         if (
             self.timed_index == NOT_TIMED
-            and queue.turn.now >= self.timed_at + LATENCY_SAMPLE_INTERVAL_S
+            and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
         ):
             self.timed_index = self.next_index
-            self.timed_at = queue.turn.now
+            self.timing_started_at = queue.turn.now
         self.next_index += 1
         self.memory.hold(message)
         self.ready.append(entry)
@@ -156,10 +156,10 @@ class Line:
 
     def is_head_uncommitted(self) -> bool:
         """Return whether the first ready message is above the high watermark."""
-        if self.uncommitted_from == ALL_COMMITTED or self.ready.count == 0:
+        if self.first_uncommitted_index == ALL_COMMITTED or self.ready.count == 0:
             return False
-        first = self.ready.head().index if self.is_loaded() else self.ready.disk_next
-        return first >= self.uncommitted_from
+        first = self.ready.head().index if self.is_head_loaded() else self.ready.first_disk_index
+        return first >= self.first_uncommitted_index
 
     def deliver_direct(self, message: Message, consumer: Consumer) -> i64:
         """Deliver a new message directly to a consumer. Return the journal position at which the
@@ -169,9 +169,9 @@ class Line:
         queue.traffic.published += 1
         if (
             self.timed_index == NOT_TIMED
-            and queue.turn.now >= self.timed_at + LATENCY_SAMPLE_INTERVAL_S
+            and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
         ):
-            self.timed_at = queue.turn.now
+            self.timing_started_at = queue.turn.now
             queue.turn.queueing_latency.add(0.0)
         log = self.log
         is_logged = log is not None and (message.persistent or self.stores_transient)
@@ -192,7 +192,7 @@ class Line:
         if entry.index == self.timed_index:
             self.timed_index = NOT_TIMED
             turn = self.queue.turn
-            turn.queueing_latency.add(turn.now - self.timed_at)
+            turn.queueing_latency.add(turn.now - self.timing_started_at)
 
     def sample_arrivals(self, now: float, oldest: i64) -> None:
         """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any
@@ -211,11 +211,11 @@ class Line:
             return self.next_index
         entries = ready.first(1)
         first = entries[0].index if entries else self.next_index
-        return min(first, ready.disk_next) if ready.on_disk > 0 else first
+        return min(first, ready.first_disk_index) if ready.on_disk_count > 0 else first
 
     def settle(self, entry: QueueEntry) -> None:
         """Remove an entry permanently, releasing its memory and its storage."""
-        if entry.is_dead:
+        if entry.is_dead_lettering:
             self._remove_dead_letter(entry)
         if entry.file == IN_SEGMENT and entry.message.is_evicted():
             self._settle_paged_out(entry)
@@ -232,14 +232,14 @@ class Line:
         """Track an entry as being dead-lettered. Settling the entry ends the tracking."""
         if self.dead_letters is None:
             self.dead_letters = SortedEntries()
-        entry.is_dead = True
+        entry.is_dead_lettering = True
         entry.counted_bytes = entry.message.body_bytes()
         self.dead_letter_bytes += entry.counted_bytes
         self.dead_letters.add(entry)
 
     def _remove_dead_letter(self, entry: QueueEntry) -> None:
         assert self.dead_letters is not None, self.id
-        entry.is_dead = False
+        entry.is_dead_lettering = False
         self.dead_letter_bytes -= entry.counted_bytes
         self.dead_letters.remove(entry)
 
@@ -251,11 +251,11 @@ class Line:
         self.dead_letter_bytes = 0
         if self.dead_letters is not None:
             for entry in self.dead_letters.entries():
-                entry.is_dead = False
+                entry.is_dead_lettering = False
             self.dead_letters = None
 
     def _settle_paged_out(self, entry: QueueEntry) -> None:
-        self.memory.unloaded -= 1
+        self.memory.evicted_unacked_count -= 1
         if entry.state == VOLATILE and self.backlog is not None:
             self.backlog.adjust_unacked_transient(entry.index, -1)
 
@@ -291,7 +291,7 @@ class Line:
                 if self.queue.rules.counts_deliveries:
                     self.requeue_counts[entry.index] = entry.deliveries
                 backlog.adjust_unacked_transient(entry.index, -1)
-        self.memory.unloaded -= len(paged_out)
+        self.memory.evicted_unacked_count -= len(paged_out)
         self.ready.add_paged_out(len(paged_out), backlog.next_index, paged_out[-1].index)
 
     def purge(self) -> None:
@@ -319,18 +319,18 @@ class Line:
         """Drop all references to entries at shutdown, without settling them."""
         self.ready.take_all()
         self.reset_accounting()
-        self.unacked_writing = []
+        self.unacked_being_written = []
 
     def _notify_unread_settled(self, segment: Segment) -> None:
         """Notify the log's observer that the unread messages of a segment are settled."""
         observer = None if self.log is None else self.log.observer
-        if observer is not None and segment.read_to <= segment.last:
-            observer.settled(segment.read_to, segment.last)
+        if observer is not None and segment.next_read_index <= segment.last:
+            observer.settled(segment.next_read_index, segment.last)
 
     def _settle_dropped(self, backlog: Backlog) -> None:
         """Settle dropped messages that had been read and then paged out again."""
-        dropped = backlog.dropped
-        backlog.dropped = []
+        dropped = backlog.dropped_ranges
+        backlog.dropped_ranges = []
         if dropped and self.log is not None:
             self.log.settle_ranges(dropped)
 
@@ -354,13 +354,13 @@ class Line:
         """
         ready = self.ready
         # Keep the oldest messages in memory if there are consumers, which will need them next.
-        keep: i64 = KEPT_FOR_CONSUMERS if self.queue.consumers.all and not ready.paged else 0
+        keep: i64 = HEAD_MESSAGES_KEPT if self.queue.consumers.all and not ready.is_paged else 0
         if ready.tail_count() <= keep:
             return NOTHING_TO_SPILL
-        excess = ready.tail_cost() - self.spill_down_to
+        excess = ready.tail_cost() - self.spill_target_bytes
         if excess <= 0:
             return NOTHING_TO_SPILL
-        if not ready.paged:
+        if not ready.is_paged:
             # Close the open segment, whose index range must not grow to cover messages that were
             # delivered from memory.
             self._ensure_backlog().seal()
@@ -382,7 +382,7 @@ class Line:
         ready = self.ready
         cost = ready.tail_cost()
         fits_on_disk = cost + self.memory.writing_bytes <= self.memory.disk_budget
-        if fits_on_disk and ready.paged and cost > 0 and self.is_far_behind():
+        if fits_on_disk and ready.is_paged and cost > 0 and self.is_far_behind():
             self._append_to_backlog(ready.cut_tail(0, cost, cost, ready.tail_count()))
 
     def _append_to_backlog(self, entries: list[Entry]) -> None:
@@ -393,7 +393,7 @@ class Line:
             return
         backlog = self._ensure_backlog()
         holes = backlog.append(self.memory.writer, entries)
-        self.ready.disk_next = backlog.next_index
+        self.ready.first_disk_index = backlog.next_index
         if self.log is not None:
             self.log.moved_to_segment(entries)
             self.log.settle_ranges(holes)
@@ -442,11 +442,11 @@ class Line:
         """
         ready = self.ready
         backlog = self._ensure_backlog()
-        if not ready.paged:
+        if not ready.is_paged:
             # Close the open segment, whose index range must not grow to cover messages that were
             # delivered from memory.
             backlog.seal()
-        self.read_window = SMALL_READ_BYTES
+        self.next_read_bytes = SMALL_READ_BYTES
         before = ready.head_cost()
         taken = ready.cut_head()
         not_evicted = backlog.evict(taken)
@@ -460,19 +460,19 @@ class Line:
                     self.requeue_counts[entry.index] = entry.deliveries
                 self.memory.release(entry.message)
         kept = self._page_out_requeued(not_evicted, bounds) if can_write else not_evicted
-        ready.keep(kept, backlog.next_index)
+        ready.restore_head_entries(kept, backlog.next_index)
         return before - ready.head_cost()
 
     def _page_out_requeued(self, entries: list[Entry], bounds: list[int]) -> list[Entry]:
         """Write requeued entries to new segments, and return those that stay in memory."""
         backlog = self._ensure_backlog()
         kept: list[Entry] = []
-        limits = sorted(bounds + self.ready.indexes())
+        limits = sorted(bounds + self.ready.boundary_indexes())
         start: i64 = 0
         while start < len(entries):
             run = self.segment_run(entries, start, limits)
             start += len(run)
-            if len(run) < self.memory.segment_count_min:
+            if len(run) < self.memory.segment_messages_min:
                 kept.extend(run)
                 continue
             holes = backlog.insert(self.memory.writer, run)
@@ -534,13 +534,13 @@ class Line:
         `bounds`.
         """
         backlog = self._ensure_backlog()
-        limits = sorted(bounds + self.ready.indexes())
+        limits = sorted(bounds + self.ready.boundary_indexes())
         written_bytes: i64 = 0
         start: i64 = 0
         while start < len(entries) and written_bytes < bytes_max:
             run = self.segment_run(entries, start, limits)
             start += len(run)
-            if len(run) < self.memory.segment_count_min:
+            if len(run) < self.memory.segment_messages_min:
                 continue
             holes = backlog.insert_unacked(self.memory.writer, run)
             if self.log is not None:
@@ -553,7 +553,7 @@ class Line:
                 if entry.state == SETTLED:
                     entry.state = WRITTEN
                 entry.file = IN_SEGMENT
-                self.unacked_writing.append(cast("QueueEntry", entry))
+                self.unacked_being_written.append(cast("QueueEntry", entry))
                 written_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
         self.unacked_writing_bytes += written_bytes
         self.memory.unacked_writing_bytes += written_bytes
@@ -576,8 +576,8 @@ class Line:
                 backlog.adjust_unacked_transient(entry.index, 0)
 
     def _take_unacked_writes(self) -> list[QueueEntry]:
-        entries = self.unacked_writing
-        self.unacked_writing = []
+        entries = self.unacked_being_written
+        self.unacked_being_written = []
         self.memory.unacked_writing_bytes -= self.unacked_writing_bytes
         self.unacked_writing_bytes = 0
         return entries
@@ -591,18 +591,18 @@ class Line:
             self.backlog = backlog
         return backlog
 
-    def is_loaded(self) -> bool:
+    def is_head_loaded(self) -> bool:
         """Return whether the first ready message, if there is one, is in memory."""
         ready = self.ready
-        if not ready.paged or ready.is_loaded():
+        if not ready.is_paged or ready.is_loaded():
             return True
         backlog = self.backlog
-        if backlog is None or ready.on_disk == 0:
+        if backlog is None or ready.on_disk_count == 0:
             return False
         # The last read may have ended at a segment boundary. Advance to the next segment to find
         # out whether a requeued message precedes it.
         backlog.next_segment()
-        ready.disk_next = backlog.next_index
+        ready.first_disk_index = backlog.next_index
         return ready.is_loaded()
 
     def body_bytes(self) -> i64:
@@ -619,7 +619,7 @@ class Line:
         backlog = self.backlog
         assert backlog is not None, self.id
         self._notify_unread_settled(backlog.next_segment())
-        dropped = backlog.drop_next()
+        dropped = backlog.drop_next_segment()
         self._settle_dropped(backlog)
         self.ready.load([], 0, 0, dropped, backlog.next_index)
 
@@ -634,15 +634,15 @@ class Line:
         assert backlog is not None, self.id
         ready = self.ready
         queue = self.queue
-        length = min(self.memory.read_length(), self.read_window)
+        length = min(self.memory.read_length(), self.next_read_bytes)
         if not queue.consumers.waiting_gets and not queue.consumers.can_any_take():
             if not head_only:
                 return
             if not drops:
                 length = min(length, SMALL_READ_BYTES)
-        if ready.is_loaded() and ready.front_cost() > self.memory.read_ahead():
+        if ready.is_loaded() and ready.front_cost() > self.memory.read_ahead_bytes():
             return
         piece = backlog.next_read(length)
         if piece is not None:
-            self.read_window = min(self.read_window * 2, READ_BYTES)
+            self.next_read_bytes = min(self.next_read_bytes * 2, READ_BYTES)
             self.memory.reads.append(ReadRequest(self, piece))

@@ -3,7 +3,7 @@
 `Memory.bytes` is exact. A message counts once, however many queues hold it, from when it is first
 enqueued until the last queue settles it or pages it out. Unacknowledged messages count too. If one
 is paged out (core/page_out.py), its entry stays in its queue and channel, and is counted in
-`unloaded` instead.
+`evicted_unacked_count` instead.
 
 A line's tail is paged out, oldest messages first, when it grows too long. If all messages together
 exceed `bytes_max`, tails are paged out starting with the longest. Each journal batch takes only a
@@ -43,14 +43,14 @@ LARGE_MESSAGE_BYTES: Final = 64 * 1024
 # The paging threshold for a tail of large messages.
 LARGE_TAIL_BYTES_MAX: Final = 4 * MIB
 # If a line has a long backlog on disk, its in-memory tail is paged out at this size.
-EAGER_BYTES: Final = 256 * 1024
+EAGER_SPILL_BYTES: Final = 256 * 1024
 # Under memory pressure, read-ahead and requeued messages beyond this size are evicted even if they
 # are about to be used.
 HEAD_BYTES_MAX: Final = 16 * MIB
 HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
 REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
 # The minimum number of requeued or unacknowledged messages that justifies a new segment.
-SEGMENT_COUNT_MIN: Final = 256
+SEGMENT_MESSAGES_MIN: Final = 256
 # The base budget for paging in one journal batch. Messages that the batch would have journaled
 # anyway do not count against it.
 SPILL_BYTES: Final = 4 * MIB
@@ -65,10 +65,10 @@ SPILL_WRITES_MAX: Final = 32
 # The maximum number of messages paged out in one batch, which takes a few milliseconds.
 SPILL_COUNT_MAX: Final = 8_192
 # Under memory pressure, paging continues until a quarter of the memory limit is free.
-SPARE_DIVISOR: Final = 4
+HEADROOM_DIVISOR: Final = 4
 # If nothing can be paged out, the next attempt waits until usage has grown by 1/128 of the memory
 # limit.
-IDLE_DIVISOR: Final = 128
+PAGING_RETRY_DIVISOR: Final = 128
 # The maximum size of a segment read.
 READ_BYTES: Final = 256 * 1024
 # A line starts its next read when its buffered messages fall below this size.
@@ -77,7 +77,7 @@ READ_AHEAD_BYTES: Final = 2 * MIB
 # the memory. Under memory pressure, every read has this size.
 SMALL_READ_BYTES: Final = 64 * 1024
 # Paged-out messages up to this body size share one placeholder object per size.
-SHARED_SIZE_MAX: Final = 16 * 1024
+SHARED_PLACEHOLDER_SIZE_MAX: Final = 16 * 1024
 UNACKED_SCAN_MAX: Final = 16_384
 # Returned by `Line.spill` when there is nothing left to page out.
 NOTHING_TO_SPILL: Final = -1
@@ -124,14 +124,14 @@ class Memory:
         # The minimum number of bytes worth evicting from a line's head.
         self.head_eviction_min_bytes: i64 = HEAD_EVICTION_MIN_BYTES
         # The minimum number of messages that justifies a new segment.
-        self.segment_count_min: i64 = SEGMENT_COUNT_MIN
+        self.segment_messages_min: i64 = SEGMENT_MESSAGES_MIN
         # The maximum number of a line's unacknowledged messages examined in one paging pass, oldest
         # first.
         self.unacked_scan_max: i64 = UNACKED_SCAN_MAX
         # The size at which a mirror moves a line's messages from the journal to segments.
         self.replica_journal_bytes_max: i64 = REPLICA_JOURNAL_BYTES_MAX
         # The minimum tail size worth appending to a backlog on disk.
-        self.eager_bytes: i64 = EAGER_BYTES
+        self.eager_spill_bytes: i64 = EAGER_SPILL_BYTES
         # The maximum number of bytes that may be paged out at once, given the free disk space.
         self.disk_budget: i64 = UNKNOWN_FREE_SPACE
         # The size of the encoded segment data that is not yet on disk (included in `bytes`).
@@ -144,7 +144,7 @@ class Memory:
         self.outbox = outbox
         self.writer = SegmentWriter()
         # The lines that are being paged out.
-        self.spilling: list[Line] = []
+        self.spilling_lines: list[Line] = []
         # The segment reads that the I/O layer has not started yet.
         self.reads: list[ReadRequest] = []
         # Lines with a long backlog on disk and a tail that is worth writing.
@@ -154,9 +154,9 @@ class Memory:
         # The lines with segment data in the batch that is being written.
         self.writing_lines: list[Line] = []
         # The number of outstanding entries whose messages are paged out.
-        self.unloaded: i64 = 0
+        self.evicted_unacked_count: i64 = 0
         # Whether more outstanding messages must be paged out.
-        self.unloading = False
+        self.is_evicting_unacked = False
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
         self._retry_above_bytes: i64 = 0
@@ -186,11 +186,11 @@ class Memory:
         placeholder = self._placeholders.get(size)
         if placeholder is None:
             placeholder = evicted_message(size)
-            if size <= SHARED_SIZE_MAX:
+            if size <= SHARED_PLACEHOLDER_SIZE_MAX:
                 self._placeholders[size] = placeholder
         self.release(message)
         entry.message = placeholder
-        self.unloaded += 1
+        self.evicted_unacked_count += 1
 
     # Choosing what to page out.
 
@@ -202,22 +202,22 @@ class Memory:
         """Schedule a line's tail for paging if it has grown too long."""
         ready = line.ready
         cost = ready.tail_cost()
-        if cost > self.eager_bytes:
+        if cost > self.eager_spill_bytes:
             count = ready.tail_count()
             if cost > SEGMENT_SIZE_MAX or count > SEGMENT_MESSAGES_MAX:
                 self.spill(line, SEGMENT_SIZE_MAX // 2)
             elif cost > LARGE_TAIL_BYTES_MAX and cost > count * LARGE_MESSAGE_BYTES:
                 self.spill(line, 0)
-            if ready.paged and line.is_far_behind():
+            if ready.is_paged and line.is_far_behind():
                 self.backlogged_lines.append(line)
 
     def spill(self, line: Line, keep_bytes: i64) -> None:
         """Schedule a line's tail to be paged out until at most `keep_bytes` remain."""
-        if line.spill_down_to < 0:
-            self.spilling.append(line)
-            line.spill_down_to = keep_bytes
-        elif keep_bytes < line.spill_down_to:
-            line.spill_down_to = keep_bytes
+        if line.spill_target_bytes < 0:
+            self.spilling_lines.append(line)
+            line.spill_target_bytes = keep_bytes
+        elif keep_bytes < line.spill_target_bytes:
+            line.spill_target_bytes = keep_bytes
 
     def _resident_bytes(self) -> i64:
         """Return the size of the messages that are not being written to segments."""
@@ -228,23 +228,23 @@ class Memory:
         resident = self._resident_bytes()
         if resident <= self.bytes_max or resident <= self._retry_above_bytes:
             return False
-        return not self.spilling and not self.unloading
+        return not self.spilling_lines and not self.is_evicting_unacked
 
     def blocks_publishers(self) -> bool:
         """Return whether publishers must be blocked because paging cannot keep up with them."""
         if self.bytes <= self.bytes_max:
             return False
-        return self.writing_bytes > 0 or bool(self.spilling) or self.unloading
+        return self.writing_bytes > 0 or bool(self.spilling_lines) or self.is_evicting_unacked
 
-    def excess(self) -> i64:
+    def excess_bytes(self) -> i64:
         """Return the number of bytes to free under memory pressure."""
-        return self._resident_bytes() - self.bytes_max + self.bytes_max // SPARE_DIVISOR
+        return self._resident_bytes() - self.bytes_max + self.bytes_max // HEADROOM_DIVISOR
 
     def spill_longest_tails(self, lines: list[Line]) -> i64:
         """Schedule the longest tails for paging. Return how many more bytes must be freed
         elsewhere.
         """
-        excess = self.excess()
+        excess = self.excess_bytes()
         lines.sort(key=tail_cost, reverse=True)
         for line in lines:
             cost = line.ready.tail_cost()
@@ -273,30 +273,32 @@ class Memory:
         until memory usage has grown.
         """
         resident = self._resident_bytes()
-        is_paging = bool(self.spilling) or self.unloading
-        self._retry_above_bytes = 0 if is_paging else resident + self.bytes_max // IDLE_DIVISOR
+        is_paging = bool(self.spilling_lines) or self.is_evicting_unacked
+        self._retry_above_bytes = (
+            0 if is_paging else resident + self.bytes_max // PAGING_RETRY_DIVISOR
+        )
 
     def write_spills(self) -> None:
         """Page out the tails that `spill` scheduled, as far as the next journal batch's budget
         allows.
         """
         resident = self._resident_bytes()
-        budget = max(SPILL_BYTES, (resident - self.bytes_max) // SPARE_DIVISOR)
+        budget = max(SPILL_BYTES, (resident - self.bytes_max) // HEADROOM_DIVISOR)
         budget = min(budget, self.disk_budget)
         writes = SPILL_WRITES_MAX
         count: i64 = SPILL_COUNT_MAX
         for line in self.next_batch_lines:
             line.write_tail()
-        while self.spilling and budget > 0 and writes > 0 and count > 0:
-            line = self.spilling[0]
+        while self.spilling_lines and budget > 0 and writes > 0 and count > 0:
+            line = self.spilling_lines[0]
             extra: i64 = NOTHING_TO_SPILL
             if not line.queue.deleted:
-                before = line.ready.on_disk
+                before = line.ready.on_disk_count
                 extra = line.spill(min(budget, SPILL_BYTES), count)
-                count -= line.ready.on_disk - before
+                count -= line.ready.on_disk_count - before
             if extra == NOTHING_TO_SPILL:
-                line.spill_down_to = -1
-                del self.spilling[0]
+                line.spill_target_bytes = -1
+                del self.spilling_lines[0]
             else:
                 budget -= extra
                 writes -= 1
@@ -310,7 +312,7 @@ class Memory:
         for line in lines:
             if can_write:
                 line.write_tail()
-            if line.ready.tail_cost() > self.eager_bytes:
+            if line.ready.tail_cost() > self.eager_spill_bytes:
                 self.spill(line, 0)
 
     def add_to_next_batch(self, line: Line, size: i64) -> None:
@@ -349,7 +351,7 @@ class Memory:
         """Return the maximum size of a read in bytes."""
         return SMALL_READ_BYTES if self.bytes > self.bytes_max else self.read_bytes
 
-    def read_ahead(self) -> i64:
+    def read_ahead_bytes(self) -> i64:
         """Return the size in bytes up to which a line buffers messages by reading ahead."""
         return 0 if self.bytes > self.bytes_max else READ_AHEAD_BYTES
 
@@ -367,6 +369,6 @@ def evictable_head_cost(line: Line) -> int:
     """
     cost = line.ready.head_cost()
     queue = line.queue
-    if queue.has_rules or queue.consumers.waiting_gets or queue.consumers.can_any_take():
+    if queue.needs_message_checks or queue.consumers.waiting_gets or queue.consumers.can_any_take():
         return cost if cost > HEAD_BYTES_MAX else 0
     return cost

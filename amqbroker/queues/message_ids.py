@@ -18,7 +18,7 @@ from mypy_extensions import i64
 from amqbroker.wire.properties import HEADERS, find_header, flags_of
 from amqbroker.wire.tables import (
     ARRAY,
-    SIZED,
+    LENGTH_PREFIXED,
     SIZES,
     TABLE,
     VOID,
@@ -44,7 +44,7 @@ def find_value(header: bytes, name: str) -> i64:
     offset = find_header(header, name) if flags_of(header) & HEADERS != 0 else -1
     if offset < 0 or i64(header[offset]) == VOID:
         return -1
-    is_sized = i64(SIZES[header[offset]]) == SIZED
+    is_sized = i64(SIZES[header[offset]]) == LENGTH_PREFIXED
     return (
         -1
         if is_sized and checked_value_end(header, offset) == offset + _EMPTY_VALUE_BYTES
@@ -64,7 +64,7 @@ def read_id(header: bytes, names: list[str]) -> bytes:
     if NO_ID in values:
         return NO_ID
     items = b"".join(values)
-    return normalized(bytes([ARRAY]) + len(items).to_bytes(4, "big") + items)
+    return normalize_id(bytes([ARRAY]) + len(items).to_bytes(4, "big") + items)
 
 
 def _read_value(header: bytes, name: str) -> bytes:
@@ -87,7 +87,7 @@ def is_number(message_id: bytes) -> bool:
     return message_id[0] in _INTEGER_FORMATS or message_id[0] in _FLOAT_FORMATS
 
 
-def normalized(message_id: bytes) -> bytes:
+def normalize_id(message_id: bytes) -> bytes:
     """Encode all numbers in an id with 64 bits, so that equal ids have equal bytes."""
     if not is_compound(message_id) and not is_number(message_id):
         return message_id
@@ -96,7 +96,7 @@ def normalized(message_id: bytes) -> bytes:
     return encode_table(decode_checked_table(table, 0))[5:]
 
 
-def other_widths(number: bytes, types: bytes) -> list[bytes]:
+def encode_in_other_widths(number: bytes, types: bytes) -> list[bytes]:
     """Return the encodings of `number` in each of the other field `types` that can represent it
     exactly. Integers and floating-point numbers are not converted into each other.
     """

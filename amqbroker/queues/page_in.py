@@ -16,7 +16,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import VOLATILE
-from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, DISCARDED_MAX, Discard
+from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX, DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import SMALL_READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.store.backlog import SegmentSlice
@@ -40,7 +40,7 @@ class DeadLetterLoader(ReadHandler):
     def __init__(self, backlog: DeadLetterBacklog) -> None:
         self._backlog = backlog
         self._queue = backlog.queue
-        self._discards: list[Discard] = []
+        self._discards: list[DiscardBatch] = []
         self._is_reading = False
         # The segments that must outlive the deleted queue, keyed by the line id and index of each
         # paged-out entry.
@@ -48,7 +48,7 @@ class DeadLetterLoader(ReadHandler):
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
         """Append discarded entries to the waiting list, and continue loading."""
-        self._discards.append(Discard(self._queue, entries, reason))
+        self._discards.append(DiscardBatch(self._queue, entries, reason))
         self.resume()
 
     def entries(self) -> list[QueueEntry]:
@@ -65,8 +65,8 @@ class DeadLetterLoader(ReadHandler):
         while self._discards and not self._is_reading:
             if queue.is_suspended or self._backlog.is_full():
                 return
-            if queue.turn.discarded >= DISCARDED_MAX:
-                queue.turn.stalled[queue.id] = queue
+            if queue.turn.discarded_count >= NODE_UNROUTED_MAX:
+                queue.turn.stalled_queues[queue.id] = queue
                 return
             first = self._discards[0]
             loaded = self._take_loaded(first)
@@ -89,7 +89,7 @@ class DeadLetterLoader(ReadHandler):
         self._discards = []
         self._backlog.loader = None
 
-    def outlive_queue(self) -> None:
+    def pin_unread_segments(self) -> None:
         """Prepare for the deletion of the queue: keep the segments that are still to be read."""
         queue = self._queue
         for entry in self.entries():
@@ -109,7 +109,7 @@ class DeadLetterLoader(ReadHandler):
             assert segment is not None, entry.index
         return segment
 
-    def _take_loaded(self, discard: Discard) -> list[QueueEntry]:
+    def _take_loaded(self, discard: DiscardBatch) -> list[QueueEntry]:
         loaded: list[QueueEntry] = []
         while discard.position < len(discard.entries) and len(loaded) < DEAD_LETTERS_PER_TURN:
             entry = discard.entries[discard.position]
@@ -162,7 +162,7 @@ class DeadLetterLoader(ReadHandler):
                 self._drop_unreadable(turn, request, "the message is missing from its segment")
         self.resume()
 
-    def _load(self, discard: Discard, reader: SegmentReader) -> None:
+    def _load(self, discard: DiscardBatch, reader: SegmentReader) -> None:
         """Attach each message that was read from disk to its waiting entry."""
         line = discard.entries[discard.position].line
         wanted = {
@@ -176,7 +176,7 @@ class DeadLetterLoader(ReadHandler):
                 entry = wanted.pop(reader.index, None)
                 if entry is None:
                     continue
-                line.memory.unloaded -= 1
+                line.memory.evicted_unacked_count -= 1
                 line.memory.hold(message)
                 entry.message = message
                 if entry.state == VOLATILE:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 READ_ATTEMPTS_MAX: Final = 60
 # The maximum number of read attempts for a segment that has already lost messages.
 DAMAGED_ATTEMPTS_MAX: Final = 3
-RETRY_S: Final = 1.0
+READ_RETRY_DELAY_S: Final = 1.0
 
 
 @final
@@ -51,7 +51,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     reader = request.reader
     if reader is not None:
         if data is None and request.attempts < READ_ATTEMPTS_MAX and reader.should_retry(request):
-            turn.timers.set(turn.now + RETRY_S, ReadRetry(turn, request), 0)
+            turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
         else:
             reader.piece_read(turn, request, data, reason)
         return
@@ -70,7 +70,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
                 f"{reason}. Deliveries are suspended while it retries for a minute. Check the disk",
                 queue=queue.name,
             )
-        turn.timers.set(turn.now + RETRY_S, ReadRetry(turn, request), 0)
+        turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
         return
     else:
         lost = backlog.read_failed()
@@ -115,7 +115,7 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             index = reader.index
             flags = reader.flags
             if flags & wanted_flags != wanted_flags or (
-                is_partial_block and not backlog.wants(index)
+                is_partial_block and not backlog.is_unread(index)
             ):
                 continue
             entry = QueueEntry(message, line, index)
@@ -137,7 +137,7 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             if message.header is not header:
                 header = message.header
                 if has_bcc(header):
-                    queue.expect_bcc()
+                    queue.enable_bcc_stripping()
             message.holders = 1
             size += message.cost
             body_bytes += len(message.body)

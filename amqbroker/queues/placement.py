@@ -50,7 +50,7 @@ class Placement:
         self.replicas = replicas
         self.peak_in_sync: i64 = max(peak_in_sync, len(in_sync))
 
-    def next(
+    def next_version(
         self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
     ) -> Placement:
         """Return the next version. Passing a `leader` starts a new term."""
@@ -81,7 +81,7 @@ class Placement:
             self.peak_in_sync,
         )
 
-    def table(self) -> Table:
+    def to_table(self) -> Table:
         """Encode the placement for storage in the queue's definition. The leader is omitted,
         because the definition has its own field for it.
         """

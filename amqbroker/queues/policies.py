@@ -136,7 +136,7 @@ class Policies:
                 return policy
         return None
 
-    def sets_alternates(self) -> bool:
+    def sets_alternate_exchange(self) -> bool:
         """Return whether any policy sets an alternate exchange."""
         return any(ALTERNATE_EXCHANGE in policy.definition for policy in self._by_precedence)
 
@@ -151,7 +151,7 @@ def effective_definition(policy: Policy | None, operator_policy: Policy | None) 
     for key, value in operator_policy.definition.items():
         policy_value = merged.get(key)
         option = OPERATOR_POLICY_KEYS.get(key)
-        rule = OPERATOR if option is None else option.operator_merge
+        rule = OPERATOR if option is None else option.operator_merge_rule
         if rule == SMALLER and isinstance(policy_value, int) and isinstance(value, int):
             merged[key] = _stricter_limit(policy_value, value)
         elif rule == LARGER and isinstance(policy_value, int) and isinstance(value, int):
@@ -172,14 +172,16 @@ def effective_value(
     declared = arguments.get(f"x-{name}")
     # An imported policy can contain keys that are valid only as queue arguments. Ignore such keys.
     from_policy = definition.get(name) if option.policy_noun else None
-    if option.merge == SMALLER:
+    if option.merge_rule == SMALLER:
         limits = [
             value
             for value in (declared, from_policy)
             if isinstance(value, int) and not isinstance(value, bool)
         ]
         return _stricter_limit(limits[0], limits[-1]) if limits else None
-    if option.merge == POLICY or (option.merge == POLICY_IF_QUORUM and queue_type.prefers_policy):
+    if option.merge_rule == POLICY or (
+        option.merge_rule == POLICY_IF_QUORUM and queue_type.prefers_policy
+    ):
         return declared if from_policy is None else from_policy
     return from_policy if declared is None else declared
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues import limits
-from amqbroker.queues.discard import DISCARDED_MAX
+from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.expiry import drop_expired, next_expiry
 from amqbroker.timers import Timer, TimerTarget
 
@@ -31,27 +31,27 @@ class Pruner(TimerTarget):
         self._queue = queue
         self._timer: Timer | None = None
         # Whether the first message must be read from disk before pruning can continue.
-        self.wants_head = False
+        self.needs_head_read = False
         # Whether more messages are due to be dropped than this turn's budget allowed.
         self.is_overdue = False
         # How far requeued messages have pushed the queue over its length limits. Deliveries stop
         # until this excess has been dropped from the head.
-        self.surplus: i64 = 0
+        self.surplus_count: i64 = 0
         self.surplus_bytes: i64 = 0
 
-    def budget(self) -> i64:
+    def drop_budget(self) -> i64:
         """Return how many messages may be dropped now without outrunning dead-letter routing."""
         queue = self._queue
         if queue.rules.dead_letter_exchange is None:
             return DROPS_PER_TURN
-        return max(0, min(DROPS_PER_TURN, DISCARDED_MAX - queue.turn.discarded))
+        return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - queue.turn.discarded_count))
 
     def has_surplus(self) -> bool:
         """Return whether messages must be dropped before the next delivery."""
-        return self.surplus > 0 or self.surplus_bytes > 0
+        return self.surplus_count > 0 or self.surplus_bytes > 0
 
     def clear_surplus(self) -> None:
-        self.surplus = 0
+        self.surplus_count = 0
         self.surplus_bytes = 0
 
     def drop_undelivered(self, drops_max: i64) -> i64:
@@ -63,7 +63,7 @@ class Pruner(TimerTarget):
         queue = self._queue
         arrived: i64 = 0
         for line in queue.lines():
-            offered = max(line.offered_index, min(line.next_index, line.uncommitted_from))
+            offered = max(line.offered_index, min(line.next_index, line.first_uncommitted_index))
             arrived += offered - line.offered_index
             line.offered_index = offered
         drops: i64 = 0
@@ -111,5 +111,5 @@ class Pruner(TimerTarget):
         """Abandon all unfinished work, because another node now leads the queue."""
         self.cancel_timer()
         self.clear_surplus()
-        self.wants_head = False
+        self.needs_head_read = False
         self.is_overdue = False

@@ -29,7 +29,7 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.placement import SOLE_REPLICA, Placement
 from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
 from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.retries import is_shorter, record_requeues
+from amqbroker.queues.retries import has_shorter_delay, record_requeues
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.settings import Settings
 from amqbroker.queues.types import QueueType, type_of
@@ -40,7 +40,7 @@ from amqbroker.wire.properties import priority_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.retries import Retries
-    from amqbroker.queues.skipped import Skipped
+    from amqbroker.queues.skipped import SkippedMessages
     from amqbroker.queues.turn import Turn
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
@@ -73,18 +73,20 @@ class Queue:
         "dead_letters",
         "deduplication",
         "deleted",
-        "dirty",
         "durable",
         "groups",
         "has_bcc",
-        "has_rules",
         "id",
         "idle_timeout",
         "is_delay_queue",
+        "is_delivering",
+        "is_scheduled",
         "is_suspended",
+        "last_served_sequence",
         "leader",
         "line",
         "name",
+        "needs_message_checks",
         "owner",
         "placement",
         "priority_lines",
@@ -94,8 +96,6 @@ class Queue:
         "rewrites_headers",
         "role",
         "rules",
-        "served",
-        "serving",
         "skipped",
         "traffic",
         "turn",
@@ -147,25 +147,25 @@ class Queue:
         self.consumers = Consumers(is_single_active(arguments))
 
         # Whether the queue is scheduled for a delivery pass.
-        self.dirty = False
+        self.is_scheduled = False
         # Whether a delivery pass is running.
-        self.serving = False
+        self.is_delivering = False
         # The value of the node's delivery counter at this queue's last delivery or drop.
-        self.served: i64 = 0
+        self.last_served_sequence: i64 = 0
 
         # Optional features.
         self.dead_letters: DeadLetterBacklog | None = None
         self.idle_timeout: IdleTimeout | None = None
         self.pruner: Pruner | None = None
         self.retries: Retries | None = None
-        self.skipped: Skipped | None = None
+        self.skipped: SkippedMessages | None = None
         self.watermark: Watermark | None = None
         self.deduplication = create_deduplication_cache(self, None)
         self.groups = groups_for(self, None)
 
         # Whether each message must be checked, because of the queue's options or because some
         # message has its own expiration.
-        self.has_rules = self.rules.needs_message_checks()
+        self.needs_message_checks = self.rules.needs_message_checks()
         # Whether deliveries are suspended because of too many blocked dead letters or delayed
         # retries.
         self.is_suspended = False
@@ -208,7 +208,7 @@ class Queue:
         Existing messages keep their expiry deadlines. If the new backoff is shorter, all current
         retry delays end.
         """
-        if self.retries is not None and is_shorter(rules.backoff, self.rules.backoff):
+        if self.retries is not None and has_shorter_delay(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
         has_same_headers = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
@@ -221,8 +221,8 @@ class Queue:
         elif self.deduplication is not None:
             self.deduplication.rules_changed()
         update_watermark(self)
-        if rules.needs_message_checks() and not self.has_rules:
-            self.has_rules = True
+        if rules.needs_message_checks() and not self.needs_message_checks:
+            self.needs_message_checks = True
             for line in self.lines():
                 line.offered_index = line.next_index
         self.wake()
@@ -230,12 +230,14 @@ class Queue:
     def settings(self) -> Settings:
         """Return the settings that an administrator can change."""
         current = self._settings
-        return Settings(self.arguments, current.declared, self.consumers.is_paused, current.history)
+        return Settings(
+            self.arguments, current.declared_arguments, self.consumers.is_paused, current.history
+        )
 
     def set_settings(self, settings: Settings) -> None:
         """Apply new settings. If the arguments changed, the caller must then call `set_rules`."""
         self._settings = settings
-        self.consumers.single_active = is_single_active(settings.arguments)
+        self.consumers.is_single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
         # A replicated queue also persists its transient messages.
         stores_transient = (
@@ -244,11 +246,11 @@ class Queue:
         for line in self.lines():
             line.stores_transient = stores_transient
 
-    def expect_expiry(self) -> None:
+    def enable_expiry_checks(self) -> None:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
-        self.has_rules = True
+        self.needs_message_checks = True
 
-    def expect_bcc(self) -> None:
+    def enable_bcc_stripping(self) -> None:
         """Enable BCC stripping, because a message that may have BCC keys has arrived or was loaded
         from disk.
         """
@@ -257,7 +259,7 @@ class Queue:
 
     # Lines.
 
-    def id_count(self) -> i64:
+    def reserved_id_count(self) -> i64:
         """Return the number of ids reserved for this queue: one for each of its possible lines."""
         return 1 + max(self.rules.max_priority, 0)
 
@@ -270,7 +272,7 @@ class Queue:
             self.deduplication.open_log(journal)
         update_watermark(self)
         priority: i64 = 1
-        while priority < self.id_count():
+        while priority < self.reserved_id_count():
             if self.id + priority in journal.queue_states:
                 self.line_for_priority(priority)
             priority += 1
@@ -345,7 +347,9 @@ class Queue:
         Always False if the queue has priorities, per-message checks or consumers, because each of
         these can change which message is next.
         """
-        is_plain = self.priority_lines is None and not self.has_rules and not self.consumers.all
+        is_plain = (
+            self.priority_lines is None and not self.needs_message_checks and not self.consumers.all
+        )
         return is_plain and not self.line.is_head_uncommitted()
 
     # Enqueueing and delivery.
@@ -361,17 +365,17 @@ class Queue:
         line = self.line
         if (
             line.ready.count == 0
-            and not self.has_rules
+            and not self.needs_message_checks
             and self.priority_lines is None
-            and (self.dead_letters is None or self.dead_letters.unrouted == 0)
+            and (self.dead_letters is None or self.dead_letters.unrouted_count == 0)
             and not self.is_suspended
             and self.watermark is None
         ):
             consumer = self.consumers.next_consumer()
-            if consumer is not None and not consumer.must_wait(publisher):
+            if consumer is not None and not consumer.must_defer_delivery(publisher):
                 self.consumers.rotate()
-                self.turn.served += 1
-                self.served = self.turn.served
+                self.turn.delivery_sequence += 1
+                self.last_served_sequence = self.turn.delivery_sequence
                 self.consumers.had_direct_delivery = True
                 return line.deliver_direct(message, consumer)
         return self.admit(message)
@@ -398,9 +402,9 @@ class Queue:
     def admit(self, message: Message) -> i64:
         """Enqueue a message on the node that leads the queue."""
         line = self.line_for(message)
-        if not self.dirty:
+        if not self.is_scheduled:
             self.wake()
-        if self.has_rules:
+        if self.needs_message_checks:
             return limits.enqueue(self, line, message)
         return line.append(message, 0)
 
@@ -415,22 +419,22 @@ class Queue:
 
     def wake(self) -> None:
         """Schedule a delivery pass for the end of the turn."""
-        if not self.dirty:
-            self.dirty = True
-            self.turn.queues.append(self)
+        if not self.is_scheduled:
+            self.is_scheduled = True
+            self.turn.scheduled_queues.append(self)
 
     def deliver(self) -> bool:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
-        self.dirty = False
+        self.is_scheduled = False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.resume()
         if self.is_suspended and self.retries is not None:
-            self.retries.check_full()
+            self.retries.update_suspension()
         has_more_work = self._run_delivery_pass()
         pruner = self.pruner
-        if pruner is not None and pruner.is_overdue and pruner.budget() == 0:
+        if pruner is not None and pruner.is_overdue and pruner.drop_budget() == 0:
             # The queue is woken again when dead-letter routing has caught up.
-            self.turn.stalled[self.id] = self
+            self.turn.stalled_queues[self.id] = self
             return False
         return has_more_work
 
@@ -438,10 +442,12 @@ class Queue:
         """Perform pending deliveries and drops now, so that the caller sees an up-to-date queue.
         Return False if work remains.
         """
-        must_serve = self.has_rules or self.turn.is_cut_off or self.consumers.can_any_take()
+        must_serve = (
+            self.needs_message_checks or self.turn.is_cut_off or self.consumers.can_any_take()
+        )
         return not must_serve or self.serve()
 
-    def has_unclaimed(self) -> bool:
+    def has_unclaimed_messages(self) -> bool:
         """Return whether the queue has more ready messages than its consumers can accept now.
 
         A message that a consumer has capacity for is reserved for that consumer, although it is not
@@ -456,7 +462,7 @@ class Queue:
 
     def unclaimed_count(self) -> i64:
         """Return the number of messages that remain after consumers have taken all they can."""
-        if not self.has_unclaimed():
+        if not self.has_unclaimed_messages():
             return 0
         self.catch_up()
         return self.ready_count()
@@ -465,7 +471,7 @@ class Queue:
         """Run a delivery pass now instead of at the end of the turn. Return False if work
         remains.
         """
-        if self.serving or self.turn.is_cut_off or self._run_delivery_pass():
+        if self.is_delivering or self.turn.is_cut_off or self._run_delivery_pass():
             self.wake()
             return False
         return True
@@ -480,12 +486,12 @@ class Queue:
         backlog = self.dead_letters
         is_held_back = self.is_suspended or (backlog is not None and backlog.is_full())
         limit: i64 = 0 if is_held_back else DELIVERIES_PER_TURN
-        self.serving = True
+        self.is_delivering = True
         if self.pruner is not None:
-            self.pruner.wants_head = self.pruner.is_overdue = False
-        # `pruner` is None unless `has_rules` was set when the pass began.
-        pruner = self.ensure_pruner() if self.has_rules else None
-        drops_max: i64 = 0 if pruner is None else pruner.budget()
+            self.pruner.needs_head_read = self.pruner.is_overdue = False
+        # `pruner` is None unless `needs_message_checks` was set when the pass began.
+        pruner = self.ensure_pruner() if self.needs_message_checks else None
+        drops_max: i64 = 0 if pruner is None else pruner.drop_budget()
         drops: i64 = 0
         if pruner is not None and pruner.has_surplus():
             drops = limits.drop_surplus(self, drops_max)
@@ -513,7 +519,7 @@ class Queue:
             ready = line.ready
             if ready.count == 0 or line.is_head_uncommitted():
                 break
-            if ready.paged and not line.is_loaded():
+            if ready.is_paged and not line.is_head_loaded():
                 # Drop nothing yet: the waiting consumers have not been offered the messages that
                 # follow the paged-out head.
                 awaits_head = consumers.can_any_take()
@@ -543,14 +549,14 @@ class Queue:
         """
         self.consumers.had_direct_delivery = False
         if sent > 0 or drops > 0:
-            self.turn.served += 1
-            self.served = self.turn.served
+            self.turn.delivery_sequence += 1
+            self.last_served_sequence = self.turn.delivery_sequence
         pruner = self.pruner
         line = self.line if self.priority_lines is None else self.first_line()
-        if line.ready.paged:
-            line.read_ahead(pruner is not None and pruner.wants_head, drops > 0)
+        if line.ready.is_paged:
+            line.read_ahead(pruner is not None and pruner.needs_head_read, drops > 0)
         self.turn.work += 1 + sent + drops
-        self.serving = False
+        self.is_delivering = False
         if pruner is not None and pruner.is_overdue:
             return True
         return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
@@ -570,7 +576,7 @@ class Queue:
         """
         if self.ready_count() == 0 and not self.rules.needs_message_checks():
             # The last message that could expire is gone.
-            self.has_rules = False
+            self.needs_message_checks = False
         if self.groups is not None:
             self.groups.sweep()
         if self.may_expire() and not pruner.is_overdue:
@@ -603,7 +609,7 @@ class Queue:
         """Return whether `take` can give a result now, without waiting for a disk read or pending
         drops.
         """
-        if not self.has_unclaimed():
+        if not self.has_unclaimed_messages():
             return True
         is_caught_up = self._bring_next_to_head(ignore_group_limits)
         line = self.first_line()
@@ -611,7 +617,7 @@ class Queue:
             # Only administrative requests wait for a commit here. Clients wait in
             # sessions/commit_wait.py.
             return not self.watermark.is_pending()
-        return is_caught_up and line.is_loaded()
+        return is_caught_up and line.is_head_loaded()
 
     def _bring_next_to_head(self, ignore_group_limits: bool) -> bool:
         """Bring the message that `take` should return to the head of the ready list. Return False
@@ -629,7 +635,7 @@ class Queue:
 
     def take(self, ignore_group_limits: bool = False) -> QueueEntry | None:
         """Remove and return the next message for a get request, or None if there is none."""
-        if self.is_suspended or not self.has_unclaimed():
+        if self.is_suspended or not self.has_unclaimed_messages():
             return None
         groups = self.groups
         if (groups is not None or self.skipped is not None) and not self._bring_next_to_head(
@@ -637,14 +643,14 @@ class Queue:
         ):
             return None
         line = self.first_line()
-        if line.ready.count == 0 or not line.is_loaded() or line.is_head_uncommitted():
+        if line.ready.count == 0 or not line.is_head_loaded() or line.is_head_uncommitted():
             return None
         if groups is not None:
             if not (groups.is_head_deliverable or ignore_group_limits):
                 return None
             groups.acquire_slot(line.ready.head())
         entry = line.ready.take()
-        if self.has_rules:
+        if self.needs_message_checks:
             # Drop expired messages now, so that they are not included in the remaining count.
             self.catch_up()
             self.wake()
@@ -679,7 +685,7 @@ class Queue:
         """Return whether the queue is too full for this message and its overflow mode rejects
         publishes.
         """
-        return self.has_rules and limits.refuses(self, message)
+        return self.needs_message_checks and limits.refuses(self, message)
 
     def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.
@@ -704,7 +710,7 @@ class Queue:
         queue.
         """
         self.put_back(entries)
-        if self.has_rules:
+        if self.needs_message_checks:
             # Drop any excess before the next delivery, even if it includes the entries just
             # requeued.
             limits.enforce_after_requeue(self, entries, DROPS_PER_TURN)
@@ -714,7 +720,7 @@ class Queue:
         """Insert entries into the ready lists of their lines."""
         for entry in entries:
             if entry.expires_at != 0:
-                self.has_rules = True
+                self.needs_message_checks = True
         if self.priority_lines is None:
             self.line.put_back(entries)
         else:
@@ -790,7 +796,7 @@ class Queue:
         if self.pruner is not None:
             self.pruner.cancel_timer()
         if self.dead_letters is not None and self.dead_letters.loader is not None:
-            self.dead_letters.loader.outlive_queue()
+            self.dead_letters.loader.pin_unread_segments()
         if self.watermark is not None:
             self.watermark.reset()
         count = self.waiting_count()
@@ -811,4 +817,4 @@ def is_single_active(arguments: Table) -> bool:
 
 def last_served(queue: Queue) -> int:
     """Return the sort key that puts the least recently served queue first."""
-    return queue.served
+    return queue.last_served_sequence

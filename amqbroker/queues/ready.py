@@ -6,7 +6,7 @@ served from its end. They are first collected in an unsorted list, so that many 
 need only one sort.
 
 While consumers keep up, all other entries are in a single list. Once the middle of a long queue has
-been written to disk, the list is `paged` and has these parts, until everything on disk has been
+been written to disk, the list is `is_paged` and has these parts, until everything on disk has been
 read and taken:
 
     requeued | front: read ahead from disk | on disk only | tail: the newest
@@ -49,9 +49,9 @@ class ReadyList:
         "_unsorted_requeued",
         "body_bytes",
         "count",
-        "disk_next",
-        "on_disk",
-        "paged",
+        "first_disk_index",
+        "is_paged",
+        "on_disk_count",
     )
 
     def __init__(self) -> None:
@@ -68,9 +68,9 @@ class ReadyList:
         # The total size of the bodies in memory.
         self.body_bytes: i64 = 0
         self.count: i64 = 0
-        self.paged = False
-        self.on_disk: i64 = 0
-        self.disk_next: i64 = 0
+        self.is_paged = False
+        self.on_disk_count: i64 = 0
+        self.first_disk_index: i64 = 0
 
     def mark_last_redelivered(self) -> None:
         """Mark the newest message as redelivered."""
@@ -116,10 +116,10 @@ class ReadyList:
         size: i64 = len(self._entries)
         if head == size:
             head = 0
-            if not self.paged:
+            if not self.is_paged:
                 self._entries = []
                 self._tail = self._entries
-            elif self.on_disk > 0:
+            elif self.on_disk_count > 0:
                 self._entries = []
             else:
                 self._end_paging()
@@ -143,11 +143,11 @@ class ReadyList:
 
     def is_loaded(self) -> bool:
         """Return whether `take` can proceed without a disk read."""
-        if not self.paged or self._head < len(self._entries):
+        if not self.is_paged or self._head < len(self._entries):
             return True
         if self._unsorted_requeued:
             self._sort_requeued()
-        return bool(self._requeued) and self._requeued[-1].index < self.disk_next
+        return bool(self._requeued) and self._requeued[-1].index < self.first_disk_index
 
     def _requeued_is_first(self) -> bool:
         """Return whether the next entry to deliver is a requeued one."""
@@ -181,7 +181,7 @@ class ReadyList:
             picked = entry
             del self._entries[position]
             self._front_bytes -= picked.message.cost
-            if self.paged and self.on_disk == 0 and self._head == len(self._entries):
+            if self.is_paged and self.on_disk_count == 0 and self._head == len(self._entries):
                 self._end_paging()
         self.count -= 1
         self.body_bytes -= len(picked.message.body)
@@ -214,13 +214,13 @@ class ReadyList:
 
     def tail_count(self) -> i64:
         """Return the number of messages that can be paged out from the tail."""
-        if self.paged:
+        if self.is_paged:
             return len(self._tail)
         return i64(len(self._entries)) - self._head
 
     def tail_cost(self) -> i64:
         """Return the memory that paging out the whole tail would free."""
-        cost = self._tail_bytes if self.paged else self._front_bytes + self._tail_bytes
+        cost = self._tail_bytes if self.is_paged else self._front_bytes + self._tail_bytes
         return cost + self.tail_count() * ENTRY_OVERHEAD_BYTES
 
     def front_cost(self) -> i64:
@@ -235,7 +235,7 @@ class ReadyList:
         write. If the list is not paged yet, its first `keep` entries stay in memory for consumers,
         and it must have more entries than that.
         """
-        if not self.paged:
+        if not self.is_paged:
             self._split_front_and_tail(keep)
         taken: list[Entry] = []
         size: i64 = 0
@@ -256,14 +256,14 @@ class ReadyList:
                 break
         del self._tail[: len(taken)]
         self._tail_bytes -= size
-        self.on_disk += len(taken)
+        self.on_disk_count += len(taken)
         return taken
 
     def head_cost(self) -> i64:
         """Return the memory used by read-ahead and requeued messages."""
         count: i64 = len(self._requeued) + len(self._unsorted_requeued)
         cost = self._requeued_bytes + count * ENTRY_OVERHEAD_BYTES
-        return cost + self.front_cost() if self.paged else cost
+        return cost + self.front_cost() if self.is_paged else cost
 
     def cut_head(self) -> list[Entry]:
         """Remove the read-ahead and requeued entries for paging out, and return them in index
@@ -273,7 +273,7 @@ class ReadyList:
         """
         if self._unsorted_requeued:
             self._sort_requeued()
-        if not self.paged:
+        if not self.is_paged:
             self._split_front_and_tail(0)
         if self._requeued:
             self._move_tail_to_requeued(self._requeued[0].index)
@@ -288,18 +288,18 @@ class ReadyList:
         self._entries = []
         self._head = 0
         self._front_bytes = 0
-        self.on_disk += len(taken)
+        self.on_disk_count += len(taken)
         return taken
 
-    def keep(self, entries: list[Entry], disk_next: i64) -> None:
+    def restore_head_entries(self, entries: list[Entry], disk_next: i64) -> None:
         """Take back the entries from `cut_head` that could not be paged out. `disk_next` is the
         first index on disk.
         """
-        self.on_disk -= len(entries)
+        self.on_disk_count -= len(entries)
         self.count -= len(entries)
         self.put_back([cast("QueueEntry", entry) for entry in entries])
-        self.disk_next = disk_next
-        if self.on_disk == 0:
+        self.first_disk_index = disk_next
+        if self.on_disk_count == 0:
             self._end_paging()
 
     def add_paged_out(self, count: i64, disk_next: i64, last: i64) -> None:
@@ -309,7 +309,7 @@ class ReadyList:
         disk. Entries that were read ahead may now come after messages on disk, so they move to the
         requeued list.
         """
-        if not self.paged:
+        if not self.is_paged:
             self._split_front_and_tail(0)
         self._move_tail_to_requeued(last)
         for entry in self._entries[self._head :]:
@@ -319,9 +319,9 @@ class ReadyList:
         self._front_bytes = 0
         self._entries = []
         self._head = 0
-        self.on_disk += count
+        self.on_disk_count += count
         self.count += count
-        self.disk_next = disk_next
+        self.first_disk_index = disk_next
 
     def _move_tail_to_requeued(self, index: i64) -> None:
         """Move the tail's entries up to this index to the requeued list, so that everything on disk
@@ -343,7 +343,7 @@ class ReadyList:
             del self._tail[:offset]
             self._requeued.sort(key=index_of, reverse=True)
 
-    def indexes(self) -> list[int]:
+    def boundary_indexes(self) -> list[int]:
         """Return the indexes of all requeued entries and of the first entries of the front and the
         tail.
 
@@ -355,7 +355,7 @@ class ReadyList:
             entry = self._entries[self._head]
             assert entry is not None, self._head
             indexes.append(entry.index)
-        if self.paged and self._tail:
+        if self.is_paged and self._tail:
             first = self._tail[0]
             assert first is not None
             indexes.append(first.index)
@@ -375,20 +375,20 @@ class ReadyList:
         self._entries.extend(entries)
         self._front_bytes += size
         self.body_bytes += body_bytes
-        self.on_disk -= i64(len(entries)) + lost
+        self.on_disk_count -= i64(len(entries)) + lost
         self.count -= lost
-        self.disk_next = disk_next
-        if self.on_disk == 0 and self._head == len(self._entries):
+        self.first_disk_index = disk_next
+        if self.on_disk_count == 0 and self._head == len(self._entries):
             self._end_paging()
 
     def recover(self, on_disk: i64, disk_next: i64) -> None:
         """Initialize an empty list with `on_disk` messages that were recovered from segments."""
         assert self.count == 0, self.count
         self.count = on_disk
-        self.on_disk = on_disk
-        self.disk_next = disk_next
+        self.on_disk_count = on_disk
+        self.first_disk_index = disk_next
         self._tail = []
-        self.paged = True
+        self.is_paged = True
 
     def _split_front_and_tail(self, keep: i64) -> None:
         """Split the list into a front of the oldest `keep` entries and a tail."""
@@ -404,13 +404,13 @@ class ReadyList:
         self._entries = front
         self._front_bytes = size
         self._head = 0
-        self.paged = True
+        self.is_paged = True
 
     def _end_paging(self) -> None:
         """Make the tail the only list, now that nothing is on disk and the front is empty."""
         self._entries = self._tail
         self._head = 0
-        self.paged = False
+        self.is_paged = False
 
     def take_all(self) -> list[QueueEntry]:
         """Empty the list, and return the entries that were in memory, in index order."""
@@ -425,8 +425,8 @@ class ReadyList:
         self._tail_bytes = 0
         self.body_bytes = 0
         self.count = 0
-        self.on_disk = 0
-        self.paged = False
+        self.on_disk_count = 0
+        self.is_paged = False
         return entries
 
     def first(self, count: i64) -> list[QueueEntry]:
@@ -443,7 +443,7 @@ class ReadyList:
         else:
             entries.extend(self._requeued)
         entries.extend(_first_entries(self._entries, self._head, count))
-        if self.paged:
+        if self.is_paged:
             entries.extend(_first_entries(self._tail, 0, count))
         entries.sort(key=index_of)
         return entries
@@ -456,7 +456,7 @@ class ReadyList:
         for entry in self._entries[self._head :]:
             if entry is not None:
                 entries.append(entry)
-        if self.paged:
+        if self.is_paged:
             for entry in self._tail:
                 if entry is not None:
                     entries.append(entry)

@@ -28,7 +28,7 @@ from amqbroker.message import (
     evicted_message,
     index_of,
 )
-from amqbroker.queues.arrivals import Arrivals
+from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.line import Line
@@ -40,7 +40,7 @@ from amqbroker.store.ranges import Ranges, difference
 NO_INDEX: Final = 1 << 62
 # When a replica moves messages from the journal to segments, it keeps a quarter of its journal size
 # limit in the journal.
-KEEP_DIVISOR: Final = 4
+JOURNAL_KEEP_DIVISOR: Final = 4
 
 
 @final
@@ -49,26 +49,26 @@ class Replica(LogObserver):
 
     __slots__ = (
         "caught_up_to",
-        "cost",
         "entries",
-        "gap_at",
+        "journal_bytes",
         "line",
         "missing_until",
         "previous_term_end",
         "replicator",
+        "truncated_from_index",
     )
 
     def __init__(self, line: Line) -> None:
         self.line = line
         # The entries that are in the journal but not in a segment, by index.
         self.entries: dict[int, QueueEntry] = {}
-        self.cost: i64 = 0
+        self.journal_bytes: i64 = 0
         # While a mirror is catching up, the messages that it lacks all lie between `caught_up_to`
         # and `missing_until`.
         self.caught_up_to: i64 = -1
         self.missing_until: i64 = 0
         # The first index that this replica dropped because earlier messages never arrived.
-        self.gap_at: i64 = NO_INDEX
+        self.truncated_from_index: i64 = NO_INDEX
         # The index at which this leader's messages ended when its term began.
         self.previous_term_end: i64 = NO_INDEX
         # Set only on the leader.
@@ -79,7 +79,7 @@ class Replica(LogObserver):
     def appended(self, entry: Entry) -> None:
         queue_entry = cast("QueueEntry", entry)
         self.entries[queue_entry.index] = queue_entry
-        self.cost += queue_entry.message.cost + ENTRY_OVERHEAD_BYTES
+        self.journal_bytes += queue_entry.message.cost + ENTRY_OVERHEAD_BYTES
         if self.replicator is not None:
             self.replicator.appended(self.line, queue_entry)
 
@@ -112,8 +112,8 @@ class Replica(LogObserver):
         line.memory.hold(message)
         position = log.append(entry)
         limit = line.memory.replica_journal_bytes_max
-        if self.cost > limit:
-            self.move_to_segments(limit // KEEP_DIVISOR)
+        if self.journal_bytes > limit:
+            self.move_to_segments(limit // JOURNAL_KEEP_DIVISOR)
         return position
 
     def drop(self, first: i64, last: i64) -> None:
@@ -124,13 +124,13 @@ class Replica(LogObserver):
         log = line.log
         assert log is not None, line.id
         for entry in self._entries_between(first, last):
-            self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
+            self.journal_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
             line.settle(entry)
         parts = log.backlog.stored_ranges(first, last)
         if parts:
             # Skip withdrawn messages, which must stay on disk until their deduplication ids are
             # removed.
-            log.settle_ranges(difference(parts, log.journal.replaced_in(line.id)))
+            log.settle_ranges(difference(parts, log.journal.replaced_ranges(line.id)))
 
     def withdraw(self, ranges: list[tuple[int, int]]) -> None:
         """Remove each message in these index ranges that has a deduplication id, because its
@@ -147,7 +147,7 @@ class Replica(LogObserver):
             segment = log.backlog.segment_of(index)
             entry = self.entries.get(index)
             if entry is not None:
-                self.cost -= entry.message.cost + ENTRY_OVERHEAD_BYTES
+                self.journal_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
                 line.settle(entry)
             elif segment is not None and not segment.settled.contains(index):
                 line.settle(self._paged_out_entry(index))
@@ -165,7 +165,7 @@ class Replica(LogObserver):
         if self.line.log is not None:
             self.line.log.record_requeue(entry)
 
-    def requeued_in(self, ranges: list[tuple[int, int]]) -> list[int]:
+    def requeued_indexes_in(self, ranges: list[tuple[int, int]]) -> list[int]:
         """Return the indexes in these ranges whose messages have been requeued."""
         log = self.line.log
         assert log is not None, self.line.id
@@ -232,7 +232,7 @@ class Replica(LogObserver):
         """
         line = self.line
         log = line.log
-        if log is None or self.cost <= keep_bytes:
+        if log is None or self.journal_bytes <= keep_bytes:
             return
         self._recompute_cost()
         entries: list[Entry] = [cast("Entry", entry) for entry in self.entries.values()]
@@ -250,15 +250,15 @@ class Replica(LogObserver):
         )
 
     def _recompute_cost(self) -> None:
-        self.cost = 0
+        self.journal_bytes = 0
         for entry in self.entries.values():
-            self.cost += entry.message.cost + ENTRY_OVERHEAD_BYTES
+            self.journal_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
 
     def _write_segments(self, log: QueueLog, entries: list[Entry], keep_bytes: i64) -> None:
         line = self.line
         memory = line.memory
         start: i64 = 0
-        while self.cost > keep_bytes and start < len(entries):
+        while self.journal_bytes > keep_bytes and start < len(entries):
             if log.backlog.segment_of(entries[start].index) is not None:
                 # The message was received again and a segment already covers its index, so it stays
                 # in the journal.
@@ -272,7 +272,7 @@ class Replica(LogObserver):
             log.settle_ranges(holes)
             memory.add_to_next_batch(line, size)
             for stored in run:
-                self.cost -= stored.message.cost + ENTRY_OVERHEAD_BYTES
+                self.journal_bytes -= stored.message.cost + ENTRY_OVERHEAD_BYTES
                 memory.release(stored.message)
                 stored.message = RELEASED_MESSAGE
 
@@ -289,15 +289,15 @@ class Replica(LogObserver):
             if entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED:
                 continue
             if entry.message.is_evicted():
-                line.memory.unloaded -= 1
+                line.memory.evicted_unacked_count -= 1
             else:
                 line.memory.release(entry.message)
         self._recompute_cost()
         log.apply_pending_settlements()
         log.backlog.mark_all_read()
         line.backlog = None
-        line.unacked_writing = []
-        line.spill_down_to = -1
+        line.unacked_being_written = []
+        line.spill_target_bytes = -1
 
     def promote(self, term: i64, held: list[int]) -> dict[int, QueueEntry]:
         """Become the leader for `term`, and return the entries for the indexes in `held`, which
@@ -345,7 +345,7 @@ class Replica(LogObserver):
         if self.missing_until != 0:
             self.withdraw([(self.missing_until, self.line.next_index)])
             self.drop(self.missing_until, self.line.next_index)
-            self.gap_at = min(self.gap_at, self.missing_until)
+            self.truncated_from_index = min(self.truncated_from_index, self.missing_until)
             self.missing_until = 0
 
     def begin_term(self, term: i64) -> None:
@@ -354,11 +354,11 @@ class Replica(LogObserver):
         self.caught_up_to = -1
         self.missing_until = 0
         if line.next_index < term << TERM_BITS:
-            self.previous_term_end = min(line.next_index, self.gap_at)
+            self.previous_term_end = min(line.next_index, self.truncated_from_index)
             line.next_index = term << TERM_BITS
-        self.gap_at = NO_INDEX
+        self.truncated_from_index = NO_INDEX
         line.offered_index = line.next_index
-        line.arrivals = Arrivals()
+        line.arrivals = ArrivalTimes()
 
     def missed_ranges(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Return the subranges of `ranges` whose messages an earlier leader accepted but this node
@@ -386,7 +386,7 @@ class Replica(LogObserver):
         entry.state = WRITTEN
         entry.file = IN_SEGMENT
         entry.redelivered = True
-        self.line.memory.unloaded += 1
+        self.line.memory.evicted_unacked_count += 1
         return entry
 
     def start_replicating(self, outstanding: list[QueueEntry]) -> None:
@@ -424,17 +424,17 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
         last = max(last, backlog.segments[-1].last)
         for segment in backlog.segments:
             if segment.expires_from != 0:
-                line.queue.expect_expiry()
+                line.queue.enable_expiry_checks()
     requeued: list[QueueEntry] = []
     # Consecutive messages usually share one header object, which is checked for BCC only once.
     header = b""
     for entry in entries:
         if entry.expires_at != 0:
-            line.queue.expect_expiry()
+            line.queue.enable_expiry_checks()
         if entry.message.header is not header:
             header = entry.message.header
             if has_bcc(header):
-                line.queue.expect_bcc()
+                line.queue.enable_bcc_stripping()
         if entry.index > last:
             line.ready.append(entry)
         else:

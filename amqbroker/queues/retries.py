@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 # The maximum number of delayed messages that are made ready in one batch.
 REQUEUE_BATCH_SIZE: Final = 2048
 # The pause between two such batches.
-PAUSE_S: Final = 0.001
-MICROSECONDS: Final = 1_000_000
+REQUEUE_PAUSE_S: Final = 0.001
+MICROSECONDS_PER_SECOND: Final = 1_000_000
 # Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
 # its maximum delay within 64 requeues, and a linear one within 2**40.
 COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
@@ -87,7 +87,7 @@ def _apply_backoff(
     return immediate
 
 
-def is_shorter(new: Backoff | None, old: Backoff | None) -> bool:
+def has_shorter_delay(new: Backoff | None, old: Backoff | None) -> bool:
     """Return whether any message would have a shorter delay under the new backoff than under the
     old.
     """
@@ -127,14 +127,14 @@ class Retries(WaitingMessages):
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
         """Delay a message until this monotonic time. The caller must then update the timer."""
-        entry.delivery_tag = int((due_at + self._clock_offset_s) * MICROSECONDS)
+        entry.delivery_tag = int((due_at + self._clock_offset_s) * MICROSECONDS_PER_SECOND)
         self.add_entry(entry)
         self._by_due_time.add(entry)
         self._queue.turn.delayed_quota.count += 1
 
     def due_at(self, entry: QueueEntry) -> float:
         """Return the monotonic time at which a message's delay ends."""
-        return float(entry.delivery_tag) / MICROSECONDS - self._clock_offset_s
+        return float(entry.delivery_tag) / MICROSECONDS_PER_SECOND - self._clock_offset_s
 
     def update_timer(self, not_before: float = 0.0) -> None:
         """Set the timer for the next due message. If no delayed messages remain, remove this object
@@ -142,7 +142,7 @@ class Retries(WaitingMessages):
         """
         queue = self._queue
         timer = self._timer
-        self.check_full()
+        self.update_suspension()
         first = self._by_due_time.first()
         if first is None:
             queue.retries = None
@@ -159,7 +159,7 @@ class Retries(WaitingMessages):
                 queue.turn.timers.cancel(timer)
             self._timer = queue.turn.timers.set(deadline, RetryTimer(self), 0)
 
-    def check_full(self) -> None:
+    def update_suspension(self) -> None:
         """Stop deliveries while the queue or the node has too many delayed messages."""
         queue = self._queue
         count = self.entries.count
@@ -170,7 +170,9 @@ class Retries(WaitingMessages):
         backlog = queue.dead_letters
         queue.is_suspended = is_full or (
             backlog is not None
-            and backlog.has_blocked(PENDING_DEAD_LETTERS_MAX, PENDING_DEAD_LETTER_BYTES_MAX)
+            and backlog.is_blocked_limit_reached(
+                PENDING_DEAD_LETTERS_MAX, PENDING_DEAD_LETTER_BYTES_MAX
+            )
         )
         queue.wake()
         if is_full and not self._has_warned:
@@ -196,11 +198,11 @@ class Retries(WaitingMessages):
         expired: list[QueueEntry] = []
         for _ in range(REQUEUE_BATCH_SIZE):
             entry = self._by_due_time.first()
-            if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS:
+            if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS_PER_SECOND:
                 break
             self._remove(entry)
             (expired if 0 < entry.expires_at <= wall_ms else due).append(entry)
-        self.update_timer(now + PAUSE_S)
+        self.update_timer(now + REQUEUE_PAUSE_S)
         if expired:
             queue.discard(expired, EXPIRED)
         queue.make_ready(due)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.evicted import EvictedMessages
+from amqbroker.queues.evicted import EvictedMessageReader
 from amqbroker.queues.expiry import drop_expired
 from amqbroker.queues.memory import ReadHandler, ReadRequest
 from amqbroker.queues.retries import delay_again
@@ -35,7 +35,7 @@ FOUND: Final = 0
 # The scan has made progress without reaching a message. Call `step` again.
 AGAIN: Final = 1
 # The first ready message is on disk or uncommitted. Wait until `is_head_known` is true.
-HEAD: Final = 2
+AWAITING_HEAD: Final = 2
 # A message body is being read from disk. Wait until `is_reading` is false.
 READING: Final = 3
 END: Final = 4
@@ -47,21 +47,21 @@ class ScannedMessage:
     out. `is_new` is False if the scan has visited it before.
     """
 
-    __slots__ = ("due_at", "entry", "is_new", "message", "state")
+    __slots__ = ("due_at", "entry", "is_first_visit", "message", "state")
 
     def __init__(self, entry: QueueEntry, message: Message, state: str, is_new: bool) -> None:
         self.entry = entry
         self.message = message
         self.state = state
-        self.is_new = is_new
+        self.is_first_visit = is_new
         # If a delayed message was taken, the time at which its delay would have ended.
         self.due_at = 0.0
 
 
 @final
 class QueueScan(ReadHandler):
-    """One scan of a queue. `unreadable` counts the messages skipped because their bodies could not
-    be read.
+    """One scan of a queue. `unreadable_count` counts the messages skipped because their bodies
+    could not be read.
     """
 
     def __init__(self, queue: Queue) -> None:
@@ -74,24 +74,24 @@ class QueueScan(ReadHandler):
         # The farthest line id and index that the scan has reached.
         self._farthest_line_id: i64 = self._line_id
         self._farthest_index: i64 = 0
-        self._evicted_reader = EvictedMessages()
+        self._evicted_reader = EvictedMessageReader()
         # The entry whose body is being read from disk.
         self._reading_entry: QueueEntry | None = None
         # The last entry whose body could not be read.
         self._unreadable_entry: QueueEntry | None = None
         self.current: ScannedMessage | None = None
-        self.unreadable = 0
+        self.unreadable_count = 0
 
     def step(self) -> int:
         """Advance towards the next message. After FOUND, the caller must call `take` or `leave`
         immediately.
         """
         queue = self._queue
-        if queue.has_rules and queue.may_expire() and drop_expired(queue, 1, False) > 0:
+        if queue.needs_message_checks and queue.may_expire() and drop_expired(queue, 1, False) > 0:
             queue.wake()
             return AGAIN
         if self._awaits_commit():
-            return HEAD
+            return AWAITING_HEAD
         blocked, delayed = (
             self._next_waiting_entry(queue.groups),
             self._next_waiting_entry(queue.retries),
@@ -106,8 +106,8 @@ class QueueScan(ReadHandler):
         line = queue.first_line()
         if waiting is not None and precedes(waiting, line.id, line.first_index()):
             return self._visit_waiting(waiting, state)
-        if not line.is_loaded():
-            return HEAD
+        if not line.is_head_loaded():
+            return AWAITING_HEAD
         entry = line.ready.head()
         if self._arrived_after_start(entry) or precedes(entry, self._line_id, self._index):
             skip(queue, line.ready.take())
@@ -165,7 +165,7 @@ class QueueScan(ReadHandler):
 
     def is_head_known(self) -> bool:
         """Return whether the scan can continue after returning HEAD."""
-        return not self._awaits_commit() and self._queue.first_line().is_loaded()
+        return not self._awaits_commit() and self._queue.first_line().is_head_loaded()
 
     def is_reading(self) -> bool:
         """Return whether the body of a blocked or delayed message is being read from disk."""
@@ -176,7 +176,9 @@ class QueueScan(ReadHandler):
         if watermark is None or not watermark.is_pending():
             return False
         lines = self._queue.lines()
-        return any(line.uncommitted_from < self._end_indexes.get(line.id, 0) for line in lines)
+        return any(
+            line.first_uncommitted_index < self._end_indexes.get(line.id, 0) for line in lines
+        )
 
     def _arrived_after_start(self, entry: QueueEntry) -> bool:
         return entry.index >= self._end_indexes.get(entry.queue_id, 0)
@@ -185,7 +187,7 @@ class QueueScan(ReadHandler):
         """Return whether any ready list has messages from before the scan began."""
         for line in self._queue.lines():
             # Called only for its side effect of updating the line's first on-disk index.
-            line.is_loaded()
+            line.is_head_loaded()
             if (
                 line.first_index() < self._end_indexes.get(line.id, 0)
                 and not line.is_head_uncommitted()
@@ -228,7 +230,7 @@ class QueueScan(ReadHandler):
         )
         if piece is None:
             if self._advance_past(entry):
-                self.unreadable += 1
+                self.unreadable_count += 1
             return AGAIN
         request = ReadRequest(entry.line, piece)
         request.reader = self

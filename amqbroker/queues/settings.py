@@ -28,7 +28,7 @@ class Settings:
     match any of these.
     """
 
-    __slots__ = ("arguments", "declared", "history", "is_paused")
+    __slots__ = ("arguments", "declared_arguments", "history", "is_paused")
 
     def __init__(
         self,
@@ -38,17 +38,21 @@ class Settings:
         history: tuple[Table, ...] = (),
     ) -> None:
         self.arguments = arguments
-        self.declared = declared
+        self.declared_arguments = declared
         self.is_paused = is_paused
         self.history = history
 
     def previous_arguments(self) -> list[Table]:
         """Return the queue's previous argument tables."""
-        return list(self.history) if self.declared is None else [self.declared, *self.history]
+        return (
+            list(self.history)
+            if self.declared_arguments is None
+            else [self.declared_arguments, *self.history]
+        )
 
     def with_arguments(self, arguments: Table) -> Settings:
         """Return a copy with new arguments, recording the current ones in the history."""
-        original = self.arguments if self.declared is None else self.declared
+        original = self.arguments if self.declared_arguments is None else self.declared_arguments
         history = [
             previous
             for previous in [*self.history, self.arguments]
@@ -59,22 +63,22 @@ class Settings:
 
     def is_same(self, other: Settings) -> bool:
         """Return whether all fields are equal."""
-        return (self.arguments, self.declared, self.is_paused, self.history) == (
+        return (self.arguments, self.declared_arguments, self.is_paused, self.history) == (
             other.arguments,
-            other.declared,
+            other.declared_arguments,
             other.is_paused,
             other.history,
         )
 
-    def table(self) -> Table:
+    def to_table(self) -> Table:
         """Encode the settings for storage in the queue's definition. The field `needs` is the
         oldest release that supports all the settings.
         """
         releases = [release_for_argument(key, value) for key, value in self.arguments.items()]
         needs = max(releases, default=0)
         is_changed = (
-            self.declared is not None
-            and _arguments_supported_by(0, self.declared) != self.arguments
+            self.declared_arguments is not None
+            and _arguments_supported_by(0, self.declared_arguments) != self.arguments
         )
         if self.is_paused or is_changed:
             needs = max(needs, FIRST_RELEASE)
@@ -82,11 +86,11 @@ class Settings:
         # merely rejects more redeclarations.
         history: Table = {"history": list(self.history)} if self.history else {}
         if needs == 0:
-            stored = self.arguments if self.declared is None else self.declared
+            stored = self.arguments if self.declared_arguments is None else self.declared_arguments
             return {"arguments": stored, **history}
         table: Table = {"arguments": self.arguments, "needs": needs, **history}
-        if self.declared is not None:
-            table["declared"] = self.declared
+        if self.declared_arguments is not None:
+            table["declared"] = self.declared_arguments
         if self.is_paused:
             table["paused"] = True
         return table

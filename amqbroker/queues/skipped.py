@@ -24,16 +24,16 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
     """Set aside an entry that was taken from the head of the queue."""
     skipped = queue.skipped
     if skipped is None:
-        skipped = Skipped(queue)
+        skipped = SkippedMessages(queue)
         queue.skipped = skipped
         queue.turn.skipped[queue.id] = skipped
         # The delivery loop checks for skipped messages only if this flag is set.
-        queue.has_rules = True
+        queue.needs_message_checks = True
     skipped.add_entry(entry)
 
 
 @final
-class Skipped(WaitingMessages):
+class SkippedMessages(WaitingMessages):
     """The ready messages of one queue that a move has examined and left. `queue.skipped` is None
     while there are no such messages.
     """

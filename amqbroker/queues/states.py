@@ -91,7 +91,7 @@ def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
     """Return a holder's unacknowledged entries from queues on this node."""
     if isinstance(holder, WaitingMessages):
         return []
-    return [entry for entry in holder.held() if entry.file != ON_REMOTE_NODE]
+    return [entry for entry in holder.held_entries() if entry.file != ON_REMOTE_NODE]
 
 
 def sample_ages(line: Line, oldest_unacked: i64) -> None:
@@ -99,7 +99,7 @@ def sample_ages(line: Line, oldest_unacked: i64) -> None:
     unacknowledged messages, or ALL if there are none.
     """
     # If no message is unacknowledged, use the first ready message, which will be delivered next.
-    line.oldest_unacked = line.first_index() if oldest_unacked == ALL else oldest_unacked
+    line.oldest_unacked_index = line.first_index() if oldest_unacked == ALL else oldest_unacked
     oldest = line.next_index
     for state in STATES:
         oldest = min(oldest, _oldest_index(line, state))
@@ -111,7 +111,7 @@ def _oldest_index(line: Line, state: str) -> i64:
     there are none.
     """
     if state == UNACKNOWLEDGED:
-        return line.oldest_unacked if line.queue.unacked_count > 0 else line.next_index
+        return line.oldest_unacked_index if line.queue.unacked_count > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
     for entries in _entry_lists(line.queue, state):
         entry = entries.first_from(line.id, 0)
@@ -147,7 +147,7 @@ def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:
     """Return the key and the blocked-message count of up to `count_max` groups, highest count
     first.
     """
-    return [] if queue.groups is None else queue.groups.largest(count_max)
+    return [] if queue.groups is None else queue.groups.largest_groups(count_max)
 
 
 def retry_now(queue: Queue) -> int:

@@ -27,11 +27,11 @@ from amqbroker.traffic import History, WaitHistogram
 if TYPE_CHECKING:
     from amqbroker.message import Message
     from amqbroker.queues.deduplication import DeduplicationCache
-    from amqbroker.queues.discard import Discard
+    from amqbroker.queues.discard import DiscardBatch
     from amqbroker.queues.groups import MessageGroups
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
-    from amqbroker.queues.skipped import Skipped
+    from amqbroker.queues.skipped import SkippedMessages
     from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
 
@@ -81,16 +81,16 @@ class Turn:
         # Whether this node is cut off from the cluster. Deliveries are then suspended, because
         # other nodes may have taken over its queues.
         self.is_cut_off = False
-        self.queues: list[Queue] = []
+        self.scheduled_queues: list[Queue] = []
         # A counter that increases whenever a queue delivers, used to serve queues fairly.
-        self.served: i64 = 0
+        self.delivery_sequence: i64 = 0
         # The last time that publishers outpaced consumers, meaning that a queue still had a long
         # backlog after all its consumers were busy.
         self.outpaced_at = -1.0
         # Discarded messages that are waiting to be routed to a dead-letter exchange.
-        self.discards: list[Discard] = []
-        self.discarded: i64 = 0
-        self.deaths = [0] * len(REASONS)
+        self.discards: list[DiscardBatch] = []
+        self.discarded_count: i64 = 0
+        self.dead_letter_counts = [0] * len(REASONS)
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
@@ -105,15 +105,15 @@ class Turn:
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
         # The watermarks of queues with uncommitted messages.
-        self.uncommitted: list[Watermark] = []
+        self.pending_watermarks: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
-        self.stalled: dict[int, Queue] = {}
+        self.stalled_queues: dict[int, Queue] = {}
         # The messages that wait for a delayed retry, by queue id.
         self.retries: dict[int, Retries] = {}
         # The message groups of each queue that has blocked messages, by queue id.
         self.blocked_groups: dict[int, MessageGroups] = {}
         # The messages that a move has examined and left in their queue, by queue id.
-        self.skipped: dict[int, Skipped] = {}
+        self.skipped: dict[int, SkippedMessages] = {}
         # The limit on a single queue's delayed messages, and separately on its blocked messages.
         self.waiting_per_queue_max: i64 = WAITING_PER_QUEUE_MAX
         self.delayed_quota = Quota()

@@ -30,11 +30,11 @@ class Holder:
 
     __slots__ = ()
 
-    def held(self) -> list[QueueEntry]:
+    def held_entries(self) -> list[QueueEntry]:
         """Return all held entries."""
         raise NotImplementedError
 
-    def loaded(self) -> list[QueueEntry]:
+    def loaded_entries(self) -> list[QueueEntry]:
         """Return the held entries whose messages are in memory."""
         raise NotImplementedError
 
@@ -56,7 +56,7 @@ class ExternalHolder(Holder):
 
 
 @final
-class Unacked:
+class UnackedDeliveries:
     """The unacknowledged deliveries of one channel."""
 
     __slots__ = ("_entries", "_first_loaded_position", "_head", "count")
@@ -139,7 +139,7 @@ class Unacked:
         """Return the outstanding entries, oldest first."""
         return [entry for entry in self._entries[self._head :] if entry.outstanding]
 
-    def loaded(self) -> list[QueueEntry]:
+    def loaded_entries(self) -> list[QueueEntry]:
         """Return the outstanding entries whose messages are in memory, oldest first.
 
         Later calls skip the paged-out entries at the start of the list without scanning them again.

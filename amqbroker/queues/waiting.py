@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 # The memory used by a waiting message whose body is paged out.
-WAITING_BYTES: Final = 200
+WAITING_ENTRY_BYTES: Final = 200
 # Blocked messages may use a quarter of the memory watermark, and so may delayed messages.
 WATERMARK_DIVISOR: Final = 4
 # Queues with fewer waiting messages than this may use the reserved share of a quota.
@@ -65,11 +65,11 @@ class WaitingMessages(Holder):
         self.body_bytes = 0
         return entries
 
-    def held(self) -> list[QueueEntry]:
+    def held_entries(self) -> list[QueueEntry]:
         return self.entries.entries()
 
-    def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_evicted()]
+    def loaded_entries(self) -> list[QueueEntry]:
+        return [entry for entry in self.held_entries() if not entry.message.is_evicted()]
 
 
 @final
@@ -86,7 +86,7 @@ class Quota:
 
     def limit_to(self, watermark_bytes: int) -> None:
         """Derive the limit from the node's memory watermark."""
-        self.count_max = watermark_bytes // WATERMARK_DIVISOR // WAITING_BYTES
+        self.count_max = watermark_bytes // WATERMARK_DIVISOR // WAITING_ENTRY_BYTES
         self._resume()
 
     def allows(self, queue: Queue, queue_count: i64) -> bool:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.turn import Turn
     from amqbroker.store.journal import Journal
 
-# The value of `Line.uncommitted_from` when all messages of the line are committed.
+# The value of `Line.first_uncommitted_index` when all messages of the line are committed.
 ALL_COMMITTED: Final = 1 << 62
 
 
@@ -55,14 +55,14 @@ def update_watermark(queue: Queue) -> None:
 
 def advance_watermarks(turn: Turn) -> None:
     """Make the messages that have been committed since the last call available for delivery."""
-    watermarks = turn.uncommitted
-    turn.uncommitted = []
+    watermarks = turn.pending_watermarks
+    turn.pending_watermarks = []
     for watermark in watermarks:
         watermark.advance()
 
 
 @final
-class Run:
+class CommitRun:
     """Consecutive messages of one line that are committed together, at one journal position."""
 
     __slots__ = ("body_bytes", "count", "end", "line", "position")
@@ -94,8 +94,8 @@ class Watermark:
     def __init__(self, queue: Queue, journal: Journal) -> None:
         self._queue = queue
         self._journal = journal
-        self._runs: deque[Run] = deque()
-        self._last_run: Run | None = None
+        self._runs: deque[CommitRun] = deque()
+        self._last_run: CommitRun | None = None
         self._waiters: deque[tuple[int, WaitingGet]] = deque()
         self._is_scheduled = False
         self.count: i64 = 0
@@ -115,10 +115,10 @@ class Watermark:
     def _add(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
         run = self._last_run
         if run is None or run.position != position or run.line is not line:
-            run = Run(line, position)
+            run = CommitRun(line, position)
             self._runs.append(run)
             self._last_run = run
-            line.uncommitted_from = min(line.uncommitted_from, first)
+            line.first_uncommitted_index = min(line.first_uncommitted_index, first)
             self._schedule()
         run.end = line.next_index
         run.count += count
@@ -180,7 +180,7 @@ class Watermark:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._queue.turn.uncommitted.append(self)
+            self._queue.turn.pending_watermarks.append(self)
 
     def _is_committed(self, position: i64) -> bool:
         replicator = self._queue.replicator
@@ -188,9 +188,9 @@ class Watermark:
             replicator is None or replicator.has_stored(position)
         )
 
-    def _release(self, run: Run) -> None:
+    def _release(self, run: CommitRun) -> None:
         line = run.line
         self.count -= run.count
         self.body_bytes -= run.body_bytes
-        line.uncommitted_from = run.end if run.end < line.next_index else ALL_COMMITTED
+        line.first_uncommitted_index = run.end if run.end < line.next_index else ALL_COMMITTED
         self._queue.wake()

@@ -34,8 +34,8 @@ class Application:
         self.config = config
         # An event that stops a running broker, or wakes a stopped one that is waiting for
         # start_app.
-        self.stop = anyio.Event()
-        self.reread = reread
+        self.stop_event = anyio.Event()
+        self.config_reader = reread
         self._reloader: ConfigReloader | None = None
         self._is_first_start = True
         self._has_served = False
@@ -43,7 +43,7 @@ class Application:
         self._pause_requested = False
         self._start_requested = False
         # The error from the last start_app, or "" if it has not failed.
-        self.failure = ""
+        self.start_error = ""
 
     def set_reloader(self, reloader: ConfigReloader) -> None:
         """Set the reloader that handles SIGHUP for the broker that is starting."""
@@ -61,7 +61,7 @@ class Application:
     def request_exit(self) -> None:
         """Stop the broker and let the process exit."""
         self._must_exit = True
-        self.stop.set()
+        self.stop_event.set()
 
     async def wait_until_startable(self) -> bool:
         """Wait until the broker should start, and return False if the process should exit instead.
@@ -78,7 +78,8 @@ class Application:
         return self._start_requested and not self._must_exit
 
     def handle_start_error(self, error: BaseException) -> bool:
-        """Return whether the error means that start_app failed, and if so store it in `failure`.
+        """Return whether the error means that start_app failed, and if so store it in
+        `start_error`.
 
         The process survives such an error and waits for another start_app.
         """
@@ -88,7 +89,7 @@ class Application:
             error = error.exceptions[0]
         if not isinstance(error, StartError | DiskError):
             return False
-        self.failure = str(error)
+        self.start_error = str(error)
         logger.error("the broker cannot start: %s. Fix the problem and run start_app again", error)
         self._pause_requested = True
         return True
@@ -96,7 +97,7 @@ class Application:
     async def _wait_for_start(self) -> None:
         self._reloader = None
         self._pause_requested = self._start_requested = self._has_served = False
-        self.stop = anyio.Event()
+        self.stop_event = anyio.Event()
         # Free the stopped broker's objects, which gc.freeze() had excluded from collection.
         gc.unfreeze()
         gc.collect()
@@ -108,24 +109,24 @@ class Application:
             logger.warning(
                 "the broker is stopped; run `amqbroker ctl start_app` to serve clients again"
             )
-            await self.stop.wait()
+            await self.stop_event.wait()
         finally:
             with anyio.CancelScope(shield=True):
                 await control.close()
             lock.release()
         if self._start_requested:
-            self.stop = anyio.Event()
+            self.stop_event = anyio.Event()
 
     def pause(self) -> None:
         """Stop the broker and keep the process running."""
         self._pause_requested = True
-        self.stop.set()
+        self.stop_event.set()
 
     def resume(self) -> None:
         """Start a stopped broker with the current configuration file. Raises ConfigError."""
-        if self.reread is not None:
-            self.config = with_data_dir(self.reread(), self.config.data_dir)
+        if self.config_reader is not None:
+            self.config = with_data_dir(self.config_reader(), self.config.data_dir)
         logs.configure(self.config.log.level, self.config.log.format)
-        self.failure = ""
+        self.start_error = ""
         self._start_requested = True
-        self.stop.set()
+        self.stop_event.set()

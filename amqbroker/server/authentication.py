@@ -36,7 +36,9 @@ async def run_check(check: PasswordCheck, limiter: anyio.CapacityLimiter | None)
             )
         if check.user is not None:
             return True
-    return await anyio.to_thread.run_sync(verify, check.stored, check.password, limiter=limiter)
+    return await anyio.to_thread.run_sync(
+        verify, check.stored_hash, check.password, limiter=limiter
+    )
 
 
 async def authenticate(

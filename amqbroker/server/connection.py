@@ -108,7 +108,7 @@ class Connection:
         local_host, local_port = address_of(transport.get_extra_info("sockname"))
         tls = None if self._tls is None else self._tls(transport)
         peer = PeerInfo(host, port, local_host, local_port, self._mechanisms, tls)
-        self.id = self._runner.connected(self, peer)
+        self.id = self._runner.on_connected(self, peer)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the shared read buffer."""
@@ -151,11 +151,11 @@ class Connection:
             self._drain_socket(transport)
         # A reset is not an error: it occurs whenever a client closes its socket with unread data.
         is_normal_close = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
-        self._runner.lost(self.id, "" if is_normal_close else str(exc))
+        self._runner.on_connection_lost(self.id, "" if is_normal_close else str(exc))
 
     def _feed_all_slices(self) -> None:
         while self._slices:
-            self._runner.received(self.id, self._slices.pop())
+            self._runner.on_data_received(self.id, self._slices.pop())
 
     def _drain_socket(self, transport: asyncio.Transport) -> None:
         """Pass the bytes left in a broken socket to the node.
@@ -173,7 +173,7 @@ class Connection:
                 return
             if count == 0:
                 return
-            self._runner.received(self.id, bytes(buffer[:count]))
+            self._runner.on_data_received(self.id, bytes(buffer[:count]))
 
     def pause_writing(self) -> None:
         """Stop taking output from the node: the write buffer is full."""
@@ -199,7 +199,7 @@ class Connection:
     def _feed_slice(self) -> bool:
         """Pass the next slice to the node, and return whether reading must pause."""
         data = self._slices.pop()
-        self._runner.received(self.id, data)
+        self._runner.on_data_received(self.id, data)
         must_wait = self._runner.must_pause_reading(self, len(data) >= SLICE_BYTES)
         return must_wait or bool(self._slices)
 

@@ -9,7 +9,7 @@ import socket
 from typing import Final
 
 from amqbroker.config import Config, Listener, Tls
-from amqbroker.config.addresses import overlap
+from amqbroker.config.addresses import listeners_overlap
 from amqbroker.config.model import Mechanism
 from amqbroker.server.connection import address_of
 from amqbroker.server.protocol import ClientProtocol
@@ -49,7 +49,7 @@ class Listeners:
         self._tls_listeners: list[Listener] = []
         self.are_suspended = False
         # The listeners of the HTTP API and the metrics endpoint, as rows for status reports.
-        self.http: list[dict[str, object]] = []
+        self.http_listeners: list[dict[str, object]] = []
 
     @property
     def addresses(self) -> list[Address]:
@@ -112,7 +112,7 @@ class Listeners:
     def _check_overlap(self, listener: Listener, addresses: list[Listener]) -> None:
         """Raise StartConfigError if two listeners overlap, which bind() alone would not detect."""
         for other, taken in self._resolved_addresses:
-            if any(overlap(address, taken) for address in addresses):
+            if any(listeners_overlap(address, taken) for address in addresses):
                 raise StartConfigError(
                     f"the listeners {other} and {listener} overlap: remove one of them"
                 )
@@ -150,7 +150,7 @@ class Listeners:
                 ("amqp/ssl", self.tls_addresses),
             )
             for host, port in addresses
-        ] + self.http
+        ] + self.http_listeners
 
     def close(self) -> None:
         """Stop accepting connections. Existing connections stay open."""
@@ -196,7 +196,7 @@ class Listeners:
 
     def renewed_certificates(self) -> list[str]:
         """Return the names of the TLS settings whose files had changed at the last reload."""
-        return [] if self._certificates is None else self._certificates.renewed
+        return [] if self._certificates is None else self._certificates.renewed_settings
 
     def set_handshake_timeout(self, timeout_s: float) -> None:
         """Set the timeout for future TLS handshakes."""

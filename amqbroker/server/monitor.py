@@ -33,9 +33,9 @@ TRIM_INTERVALS: Final = 10
 TRIM_BYTES: Final = 4 * 1024 * 1024
 TRIM_DIVISOR: Final = 16
 # Queues page out at no more than 1/QUEUES_DIVISOR of the high watermark.
-QUEUES_DIVISOR: Final = 2
+QUEUE_MEMORY_DIVISOR: Final = 2
 # A low watermark never reduces the page-out threshold below this size.
-QUEUES_BYTES_MIN: Final = 1024 * 1024
+QUEUE_MEMORY_BYTES_MIN: Final = 1024 * 1024
 
 STATM: Final = Path("/proc/self/statm")
 CGROUP: Final = Path("/proc/self/cgroup")
@@ -108,33 +108,35 @@ class ResourceLimits:
     """The configured memory and disk limits, converted to bytes for this machine."""
 
     def __init__(self, config: Config, machine_bytes: int) -> None:
-        self.memory = config.memory.high_watermark.to_bytes(machine_bytes)
-        if self.memory > machine_bytes:
+        self.memory_bytes_max = config.memory.high_watermark.to_bytes(machine_bytes)
+        if self.memory_bytes_max > machine_bytes:
             logger.warning(
                 "memory.high_watermark is %d bytes, but the machine has only %d: using that as "
                 "the limit",
-                self.memory,
+                self.memory_bytes_max,
                 machine_bytes,
             )
-            self.memory = machine_bytes
-        self.disk_free = config.disk.free_limit.to_bytes(machine_bytes)
-        self.queues = config.memory.queue_bytes_max
-        if self.queues > self.memory // QUEUES_DIVISOR:
-            self.queues = max(self.memory // QUEUES_DIVISOR, QUEUES_BYTES_MIN)
+            self.memory_bytes_max = machine_bytes
+        self.disk_free_bytes_min = config.disk.free_limit.to_bytes(machine_bytes)
+        self.queue_bytes_max = config.memory.queue_bytes_max
+        if self.queue_bytes_max > self.memory_bytes_max // QUEUE_MEMORY_DIVISOR:
+            self.queue_bytes_max = max(
+                self.memory_bytes_max // QUEUE_MEMORY_DIVISOR, QUEUE_MEMORY_BYTES_MIN
+            )
             logger.warning(
                 "memory.queue_bytes_max is %d bytes, too close to memory.high_watermark (%d): "
                 "queues will page out at %d bytes",
                 config.memory.queue_bytes_max,
-                self.memory,
-                self.queues,
+                self.memory_bytes_max,
+                self.queue_bytes_max,
             )
 
 
 def set_limits(node: Node, config: Config) -> None:
     """Set the node's memory and disk limits from the configuration."""
     limits = ResourceLimits(config, machine_memory_bytes())
-    node.limit_memory(limits.memory, limits.queues)
-    node.limit_disk(limits.disk_free)
+    node.limit_memory(limits.memory_bytes_max, limits.queue_bytes_max)
+    node.limit_disk(limits.disk_free_bytes_min)
 
 
 @final
@@ -213,7 +215,7 @@ class ResourceMonitor:
         A trim scans the whole heap, at about 0.2 ms per MiB.
         """
         node = self._runner.node
-        accounted = node.memory_usage().used()
+        accounted = node.memory_usage().used_bytes()
         if self._malloc_trim is None or not self._trim_policy.is_due(
             resident - accounted, accounted
         ):
@@ -221,7 +223,7 @@ class ResourceMonitor:
         await anyio.to_thread.run_sync(self._malloc_trim, 0)
         remaining = resident_bytes()
         if remaining is not None:
-            self._trim_policy.record_trim(remaining - node.memory_usage().used())
+            self._trim_policy.record_trim(remaining - node.memory_usage().used_bytes())
 
     async def measure(self) -> None:
         """Measure memory and free disk space once, and trigger the node's check of the clock."""

@@ -15,7 +15,7 @@ from typing import final
 from amqbroker.admin.registry import BAD_DATA
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
-    NEEDS_RESTART,
+    SETTINGS_NEEDING_RESTART,
     changed_settings,
     reloaded_config,
 )
@@ -75,9 +75,9 @@ class ConfigReloader:
             raise ManagementError(BAD_DATA, text) from None
         self._reload_certificates(after)
         differing = changed_settings(before, after)
-        restart = [path for path in differing if path in NEEDS_RESTART]
+        restart = [path for path in differing if path in SETTINGS_NEEDING_RESTART]
         renewed = self._listeners.renewed_certificates()
-        changed = [path for path in {*differing, *renewed} if path not in NEEDS_RESTART]
+        changed = [path for path in {*differing, *renewed} if path not in SETTINGS_NEEDING_RESTART]
         changed.sort()
         position = self._apply(before, reloaded_config(before, after))
         if "loopback_users" in changed or "users" in changed:

@@ -64,7 +64,7 @@ def check_journal(node: Node) -> None:
         raise DiskError(f"the change was made, but will not survive a restart: {failure}")
 
 
-async def until_durable(
+async def wait_until_durable(
     node: Node, wait_turn: Callable[[], Awaitable[None]], position: int
 ) -> None:
     """Wait until a journal position is durable, calling `wait_turn` between checks.
@@ -110,7 +110,7 @@ class Runner:
         self.paused_connections: dict[int, Connection] = {}
         self._next_connection_id = 1
         # A callback that a cluster node runs at the end of each turn.
-        self.after_turn: Callable[[], None] | None = None
+        self.after_turn_callback: Callable[[], None] | None = None
         # True while the node is cut off from its cluster.
         self.refuses_clients = False
         # An event that requests an immediate measurement of the free disk space.
@@ -161,7 +161,7 @@ class Runner:
 
     # Methods called by Connection.
 
-    def connected(self, connection: Connection, peer: PeerInfo) -> int:
+    def on_connected(self, connection: Connection, peer: PeerInfo) -> int:
         """Register an accepted socket and return its connection id."""
         connection_id = self._next_connection_id
         self._next_connection_id += 1
@@ -170,7 +170,7 @@ class Runner:
         self.end_turn()
         return connection_id
 
-    def received(self, connection_id: int, data: bytes) -> None:
+    def on_data_received(self, connection_id: int, data: bytes) -> None:
         """Pass a client's input to the node."""
         try:
             self.node.client_received(connection_id, data, self.now)
@@ -182,9 +182,9 @@ class Runner:
     def eof_received(self, connection_id: int) -> bool:
         """Report the peer's EOF to the node, and return whether output for the peer remains."""
         self.end_turn()
-        return self.node.client_ended(connection_id, self.now)
+        return self.node.client_input_ended(connection_id, self.now)
 
-    def lost(self, connection_id: int, reason: str) -> None:
+    def on_connection_lost(self, connection_id: int, reason: str) -> None:
         """Unregister a connection whose socket has closed."""
         del self.connections[connection_id]
         self.paused_connections.pop(connection_id, None)
@@ -193,7 +193,7 @@ class Runner:
         self._connection_lost = anyio.Event()
         self.end_turn()
 
-    def stalled(self, connection_id: int, seconds: float) -> None:
+    def on_client_stalled(self, connection_id: int, seconds: float) -> None:
         """Report that a client has not read anything for `seconds`."""
         self.node.client_stalled(connection_id, seconds, self.now)
         self.end_turn()
@@ -272,11 +272,11 @@ class Runner:
 
         Raises DiskError or ChangeAbandonedError if the position may never become durable.
         """
-        await until_durable(self.node, self.wait_turn, position)
+        await wait_until_durable(self.node, self.wait_turn, position)
 
     async def read_at(self, name: str, offset: int, length: int) -> bytes:
         """Read a byte range of a segment. Raises DiskError."""
-        data = self.node.broker.memory.outbox.read_refused(name, offset, length)
+        data = self.node.broker.memory.outbox.read_unwritten(name, offset, length)
         if data is not None:
             return data
         async with self._read_limiter:
@@ -314,8 +314,8 @@ class Runner:
             connection = self.connections.get(connection_id)
             if connection is not None:
                 connection.flush()
-        if self.after_turn is not None:
-            self.after_turn()
+        if self.after_turn_callback is not None:
+            self.after_turn_callback()
         for index, request in enumerate(node.take_reads()):
             if index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
                 assert self._tasks is not None

@@ -11,7 +11,7 @@ from typing import Final, final
 import anyio
 
 from amqbroker.server.runner import Runner
-from amqbroker.server.tcp_info import bytes_acknowledged, has_unsent
+from amqbroker.server.tcp_info import bytes_acknowledged, has_unsent_output
 
 # The number of checks per `limits.send_timeout_s`.
 CHECKS_PER_TIMEOUT: Final = 6
@@ -40,12 +40,12 @@ class StallDetector:
         progress: dict[int, tuple[int, float]] = {}
         for connection_id, connection in self._runner.connections.items():
             transport = connection.transport()
-            if transport is None or not has_unsent(transport):
+            if transport is None or not has_unsent_output(transport):
                 continue
             acknowledged = bytes_acknowledged(transport)
             before = self._send_progress.get(connection_id)
             since = before[1] if before is not None and before[0] == acknowledged > 0 else now
             progress[connection_id] = (acknowledged, since)
             if now - since >= timeout_s:
-                self._runner.stalled(connection_id, now - since)
+                self._runner.on_client_stalled(connection_id, now - since)
         self._send_progress = progress

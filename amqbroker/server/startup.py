@@ -28,13 +28,13 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from amqbroker import __version__, build, interpreted_warning
+from amqbroker import __version__, build, not_compiled_warning
 from amqbroker.admin.commands.access import AccessCommands
 from amqbroker.admin.commands.alarm_limits import AlarmCommands
 from amqbroker.admin.commands.application import add_application_commands
 from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
-from amqbroker.admin.commands.health import Health
+from amqbroker.admin.commands.health import HealthCommands
 from amqbroker.admin.commands.leases import LeaseCommands
 from amqbroker.admin.commands.maintenance import MaintenanceCommands
 from amqbroker.admin.commands.moves import MoveCommands
@@ -132,7 +132,7 @@ async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> No
         # Exclude the objects created during recovery from all future garbage collections.
         gc.freeze()
         gc.enable()
-        if reason := interpreted_warning():
+        if reason := not_compiled_warning():
             logger.warning("this broker is %s", reason)
 
     async with anyio.create_task_group() as tasks:
@@ -145,7 +145,7 @@ async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> No
                 await serve(
                     application.config,
                     on_ready=ready,
-                    stop=application.stop,
+                    stop=application.stop_event,
                     application=application,
                 )
             except (StartError, DiskError, BaseExceptionGroup) as error:
@@ -207,7 +207,7 @@ async def serve(
                 start(tasks, runner.run)
                 tasks.start_soon(monitor.run)
                 tasks.start_soon(StallDetector(runner).run)
-                listeners.http = await http.open(config)
+                listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
                     await control.open()
@@ -216,7 +216,7 @@ async def serve(
                     warn_about_guest(node.broker)
                     await listeners.accept()
                     await control.open()
-                    if listeners.http:
+                    if listeners.http_listeners:
                         tasks.start_soon(statistics.run)
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
@@ -240,7 +240,7 @@ def _make_runner(
 ) -> Runner:
     """Create the node and the runner that connects it to the disk and the clock."""
     clock = environment.clock if local_node is None else cluster_clock
-    node = make_node(config, directory, clock(), environment.wall, local_node)
+    node = make_node(config, directory, clock(), environment.wall_time, local_node)
     return Runner(node, directory.writer.write, directory.read_at, directory.read_cached, clock)
 
 
@@ -260,7 +260,7 @@ def add_commands(
 ) -> None:
     """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
     MaintenanceCommands(runner, listeners, admin)
-    Health(runner.node, listeners, admin)
+    HealthCommands(runner.node, listeners, admin)
     AlarmCommands(runner, admin.commands)
     QueueCommands(runner, admin.commands)
     AccessCommands(runner, admin.commands)
@@ -269,7 +269,7 @@ def add_commands(
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
-    reread = None if application is None else application.reread
+    reread = None if application is None else application.config_reader
     reloader = ConfigReloader(runner, listeners, reread)
     ConfigCommands(runner, admin.commands, reloader)
     if application is not None:

@@ -21,7 +21,7 @@ LAST_RECEIVED_OFFSET: Final = 52
 # The offset of tcpi_bytes_acked.
 BYTES_ACKED_OFFSET: Final = 120
 # From this many unread bytes on, the receive buffer may have no space for the client's heartbeats.
-UNREAD_MAX: Final = 4096
+UNREAD_BYTES_THRESHOLD: Final = 4096
 
 
 def seconds_since_activity(transport: asyncio.Transport) -> float:
@@ -34,7 +34,7 @@ def seconds_since_activity(transport: asyncio.Transport) -> float:
     if not info:
         return 0.0
     received_ms, acknowledged_ms = struct.unpack_from("=II", info, LAST_RECEIVED_OFFSET)
-    if _unread_bytes(transport) >= UNREAD_MAX:
+    if _unread_bytes(transport) >= UNREAD_BYTES_THRESHOLD:
         received_ms = min(received_ms, acknowledged_ms)
     return float(received_ms) / 1000
 
@@ -45,7 +45,7 @@ def bytes_acknowledged(transport: asyncio.Transport) -> int:
     return int(struct.unpack_from("=Q", info, BYTES_ACKED_OFFSET)[0]) if info else 0
 
 
-def has_unsent(transport: asyncio.Transport) -> bool:
+def has_unsent_output(transport: asyncio.Transport) -> bool:
     """Return whether output is waiting for space in the socket's send buffer."""
     if transport.get_write_buffer_size() > 0:
         return True

@@ -61,7 +61,7 @@ class Certificates:
         self.context = make_context(tls)
         self._file_digests = _file_digests(tls)
         # The names of the TLS settings whose files the last `reload` found changed.
-        self.renewed: list[str] = []
+        self.renewed_settings: list[str] = []
         report_validity(tls)
 
     def reload(self, tls: Tls | None = None) -> str:
@@ -77,7 +77,7 @@ class Certificates:
             return str(error)
         self.tls = tls
         before, self._file_digests = self._file_digests, _file_digests(tls)
-        self.renewed = [
+        self.renewed_settings = [
             path for path, found in self._file_digests.items() if found != before.get(path)
         ]
         logger.info("TLS certificates reloaded; new connections use them")

@@ -41,7 +41,12 @@ REASONS: Final = {
     "VERSION_TOO_LOW": "the client supports only outdated TLS versions",
 }
 # OpenSSL's reason codes for non-TLS input, which vary with its version and with the input.
-NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "UNKNOWN_PROTOCOL", "UNEXPECTED_MESSAGE", "HTTP_REQUEST")
+NON_TLS_REASONS: Final = (
+    "WRONG_VERSION_NUMBER",
+    "UNKNOWN_PROTOCOL",
+    "UNEXPECTED_MESSAGE",
+    "HTTP_REQUEST",
+)
 # The delay before accepting again after an error, such as running out of file descriptors.
 ACCEPT_RETRY_S: Final = 1.0
 
@@ -151,7 +156,7 @@ class TlsHandshakes:
         reason = error.reason or ""
         if reason in REASONS:
             return f"{REASONS[reason]} ({reason})"
-        if reason in NOT_TLS:
+        if reason in NON_TLS_REASONS:
             return f"non-TLS data on a TLS port; is the client configured for TLS? ({reason})"
         return f"the TLS handshake failed ({reason or error})"
 

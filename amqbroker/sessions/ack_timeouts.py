@@ -69,7 +69,9 @@ def watch_get(channel: Channel, queue: Queue) -> None:
     _start_watch(channel, queue, None)
 
 
-def watch_claim(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
+def watch_restored_deliveries(
+    channel: Channel, queue: Queue, consumer: ChannelConsumer | None
+) -> None:
     """Start timeout tracking for deliveries that were made by the queue's previous leader."""
     if consumer is not None:
         watch_consumer(consumer)
@@ -139,7 +141,9 @@ class AckWatch(TimerTarget):
         limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if limit_ms != NO_LIMIT:
             overdue = self._take_overdue(
-                (self.channel.client.pending.input_time or now) - limit_ms / 1000 + TOLERANCE_S
+                (self.channel.client.pending_commands.next_command_arrived_at or now)
+                - limit_ms / 1000
+                + TOLERANCE_S
             )
             if overdue and not self._handle_timeout(overdue, limit_ms):
                 return
@@ -190,7 +194,7 @@ class AckWatch(TimerTarget):
         client = channel.client
         consumer = self.consumer
         closes = client.broker.config.limits.consumer_timeout_action == ACTION_CLOSE or (
-            consumer is not None and not client.cancels.is_supported()
+            consumer is not None and not client.cancel_notifier.is_supported()
         )
         cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
         subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
@@ -226,6 +230,6 @@ class AckWatch(TimerTarget):
             consumer.leave()
         channel.requeue(overdue, True)
         if consumer is not None and cancelled:
-            client.cancels.notify(channel, consumer.tag)
-            client.broker.consumer_left(channel.vhost, self.queue)
+            client.cancel_notifier.notify(channel, consumer.tag)
+            client.broker.on_consumer_removed(channel.vhost, self.queue)
         return True

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker import log
-from amqbroker.sessions.channel import ON_DISK
+from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.timers import Timer, TimerTarget
 from amqbroker.wire import methods as m
 
@@ -29,21 +29,21 @@ CHECK_INTERVAL_S: Final = 1.0
 def block_publisher(client: Client) -> None:
     """Stop reading a connection that publishes during an alarm."""
     client.reading_blocked = True
-    _notify_blocked(client, "it is publishing", client.broker.alarm)
+    _notify_blocked(client, "it is publishing", client.broker.alarm_reason)
 
 
 def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
     """Log that the client is blocked and send connection.blocked, once per alarm."""
-    if client.notified_blocked:
+    if client.blocked_notice_sent:
         return
-    client.notified_blocked = True
+    client.blocked_notice_sent = True
     _log(client, log.WARNING, f"is blocked: {reason} while the broker is {alarm}")
     if client.hello is not None and client.hello.connection_blocked:
         client.send(0, m.ConnectionBlocked(alarm))
 
 
 def _notify_unblocked(client: Client) -> None:
-    client.notified_blocked = False
+    client.blocked_notice_sent = False
     _log(client, log.INFO, "is no longer blocked")
     if client.hello is not None and client.hello.connection_blocked:
         client.send(0, m.ConnectionUnblocked())
@@ -62,7 +62,7 @@ class PendingReplies:
     def __init__(self, channel: Channel) -> None:
         confirms = channel.confirms
         self._awaited_position = (
-            channel.waiting_position if channel.waiting_position != ON_DISK else 0
+            channel.waiting_position if channel.waiting_position != WAITING_FOR_DISK else 0
         )
         self._remote_command = channel.remote_command
         self._completed_confirms = -1
@@ -100,8 +100,8 @@ class AlarmNotifier(TimerTarget):
     def alarms_changed(self) -> None:
         """Block or unblock clients after an alarm is raised or cleared."""
         broker = self._broker
-        broker.alarms.changed = False
-        if not broker.alarm and self._resume_reading() and self._check_clients():
+        broker.alarms.needs_notification = False
+        if not broker.alarm_reason and self._resume_reading() and self._check_clients():
             # Check again without delay, because most clients that are still blocked will receive
             # their pending replies in this turn.
             self._set_timer(broker.now)
@@ -134,8 +134,8 @@ class AlarmNotifier(TimerTarget):
         for client in self._broker.clients.values():
             if client.reading_blocked:
                 client.reading_blocked = False
-                client.pending.schedule()
-            any_blocked = any_blocked or client.notified_blocked
+                client.pending_commands.schedule()
+            any_blocked = any_blocked or client.blocked_notice_sent
         return any_blocked
 
     def _check_clients(self) -> bool:
@@ -158,9 +158,9 @@ class AlarmNotifier(TimerTarget):
             if self._has_overdue_reply(client, before) or is_still_cut_off:
                 if reason:
                     _notify_blocked(client, "it is waiting for a reply", reason)
-            elif client.notified_blocked and not broker.alarm:
+            elif client.blocked_notice_sent and not broker.alarm_reason:
                 _notify_unblocked(client)
-            any_blocked = any_blocked or client.notified_blocked
+            any_blocked = any_blocked or client.blocked_notice_sent
         return any_blocked
 
     def _has_overdue_reply(

@@ -21,17 +21,17 @@ from pamqp.base import Frame
 
 from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
-from amqbroker.errors import broken_journal, not_found
+from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
-from amqbroker.queues.arrivals import Arrivals
+from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.unacked import Holder, Unacked, clear_global_prefetch_flags
+from amqbroker.queues.unacked import Holder, UnackedDeliveries, clear_global_prefetch_flags
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.ack_timeouts import AckWatch
 from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.consumer import ChannelConsumer, blocked_order
+from amqbroker.sessions.consumer import ChannelConsumer, block_sequence_of
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.teardown import RequeueJob
@@ -49,7 +49,7 @@ DEFERRED_OVERHEAD_BYTES: Final = 200
 REVOKED_TAGS_MAX: Final = 65_536
 
 # The value of `Channel.waiting_position` while the channel waits for messages to be paged in.
-ON_DISK: Final = -1
+WAITING_FOR_DISK: Final = -1
 
 
 @final
@@ -59,22 +59,23 @@ class Channel(Holder):
     __slots__ = (
         "ack_watches",
         "block_count",
-        "claimed",
+        "claimed_tags",
         "client",
         "closing",
         "committing",
         "confirms",
+        "confirms_await_journal",
         "confirms_due",
-        "confirms_waiting",
         "consumers",
-        "deferred",
         "deferred_bytes",
+        "deferred_commands",
         "delivery_times",
-        "detached",
+        "detached_consumers",
+        "global_prefetch_used",
         "last_address",
         "last_queue",
         "last_route",
-        "last_version",
+        "last_routing_version",
         "next_delivery_tag",
         "number",
         "prefetch_default",
@@ -88,7 +89,6 @@ class Channel(Holder):
         "traffic",
         "transaction",
         "unacked",
-        "unacked_global",
         "vhost",
         "waiting_get",
         "waiting_position",
@@ -102,15 +102,15 @@ class Channel(Holder):
         self.closing = False
         self.traffic = Traffic()
         self.next_delivery_tag: i64 = 1
-        self.unacked = Unacked()
+        self.unacked = UnackedDeliveries()
         # Samples for estimating the age of unacknowledged deliveries; None if all are acknowledged.
-        self.delivery_times: Arrivals | None = None
+        self.delivery_times: ArrivalTimes | None = None
         self.consumers: dict[str, ChannelConsumer] = {}
         # Consumers whose queue has no reachable leader (leader_changes.py).
-        self.detached: dict[str, ChannelConsumer] = {}
+        self.detached_consumers: dict[str, ChannelConsumer] = {}
         # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
         # keyed by (line id, message index).
-        self.claimed: dict[tuple[int, int], int] = {}
+        self.claimed_tags: dict[tuple[int, int], int] = {}
         # The trackers that enforce consumer timeouts on this channel.
         self.ack_watches: list[AckWatch] = []
         # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
@@ -122,7 +122,7 @@ class Channel(Holder):
         self.prefetch_default: i64 = 0
         # The prefetch limit for the whole channel (basic.qos with global=true).
         self.prefetch_global: i64 = 0
-        self.unacked_global: i64 = 0
+        self.global_prefetch_used: i64 = 0
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
         # A counter incremented whenever a consumer is blocked, so that consumers can be unblocked
@@ -130,7 +130,7 @@ class Channel(Holder):
         self.block_count: i64 = 0
         self.confirms: Confirms | None = None
         self.confirms_due = False
-        self.confirms_waiting = False
+        self.confirms_await_journal = False
         # The object that other nodes' results for this channel's publishes are reported to.
         self.publisher: Publisher | None = None
         self.transaction: Transaction | None = None
@@ -142,7 +142,7 @@ class Channel(Holder):
         # changes.
         self.last_address = b""
         self.last_route: Route | None = None
-        self.last_version: i64 = -1
+        self.last_routing_version: i64 = -1
         # The journal position that must be durable before `waiting_reply` is sent; 0 if the channel
         # is not waiting.
         self.waiting_position: i64 = 0
@@ -152,7 +152,7 @@ class Channel(Holder):
         self.waiting_get: WaitingGet | None = None
         # The command that another node is executing while `waiting_position` is OTHER_NODE.
         self.remote_command: RemoteCommand | None = None
-        self.deferred: list[object] = []
+        self.deferred_commands: list[object] = []
         self.deferred_bytes: i64 = 0
 
     def send(self, frame: Frame) -> None:
@@ -165,7 +165,7 @@ class Channel(Holder):
             self.delivery_times = None
             return
         if self.delivery_times is None:
-            self.delivery_times = Arrivals()
+            self.delivery_times = ArrivalTimes()
         self.delivery_times.record(now, self.unacked.first_tag(), self.next_delivery_tag)
 
     def reply_when_durable(self, position: i64, frame: Frame) -> None:
@@ -177,7 +177,7 @@ class Channel(Holder):
             self.send(frame)
             return
         if self.client.broker.journal.broken:
-            raise broken_journal()
+            raise journal_failed_error()
         self._wait(position, self.client.encode(self.number, frame))
 
     def wait_until_replicated(self, position: i64) -> None:
@@ -197,7 +197,7 @@ class Channel(Holder):
     def _wait(self, position: i64, reply: bytes) -> None:
         self.waiting_position = position
         self.waiting_reply = reply
-        self.client.broker.awaiting_journal.append(self)
+        self.client.broker.channels_awaiting_journal.append(self)
 
     def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the most recently declared queue's name if it is empty.
@@ -247,7 +247,7 @@ class Channel(Holder):
         self.release_delivery(entry)
         if entry.counts_in_global_prefetch:
             entry.counts_in_global_prefetch = False
-            self.release(1)
+            self.release_prefetch(1)
 
     def release_delivery(self, entry: QueueEntry) -> None:
         """Update the queue and the consumer for a delivery that is no longer unacknowledged.
@@ -268,16 +268,16 @@ class Channel(Holder):
                 # As in RabbitMQ, unblock all of this channel's consumers of the queue.
                 self._unblock(queue)
 
-    def release(self, count: i64) -> None:
+    def release_prefetch(self, count: i64) -> None:
         """Stop counting `count` deliveries against the channel's prefetch limit."""
         was_full = self.is_full()
-        self.unacked_global -= count
+        self.global_prefetch_used -= count
         if was_full and not self.is_full():
             self.resume_deliveries()
 
     def is_full(self) -> bool:
         """Return whether the channel's prefetch limit is reached."""
-        return self.prefetch_global != 0 and self.unacked_global >= self.prefetch_global
+        return self.prefetch_global != 0 and self.global_prefetch_used >= self.prefetch_global
 
     def mark_revoked(self, entries: list[QueueEntry]) -> None:
         """Remember the tags of revoked deliveries, so that a late ack or nack is not an error."""
@@ -291,7 +291,7 @@ class Channel(Holder):
         self.stalled_queues = {}
         self.unblock_consumers()
         if self.client.remote_sessions:
-            remote_sessions.deliver_held_back(self)
+            remote_sessions.relay_held_deliveries(self)
 
     def unblock_consumers(self) -> None:
         """Unblock every consumer that is below its own prefetch limit."""
@@ -307,7 +307,7 @@ class Channel(Holder):
             and (queue is None or consumer.queue is queue)
         ]
         if len(eligible) > 1:
-            eligible.sort(key=blocked_order)
+            eligible.sort(key=block_sequence_of)
         for consumer in eligible:
             consumer.unblock()
 
@@ -336,11 +336,11 @@ class Channel(Holder):
             for queue in queues:
                 if self.consumers and queue.id in self.stalled_queues:
                     queue.serve()
-            self.release(counted)
+            self.release_prefetch(counted)
 
     def defer(self, command: object) -> None:
         """Buffer a command until the channel stops waiting."""
-        self.deferred.append(command)
+        self.deferred_commands.append(command)
         size: i64 = DEFERRED_OVERHEAD_BYTES
         if isinstance(command, Message):
             size += len(command.header) + len(command.body)
@@ -349,13 +349,13 @@ class Channel(Holder):
 
     def take_deferred(self) -> list[object]:
         """Remove and return the deferred commands, in order."""
-        deferred = self.deferred
-        self.deferred = []
+        deferred = self.deferred_commands
+        self.deferred_commands = []
         self.client.deferred_bytes -= self.deferred_bytes
         self.deferred_bytes = 0
         return deferred
 
-    def held(self) -> list[QueueEntry]:
+    def held_entries(self) -> list[QueueEntry]:
         """Return the unacknowledged deliveries, including those settled but not yet committed."""
         entries = self.unacked.entries()
         if self.transaction is not None:
@@ -373,8 +373,8 @@ class Channel(Holder):
                     entries.get(int(entry.delivery_tag), entry) for entry in settlement.entries
                 ]
 
-    def loaded(self) -> list[QueueEntry]:
-        entries = self.unacked.loaded()
+    def loaded_entries(self) -> list[QueueEntry]:
+        entries = self.unacked.loaded_entries()
         if self.transaction is not None:
             settled = self.transaction.settled_entries()
             entries.extend([entry for entry in settled if not entry.message.is_evicted()])
@@ -412,13 +412,13 @@ class Channel(Holder):
         self.ack_watches = []
         consumers = list(self.consumers.values())
         self.consumers = {}
-        self.detached = {}
+        self.detached_consumers = {}
         for consumer in consumers:
             consumer.leave()
         # Delete auto-delete queues before requeueing, so that their messages are dropped with the
         # queue instead of being dead-lettered.
         for consumer in consumers:
-            self.client.broker.consumer_left(self.vhost, consumer.queue)
+            self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         RequeueJob(self).resume()

@@ -45,7 +45,7 @@ from amqbroker.sessions import connection_methods, events, remote_sessions
 from amqbroker.sessions.blocking import block_publisher
 from amqbroker.sessions.cancels import CancelNotifier
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.error_source import caused_by, channel_of, set_failing_method
+from amqbroker.sessions.error_source import cause_suffix, channel_of, set_failing_method
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.heartbeat import Heartbeat
 from amqbroker.sessions.pending_commands import PendingCommands
@@ -73,9 +73,9 @@ DROP_TIMER: Final = 1
 EXPIRY_TIMER: Final = 2
 
 # The delay before the socket is closed after a handshake or framing error, as in RabbitMQ.
-SILENT_CLOSE_S: Final = 3.0
+SILENT_CLOSE_DELAY_S: Final = 3.0
 # The maximum time to wait for connection.close-ok, as in RabbitMQ.
-CLOSE_OK_S_MAX: Final = 30.0
+CLOSE_OK_TIMEOUT_S: Final = 30.0
 # The socket is not read while a connection's deferred commands exceed this size.
 DEFERRED_BYTES_MAX: Final = 1_048_576
 # The socket is not read while unsent replies exceed this many bytes. Deliveries are excluded from
@@ -85,7 +85,7 @@ UNREAD_REPLY_BYTES_MAX: Final = 4_194_304
 CLOSED_BY_PEER: Final = "client unexpectedly closed TCP connection"
 # The work units charged to the turn for closing a connection or a channel. Handling one message
 # costs one unit.
-CLOSING_WORK: Final = 16
+CLOSE_COST: Final = 16
 # The payload limit when no frame size limit was negotiated. Each body is sent as one frame.
 UNLIMITED_PAYLOAD: Final = 0x7FFFFFFF
 
@@ -118,7 +118,7 @@ class Client(TimerTarget):
         self.tls = tls
         # The expiry time of the certificate used to log in; 0 for other logins.
         self.credential_expires_at = 0.0
-        self.handshake = Handshake(broker.offer)
+        self.handshake = Handshake(broker.handshake_offer)
         self.hello: ClientHello | None = None
         # Until tune-ok, frames are limited to the protocol's minimum frame size.
         self.parser = Parser(frames.FRAME_SIZE_MIN, limits.message_size_bytes_max)
@@ -131,8 +131,8 @@ class Client(TimerTarget):
         # The numbers of channels closed by the broker. Late acks and nacks on them are ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
-        self.cancels = CancelNotifier(self)
-        self.pending = PendingCommands(self)
+        self.cancel_notifier = CancelNotifier(self)
+        self.pending_commands = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
@@ -142,7 +142,7 @@ class Client(TimerTarget):
         # Whether any consumer is waiting for space in the output buffer.
         self.awaits_buffer_space = False
         # Whether any consumer was waiting for space when the output buffer was last drained.
-        self.is_contended = False
+        self.is_output_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max
         self.payload_size_max: i64 = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         self.channel_max = limits.channel_max
@@ -150,8 +150,8 @@ class Client(TimerTarget):
         # Whether reading has stopped because the client published during an alarm.
         self.reading_blocked = False
         # Whether the client is throttled by a publish rate limit (publish_limits.py).
-        self.is_over_limit = False
-        self.notified_blocked = False
+        self.is_throttled = False
+        self.blocked_notice_sent = False
         self.has_published = False
         # The remote node that the client most recently published to.
         self.last_publish_node = ""
@@ -167,7 +167,7 @@ class Client(TimerTarget):
 
     def set_mechanisms(self, mechanisms: list[str]) -> None:
         """Override the SASL mechanisms to offer. Must be called before any input is received."""
-        self.handshake = Handshake(self.broker.offer.with_mechanisms(mechanisms))
+        self.handshake = Handshake(self.broker.handshake_offer.with_mechanisms(mechanisms))
 
     # Output.
 
@@ -188,7 +188,7 @@ class Client(TimerTarget):
         """Tell the I/O layer that this client has output to send."""
         if not self.has_output:
             self.has_output = True
-            self.broker.outputs.append(self)
+            self.broker.clients_with_output.append(self)
 
     def encode(self, channel: int, frame: Frame) -> bytes:
         """Encode a method frame."""
@@ -208,13 +208,13 @@ class Client(TimerTarget):
 
         Consumers that were waiting for buffer space resume in the next turn.
         """
-        self.byte_counters.sent += self.output.size()
+        self.byte_counters.bytes_sent += self.output.size()
         self.byte_counters.writes += 1
         pieces = self.output.take()
         self.has_output = False
         if self._heartbeat is not None:
             self._heartbeat.sent_at = self.broker.now
-        self.is_contended = self.awaits_buffer_space
+        self.is_output_contended = self.awaits_buffer_space
         if self.awaits_buffer_space:
             self._stop_awaiting_space()
             for channel in self.channels.values():
@@ -234,7 +234,7 @@ class Client(TimerTarget):
             return False
         if self.read_ahead is not None:
             return self.reading_blocked or self.read_ahead.is_full()
-        return bool(self.pending.commands) or self.must_hold_input()
+        return bool(self.pending_commands.commands) or self.must_hold_input()
 
     def must_hold_input(self) -> bool:
         """Return whether backpressure prevents executing further commands.
@@ -246,7 +246,7 @@ class Client(TimerTarget):
             return True
         if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
-        if self.last_publish_node and not self.broker.alarm:
+        if self.last_publish_node and not self.broker.alarm_reason:
             cluster = self.broker.cluster
             assert cluster is not None, self.last_publish_node
             if cluster.is_link_full(self.last_publish_node):
@@ -258,10 +258,10 @@ class Client(TimerTarget):
     def receive(self, data: bytes) -> None:
         """Process bytes from the peer. Malformed input closes the connection and does not raise."""
         self._has_received_data = True
-        self.byte_counters.received += len(data)
+        self.byte_counters.bytes_received += len(data)
         self.byte_counters.reads += 1
         if self._heartbeat is not None:
-            self._heartbeat.received = True
+            self._heartbeat.has_received_input = True
         if self.state == DONE:
             return
         if self.handshake.state == handshake.HEADER_DUE:
@@ -270,8 +270,8 @@ class Client(TimerTarget):
                 return
         if self.read_ahead is not None:
             self.read_ahead.add(data)
-        elif self.credentials is not None or self.pending.commands:
-            self.pending.commands.extend(self.parse(data))
+        elif self.credentials is not None or self.pending_commands.commands:
+            self.pending_commands.commands.extend(self.parse(data))
         else:
             self.run(self.parse(data))
 
@@ -282,8 +282,8 @@ class Client(TimerTarget):
         commands = self.parser.receive(data)
         if self.parser.error is not None:
             commands.append(self.parser.error)
-            commands.extend(self.parser.after_error)
-            self.parser.after_error = []
+            commands.extend(self.parser.commands_after_error)
+            self.parser.commands_after_error = []
         return commands
 
     def run(self, commands: list[object]) -> None:
@@ -300,14 +300,14 @@ class Client(TimerTarget):
         while done < count:
             command = commands[done]
             if turn.work >= work_max:
-                self.pending.prepend(commands[done:])
+                self.pending_commands.prepend(commands[done:])
                 return
             done += 1
             turn.work += 1
             try:
                 self._handle(command)
             except TurnExhausted:
-                self.pending.prepend(commands[done - 1 :])
+                self.pending_commands.prepend(commands[done - 1 :])
                 return
             except Redirect as redirect:
                 self._forward_command(command, redirect)
@@ -315,18 +315,18 @@ class Client(TimerTarget):
                 self._handle_channel_error(command, error)
             except AmqpError as fatal:  # mypyc allows only one type per variable name
                 set_failing_method(fatal, command)
-                self._handle_connection_error(fatal, CLOSE_OK_S_MAX)
+                self._handle_connection_error(fatal, CLOSE_OK_TIMEOUT_S)
             if self.state == DONE:
                 return
             if self.credentials is not None:
-                self.pending.prepend(commands[done:])
+                self.pending_commands.prepend(commands[done:])
                 return
 
     def can_resume(self) -> bool:
         """Return whether pending commands can be executed now."""
         if self.state != RUNNING:
             return True
-        return self.credentials is None and not self.reading_blocked and not self.is_over_limit
+        return self.credentials is None and not self.reading_blocked and not self.is_throttled
 
     def _forward_command(self, command: object, redirect: Redirect) -> None:
         """Forward a command to another node for execution."""
@@ -336,13 +336,13 @@ class Client(TimerTarget):
         except ChannelException as error:
             self._handle_channel_error(command, error)
         except AmqpError as fatal:
-            self._handle_connection_error(fatal, CLOSE_OK_S_MAX)
+            self._handle_connection_error(fatal, CLOSE_OK_TIMEOUT_S)
 
     def _handle(self, command: object) -> None:
         if isinstance(command, Message):
             channel = self._find_channel(command.channel, command)
             if channel is not None:
-                if self.broker.alarm:
+                if self.broker.alarm_reason:
                     block_publisher(self)
                     if not self.broker.journal.broken:
                         raise TurnExhausted
@@ -362,7 +362,7 @@ class Client(TimerTarget):
                 self._handle_channel_method(command)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
             # The parser reported malformed input.
-            timeout_s = SILENT_CLOSE_S if self.parser.framing_lost else CLOSE_OK_S_MAX
+            timeout_s = SILENT_CLOSE_DELAY_S if self.parser.framing_lost else CLOSE_OK_TIMEOUT_S
             self._handle_connection_error(command, timeout_s)
 
     def _find_channel(self, number: i64, command: object) -> Channel | None:
@@ -439,7 +439,7 @@ class Client(TimerTarget):
         text = connection_methods.channel_limit_error(self)
         if text:
             # Bypass the usual error path, because RabbitMQ sends this error without a method id.
-            self._handle_connection_error(not_allowed(text), CLOSE_OK_S_MAX)
+            self._handle_connection_error(not_allowed(text), CLOSE_OK_TIMEOUT_S)
             return
         assert self.vhost is not None
         self._closed_channels.pop(number, None)
@@ -488,7 +488,7 @@ class Client(TimerTarget):
         set_failing_method(error, command)
         channel = self.channels.get(channel_of(command))
         if channel is None or self.state != RUNNING:
-            self._handle_connection_error(error, CLOSE_OK_S_MAX)
+            self._handle_connection_error(error, CLOSE_OK_TIMEOUT_S)
             return
         self.fail_channel(channel, error)
 
@@ -497,7 +497,7 @@ class Client(TimerTarget):
         self.broker.log(
             log.ERROR,
             f"connection {self.name}, channel {channel.number}: {error.reply_text}"
-            f"{caused_by(error)}",
+            f"{cause_suffix(error)}",
             connection=self.name,
             channel=int(channel.number),
             user=self.user.name,
@@ -525,10 +525,10 @@ class Client(TimerTarget):
             return
         self.close(error, timeout_s)
 
-    def close(self, error: AmqpError, timeout_s: float = CLOSE_OK_S_MAX) -> None:
+    def close(self, error: AmqpError, timeout_s: float = CLOSE_OK_TIMEOUT_S) -> None:
         """Send connection.close and wait up to `timeout_s` seconds for close-ok."""
         level = log.ERROR if error.code != CONNECTION_FORCED else log.INFO
-        self.log_end(level, f"closed by the broker: {error.reply_text}{caused_by(error)}")
+        self.log_close(level, f"closed by the broker: {error.reply_text}{cause_suffix(error)}")
         if self.read_ahead is not None and self.state == RUNNING:
             self.read_ahead.log_discard()
         self.tear_down()
@@ -536,7 +536,7 @@ class Client(TimerTarget):
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
         )
         self._await_disconnect(timeout_s)
-        self.pending.schedule()
+        self.pending_commands.schedule()
 
     def force_close(self, explanation: str) -> None:
         """Close the connection with 320, at an operator's request or on shutdown."""
@@ -555,7 +555,7 @@ class Client(TimerTarget):
         self.channels = {}
         self._channel = None
         self._adjust_channel_count(-len(channels))
-        self.broker.turn.work += CLOSING_WORK * (1 + len(channels))
+        self.broker.turn.work += CLOSE_COST * (1 + len(channels))
         for channel in channels:
             channel.tear_down()
             events.channel_closed(channel)
@@ -579,7 +579,7 @@ class Client(TimerTarget):
 
     def on_socket_closed(self) -> None:
         """Clean up after either side has closed the socket."""
-        self.pending.commands = []
+        self.pending_commands.commands = []
         if self.read_ahead is not None:
             self.read_ahead.close()
         self.tear_down()
@@ -604,7 +604,7 @@ class Client(TimerTarget):
 
         Input that is already in the read-ahead buffer is still executed.
         """
-        self.log_end(log.ERROR, f"closed by the broker: {reason}. {explanation}")
+        self.log_close(log.ERROR, f"closed by the broker: {reason}. {explanation}")
         self.is_hung = True
         if self.read_ahead is not None and self.state == RUNNING:
             self.stop_timers()
@@ -616,7 +616,7 @@ class Client(TimerTarget):
     def drop_silently(self) -> None:
         """Close the socket after a delay and without a reply, to slow down password guessing."""
         self.state = CLOSING
-        self._set_timer(SILENT_CLOSE_S, DROP_TIMER)
+        self._set_timer(SILENT_CLOSE_DELAY_S, DROP_TIMER)
 
     def closed_by_peer(self, code: int, text: str) -> None:
         """Handle connection.close from the client.
@@ -632,7 +632,7 @@ class Client(TimerTarget):
             return
         self.send(0, m.ConnectionCloseOk())
         if self.state == RUNNING:
-            self._await_disconnect(CLOSE_OK_S_MAX)
+            self._await_disconnect(CLOSE_OK_TIMEOUT_S)
 
     def _await_disconnect(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` seconds for the client to disconnect, then close the socket."""
@@ -643,7 +643,7 @@ class Client(TimerTarget):
 
     def log_refusal(self, reason: str) -> None:
         """Log that the connection was refused during the handshake."""
-        self.log_end(log.WARNING, f"refused: {reason}")
+        self.log_close(log.WARNING, f"refused: {reason}")
 
     def log_disconnect(self, reason: str) -> None:
         """Log that the socket was closed. `reason` is empty if the client closed it.
@@ -652,21 +652,21 @@ class Client(TimerTarget):
         libraries never send that method.
         """
         if not self._has_received_data:
-            self.log_end(log.DEBUG, "closed before sending any data")
+            self.log_close(log.DEBUG, "closed before sending any data")
         elif self.close_reason:
-            self.log_end(log.INFO, self.close_reason)
+            self.log_close(log.INFO, self.close_reason)
         elif self.handshake.state != handshake.RUNNING:
-            self.log_end(log.WARNING, f"lost during the handshake: {reason or CLOSED_BY_PEER}")
+            self.log_close(log.WARNING, f"lost during the handshake: {reason or CLOSED_BY_PEER}")
         elif self.parser.unfinished_bytes() > 0:
             why = reason or CLOSED_BY_PEER
-            self.log_end(log.WARNING, f"lost in the middle of a message: {why}")
+            self.log_close(log.WARNING, f"lost in the middle of a message: {why}")
         elif reason:
-            self.log_end(log.WARNING, f"lost: {reason}")
+            self.log_close(log.WARNING, f"lost: {reason}")
         else:
             description = f"closed by the client without connection.close ({CLOSED_BY_PEER})"
-            self.log_end(log.INFO, description)
+            self.log_close(log.INFO, description)
 
-    def log_end(self, level: int, description: str) -> None:
+    def log_close(self, level: int, description: str) -> None:
         """Log how the connection ended. Only the first call has an effect."""
         if self._close_logged:
             return
@@ -713,7 +713,7 @@ class Client(TimerTarget):
         """Attach the connection to its virtual host and start heartbeats, after connection.open."""
         self.vhost = vhost
         self.vhost_name = vhost.name
-        self.byte_counters.since_ms = self.broker.wall_ms()
+        self.byte_counters.opened_at_ms = self.broker.wall_ms()
         vhost.connections += 1
         self.user.connections += 1
         self.broker.open_connections += 1

@@ -23,7 +23,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.remote_sessions import OTHER_NODE, supports_claims
+from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE, supports_claims
 from amqbroker.sessions.transaction_buffer import (
     ACCEPTED,
     ACK,
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
 
 # The number of the first release whose nodes can respond to commit checks.
-CHECKS_SINCE: Final = 4
+COMMIT_CHECKS_RELEASE: Final = 4
 REVOKED_TEXT: Final = (
     "transaction not committed: a delivery that it settles was returned to its queue, after a "
     "consumer timeout or a failure in the cluster"
@@ -73,7 +73,7 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
             transaction.verdict = ACCEPTED
             return True
     channel.committing = True
-    channel.waiting_position = OTHER_NODE
+    channel.waiting_position = WAITING_FOR_OTHER_NODE
     channel.defer(Method(channel.number, frame))
     cluster.check_commit(WaitingCommit(channel, transaction), checks)
     return False
@@ -153,7 +153,7 @@ def _remote_checks(
         if part.queue.role == REMOTE_LEADER
         and (_rejects_when_full(part.queue) or not cluster.is_up(part.queue.leader))
     }
-    supports_checks = not cluster.why_unsupported(CHECKS_SINCE)
+    supports_checks = not cluster.why_unsupported(COMMIT_CHECKS_RELEASE)
     checks = uncertain if supports_checks and not is_single else {}
     transaction.capacity_checked = len(checks) == len(uncertain)
     for settlement in transaction.settlements:

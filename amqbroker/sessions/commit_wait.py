@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, final
 from pamqp.base import Frame
 
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.sessions.channel import ON_DISK
+from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def defer_until_committed(channel: Channel, queue: Queue | None, frame: Frame) -
         return False
     wait = CommitWait(channel, frame)
     channel.waiting_get = wait
-    channel.waiting_position = ON_DISK
+    channel.waiting_position = WAITING_FOR_DISK
     channel.defer(Method(channel.number, frame))
     watermark.wait(wait)
     return True

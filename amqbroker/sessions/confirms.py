@@ -3,7 +3,7 @@
 A publish is confirmed once the journal batch that contains it is durable. Confirms are sent in
 publish order, so a single basic.ack with `multiple` covers all publishes that became durable
 together. A publish that writes nothing to the journal waits only for the publishes before it.
-Consecutive publishes in one batch share a `Run`, so a publish costs three comparisons and no
+Consecutive publishes in one batch share a `PublishRun`, so a publish costs three comparisons and no
 allocation. A rejected publish keeps its place in the order and gets a basic.nack.
 
 In a cluster, a publish may be waiting for a slow or unreachable node. Such a publish is "held": it
@@ -26,17 +26,17 @@ from amqbroker.wire.writer import write_ack, write_nack
 
 
 @final
-class Run:
+class PublishRun:
     """A run of consecutive publishes that all wait for the same journal position.
 
     The run stores only the sequence number of its final publish.
     """
 
-    __slots__ = ("last", "position")
+    __slots__ = ("last_seq", "position")
 
     def __init__(self, position: i64, last: i64) -> None:
         self.position: i64 = position
-        self.last: i64 = last
+        self.last_seq: i64 = last
 
 
 @final
@@ -49,7 +49,7 @@ class Confirms:
         "_late_results",
         "_refused_seqs",
         "_runs",
-        "first_nacked",
+        "first_nacked_seq",
         "publish_seq",
     )
 
@@ -64,11 +64,11 @@ class Confirms:
         self._held_publishes: dict[int, int] = {}
         # Results of formerly held publishes that are ready to send: True to ack, False to nack.
         self._late_results: dict[int, bool] = {}
-        self._runs: list[Run] = []
+        self._runs: list[PublishRun] = []
         # The sequence numbers to nack, in ascending order.
         self._refused_seqs: list[int] = []
         # The lowest sequence number that was nacked, or 0.
-        self.first_nacked: i64 = 0
+        self.first_nacked_seq: i64 = 0
 
     def add(self, position: i64) -> None:
         """Add a publish that will be confirmed once the journal is durable up to `position`.
@@ -85,9 +85,9 @@ class Confirms:
         if runs:
             last = runs[-1]
             if position <= last.position:
-                last.last = seq
+                last.last_seq = seq
                 return
-        runs.append(Run(position, seq))
+        runs.append(PublishRun(position, seq))
 
     def refuse(self, seq: i64) -> None:
         """Nack a publish that another node has rejected."""
@@ -153,7 +153,7 @@ class Confirms:
         done: i64 = 0
         upto = self._last_confirmed_seq
         while done < len(runs) and runs[done].position <= synced_position:
-            upto = runs[done].last
+            upto = runs[done].last_seq
             done += 1
         if self._late_results:
             self._write_late_results(out, channel)
@@ -192,8 +192,8 @@ class Confirms:
         del refused[:index]
 
     def _record_nack(self, seq: i64) -> None:
-        if self.first_nacked == 0 or seq < self.first_nacked:
-            self.first_nacked = seq
+        if self.first_nacked_seq == 0 or seq < self.first_nacked_seq:
+            self.first_nacked_seq = seq
 
     def _write_late_results(self, out: Outbox, channel: i64) -> None:
         """Write the acks and nacks that were withheld until other nodes reported their results."""

@@ -77,7 +77,7 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
             return
     client.credentials = credentials
     check = authenticators.create_check(credentials, client.id)
-    authenticators.pending.add(client.host, credentials.user, check)
+    authenticators.pending_checks.add(client.host, credentials.user, check)
 
 
 def _log_in_by_certificate(client: Client) -> None:
@@ -115,7 +115,7 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
         _complete_login(client, credentials, check)
     else:
         _refuse_login(client, credentials, f"user '{credentials.user}' - invalid credentials")
-    client.pending.run()
+    client.pending_commands.run()
 
 
 def _complete_login(client: Client, credentials: Credentials, check: PasswordCheck) -> None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 class ChannelConsumer(Consumer):
     """A consumer created by basic.consume."""
 
-    __slots__ = ("blocked_at", "channel", "prefix")
+    __slots__ = ("block_sequence", "channel", "deliver_frame_prefix")
 
     def __init__(
         self,
@@ -41,8 +41,8 @@ class ChannelConsumer(Consumer):
         self.channel = channel
         # The value of the channel's `block_count` when this consumer was blocked. Consumers with
         # lower values are unblocked first.
-        self.blocked_at: i64 = 0
-        self.prefix = deliver_prefix(tag)
+        self.block_sequence: i64 = 0
+        self.deliver_frame_prefix = deliver_prefix(tag)
 
     def join(self) -> None:
         """Register the consumer with its queue."""
@@ -63,17 +63,19 @@ class ChannelConsumer(Consumer):
         # the channel may have reached it.
         if self.prefetch != 0 and self.unacked >= self.prefetch:
             return False
-        return channel.prefetch_global == 0 or channel.unacked_global < channel.prefetch_global
+        return (
+            channel.prefetch_global == 0 or channel.global_prefetch_used < channel.prefetch_global
+        )
 
     def available_credit(self) -> i64:
         """Return how many messages this consumer can take now, ignoring competing consumers."""
         credit = super().available_credit()
         channel = self.channel
         if channel.prefetch_global != 0:
-            credit = min(credit, channel.prefetch_global - channel.unacked_global)
+            credit = min(credit, channel.prefetch_global - channel.global_prefetch_used)
         return credit
 
-    def must_wait(self, publisher: int) -> bool:
+    def must_defer_delivery(self, publisher: int) -> bool:
         """Return whether delivery of a newly published message must wait until the end of the turn.
 
         Delivery waits if `publisher` is the id of this consumer's own connection. It also waits if
@@ -81,7 +83,7 @@ class ChannelConsumer(Consumer):
         """
         channel = self.channel
         client = channel.client
-        return client.id == publisher or channel.prefetch_global != 0 or client.is_contended
+        return client.id == publisher or channel.prefetch_global != 0 or client.is_output_contended
 
     def send(self, entry: QueueEntry) -> None:
         """Deliver a queue entry. In no-ack mode, the entry is settled immediately."""
@@ -102,17 +104,17 @@ class ChannelConsumer(Consumer):
             self.unacked += 1
             if channel.prefetch_global != 0:
                 entry.counts_in_global_prefetch = True
-                channel.unacked_global += 1
+                channel.global_prefetch_used += 1
             self.queue.add_unacked(entry)
             channel.unacked.add(entry)
-        if channel.vhost.traced:
+        if channel.vhost.is_traced:
             # Trace last, because the trace copy may trigger another delivery on this channel.
             trace_delivery(channel, self.queue.name, original, entry.redelivered)
 
     def send_direct(self, message: Message) -> None:
         """Deliver a message that has no queue entry and needs no acknowledgement."""
         self.write(message, False)
-        if self.channel.vhost.traced:
+        if self.channel.vhost.is_traced:
             trace_delivery(self.channel, self.queue.name, message, False)
 
     def write(self, message: Message, redelivered: bool) -> i64:
@@ -133,7 +135,7 @@ class ChannelConsumer(Consumer):
         write_deliver(
             client.output,
             channel.number,
-            self.prefix,
+            self.deliver_frame_prefix,
             tag,
             redelivered,
             message,
@@ -150,7 +152,7 @@ class ChannelConsumer(Consumer):
         """Record when and why the consumer was blocked, so that it can be unblocked later."""
         channel = self.channel
         channel.block_count += 1
-        self.blocked_at = channel.block_count
+        self.block_sequence = channel.block_count
         if channel.is_full() and not self.is_full():
             channel.stalled_queues[self.queue.id] = self.queue
         channel.client.consumer_blocked()
@@ -163,9 +165,9 @@ class ChannelConsumer(Consumer):
         """Cancel the consumer because its queue was deleted, and notify the client."""
         self.leave()
         self.channel.consumers.pop(self.tag, None)
-        self.channel.client.cancels.notify(self.channel, self.tag)
+        self.channel.client.cancel_notifier.notify(self.channel, self.tag)
 
 
-def blocked_order(consumer: ChannelConsumer) -> int:
+def block_sequence_of(consumer: ChannelConsumer) -> int:
     """Return the sort key that orders consumers by when they were blocked."""
-    return consumer.blocked_at
+    return consumer.block_sequence

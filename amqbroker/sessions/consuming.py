@@ -20,7 +20,7 @@ from amqbroker.queues.arguments import check_consumer_arguments, value_error
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
-from amqbroker.sessions.channel import ON_DISK
+from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.reply_to import ReplyConsumer
@@ -64,7 +64,7 @@ def consume(channel: Channel, frame: Frame) -> None:
     _check_timeout_argument(resource, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (
-        method.exclusive and (consumers.all or consumers.single_active)
+        method.exclusive and (consumers.all or consumers.is_single_active)
     ):
         raise access_refused(f"{resource} in exclusive use")
     tag = method.consumer_tag or generate_name("amq.ctag", channel.client.broker.random)
@@ -151,7 +151,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
     consumer = channel.consumers.get(tag)
     if consumer is not None and defer_until_committed(channel, consumer.queue, frame):
         return
-    channel.detached.pop(tag, None)
+    channel.detached_consumers.pop(tag, None)
     if consumer is not None:
         del channel.consumers[tag]
         queue = consumer.queue
@@ -161,7 +161,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
         queue.wake()
         if all(other.queue is not queue for other in channel.consumers.values()):
             channel.stalled_queues.pop(queue.id, None)
-        channel.client.broker.consumer_left(channel.vhost, queue)
+        channel.client.broker.on_consumer_removed(channel.vhost, queue)
     elif _is_reply_tag(channel, tag):
         assert channel.reply_consumer is not None
         del channel.client.broker.reply_consumers[channel.reply_consumer.key]
@@ -182,12 +182,12 @@ def get(channel: Channel, frame: Frame) -> None:
     require_leader(queue)
     if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
         return
-    client.broker.queue_used(vhost, queue)
+    client.broker.mark_queue_used(vhost, queue)
     # Connection id 0 marks an administrative command.
     if not queue.is_head_known(client.id == 0):
         request = PendingGet(channel, queue, method.no_ack)
         channel.waiting_get = request
-        channel.waiting_position = ON_DISK
+        channel.waiting_position = WAITING_FOR_DISK
         queue.consumers.waiting_gets.append(request)
         queue.wake()
         return
@@ -265,7 +265,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
         queue.add_unacked(entry)
         channel.unacked.add(entry)
         watch_get(channel, queue)
-    if channel.vhost.traced:
+    if channel.vhost.is_traced:
         # Trace last, because the trace copy may trigger another delivery on this channel.
         trace_delivery(channel, queue.name, original, entry.redelivered)
 
@@ -308,10 +308,10 @@ def _set_channel_prefetch(channel: Channel, limit: int) -> None:
     """
     was_full = channel.is_full()
     if limit == 0 or channel.prefetch_global == 0:
-        entries = channel.held()
+        entries = channel.held_entries()
         for entry in entries:
             entry.counts_in_global_prefetch = limit != 0
-        channel.unacked_global = len(entries) if limit != 0 else 0
+        channel.global_prefetch_used = len(entries) if limit != 0 else 0
     channel.prefetch_global = limit
     if was_full and not channel.is_full():
         channel.resume_deliveries()

@@ -25,7 +25,7 @@ def channel_of(command: object) -> int:
     return int(command.channel)
 
 
-def caused_by(error: AmqpError) -> str:
+def cause_suffix(error: AmqpError) -> str:
     """Return a log suffix that names the method that caused the error, or "" if there is none."""
     name = m.method_name(error.class_id, error.method_id)
     return f", caused by {name}" if name else ""

@@ -16,7 +16,7 @@ from amqbroker.core.names import exchange_resource, strip_line_ends
 from amqbroker.core.partitions import (
     check_partitions,
     delete_exchange,
-    in_use,
+    is_exchange_in_use,
     make_partitions,
     partitions_of,
 )
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 RESERVED_PREFIX: Final = "amq."
-ALTERNATE: Final = "alternate-exchange"
+ALTERNATE_EXCHANGE_ARGUMENT: Final = "alternate-exchange"
 
 
 def declare(channel: Channel, frame: Frame) -> None:
@@ -64,7 +64,10 @@ def declare(channel: Channel, frame: Frame) -> None:
         check_partitions(channel.client.broker.cluster, channel.client.user, vhost, exchange)
         position = vhost.add_exchange(exchange)
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))
-        position = max(position, delay_queues.create_shared(channel.client.broker, vhost, exchange))
+        position = max(
+            position,
+            delay_queues.create_shared_delay_queues(channel.client.broker, vhost, exchange),
+        )
         _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
     # Check the type first, so that an unknown type is not reported as a mismatch.
@@ -74,7 +77,7 @@ def declare(channel: Channel, frame: Frame) -> None:
     check_equivalent_flag("durable", resource, method.durable, existing.durable)
     check_equivalent_flag("auto_delete", resource, method.auto_delete, existing.auto_delete)
     check_equivalent_flag("internal", resource, method.internal, existing.internal)
-    compared = (ALTERNATE, *existing.type_arguments)
+    compared = (ALTERNATE_EXCHANGE_ARGUMENT, *existing.type_arguments)
     check_equivalent_arguments(resource, arguments, existing.arguments, compared)
     check_partitions(channel.client.broker.cluster, channel.client.user, vhost, existing)
     if existing.partitions:
@@ -90,13 +93,15 @@ def _check_alternate(channel: Channel, name: str, arguments: Table) -> None:
     The value must be a string. The user needs read permission on the declared exchange and write
     permission on the alternate exchange.
     """
-    if ALTERNATE not in arguments:
+    if ALTERNATE_EXCHANGE_ARGUMENT not in arguments:
         return
-    alternate = arguments[ALTERNATE]
+    alternate = arguments[ALTERNATE_EXCHANGE_ARGUMENT]
     if not isinstance(alternate, str):
         resource = exchange_resource(name, channel.vhost.name)
         kind = field_type(alternate)
-        raise precondition_failed(f"invalid type '{kind}' for arg '{ALTERNATE}' in {resource}")
+        raise precondition_failed(
+            f"invalid type '{kind}' for arg '{ALTERNATE_EXCHANGE_ARGUMENT}' in {resource}"
+        )
     access.check(channel.client, access.READ, access.EXCHANGE, name)
     access.check(channel.client, access.WRITE, access.EXCHANGE, alternate)
 
@@ -117,7 +122,7 @@ def delete(channel: Channel, frame: Frame) -> None:
         position = vhost.last_change_position(exchange_key(vhost.name, name))
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
         return
-    if method.if_unused and in_use(vhost, exchange):
+    if method.if_unused and is_exchange_in_use(vhost, exchange):
         raise precondition_failed(f"{exchange_resource(name, vhost.name)} in use")
     for queue in partitions_of(vhost, exchange):
         access.check(channel.client, access.CONFIGURE, access.QUEUE, queue.name)
@@ -125,12 +130,12 @@ def delete(channel: Channel, frame: Frame) -> None:
     vhost.unbind_exchange_batch(exchange)
     client = channel.client
     # The exchange's partition queues are deleted too, which may cancel consumers.
-    client.cancels.defer()
+    client.cancel_notifier.defer()
     try:
         position = delete_exchange(client.broker, vhost, exchange)
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
     finally:
-        client.cancels.flush()
+        client.cancel_notifier.flush()
 
 
 def bind(channel: Channel, frame: Frame) -> None:

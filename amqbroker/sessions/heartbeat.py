@@ -18,8 +18,8 @@ from amqbroker.wire.frames import HEARTBEAT_FRAME
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
-SEND: Final = 0
-CHECK: Final = 1
+SEND_TIMER: Final = 0
+CHECK_TIMER: Final = 1
 SILENT_CHECKS_MAX: Final = 2
 
 
@@ -27,7 +27,7 @@ SILENT_CHECKS_MAX: Final = 2
 class Heartbeat(TimerTarget):
     """The two timers of an open connection that send heartbeats and detect missed heartbeats.
 
-    The connection sets `received` whenever input arrives.
+    The connection sets `has_received_input` whenever input arrives.
     """
 
     def __init__(self, client: Client, timers: Timers, interval_s: int, now: float) -> None:
@@ -35,11 +35,11 @@ class Heartbeat(TimerTarget):
         self._timers = timers
         self._interval_s = interval_s
         self._silent_checks = 0
-        self.received = False
+        self.has_received_input = False
         # The time at which output was last passed to the socket.
         self.sent_at = now
-        self._send_timer: Timer = timers.set(now + interval_s / 2, self, SEND)
-        self._check_timer: Timer = timers.set(now + interval_s, self, CHECK)
+        self._send_timer: Timer = timers.set(now + interval_s / 2, self, SEND_TIMER)
+        self._check_timer: Timer = timers.set(now + interval_s, self, CHECK_TIMER)
 
     def stop(self) -> None:
         """Cancel both timers."""
@@ -48,7 +48,7 @@ class Heartbeat(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         """Send a heartbeat or check for input, depending on which timer fired."""
-        if kind == SEND:
+        if kind == SEND_TIMER:
             self._send_if_idle(now)
         else:
             self._check_for_input(now)
@@ -57,12 +57,12 @@ class Heartbeat(TimerTarget):
         if self.sent_at + self._interval_s / 2 <= now:
             self.sent_at = now
             self._client.send_bytes(HEARTBEAT_FRAME)
-        self._send_timer = self._timers.set(self.sent_at + self._interval_s / 2, self, SEND)
+        self._send_timer = self._timers.set(self.sent_at + self._interval_s / 2, self, SEND_TIMER)
 
     def _check_for_input(self, now: float) -> None:
-        self._check_timer = self._timers.set(now + self._interval_s, self, CHECK)
-        if self.received or self._client.pending.is_runnable():
-            self.received = False
+        self._check_timer = self._timers.set(now + self._interval_s, self, CHECK_TIMER)
+        if self.has_received_input or self._client.pending_commands.is_runnable():
+            self.has_received_input = False
             self._silent_checks = 0
         elif self._client.must_pause():
             self._client.broker.silent_connections.append(self._client.id)

@@ -14,7 +14,7 @@ from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import key_placeholder
-from amqbroker.sessions.ack_timeouts import watch_claim
+from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
@@ -75,7 +75,7 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
         if get.is_active():
             get.abandon()
     queue.consumers.waiting_gets = []
-    queue.consumers = Consumers(queue.consumers.single_active, queue.consumers.is_paused)
+    queue.consumers = Consumers(queue.consumers.is_single_active, queue.consumers.is_paused)
     queue.unacked_count = 0
     return entries
 
@@ -89,7 +89,7 @@ def _detach_channel(
             consumer.blocked = False
             consumer.unacked = 0
             if not is_proxy:
-                channel.detached[tag] = consumer
+                channel.detached_consumers[tag] = consumer
     channel.stalled_queues.pop(queue.id, None)
     for watch in list(channel.ack_watches):
         if watch.queue is queue:
@@ -97,7 +97,7 @@ def _detach_channel(
             channel.ack_watches.remove(watch)
     deliveries = [
         entry
-        for entry in channel.held()
+        for entry in channel.held_entries()
         if entry.line.queue is queue and entry.file != ON_REMOTE_NODE
     ]
     entries.extend(deliveries)
@@ -140,18 +140,18 @@ def _collect_channel_claims(
         for tag, consumer in list(remote.consumers.items()):
             if consumer.queue.id in queues:
                 del remote.consumers[tag]
-                channel.detached[tag] = consumer
+                channel.detached_consumers[tag] = consumer
     claims: dict[tuple[int, str], Claim] = {}
-    for tag, consumer in list(channel.detached.items()):
+    for tag, consumer in list(channel.detached_consumers.items()):
         queue = consumer.queue
         if queue.id not in queues:
             continue
-        del channel.detached[tag]
+        del channel.detached_consumers[tag]
         if is_failover and consumer.arguments.get(CANCEL_ON_FAILOVER) is True:
-            channel.client.cancels.notify(channel, tag)
+            channel.client.cancel_notifier.notify(channel, tag)
         else:
             claims[(int(queue.id), tag)] = Claim(channel, queue, consumer)
-    for entry in channel.held():
+    for entry in channel.held_entries():
         queue = entry.line.queue
         if entry.file != ON_REMOTE_NODE or queue.id not in queues:
             continue
@@ -195,7 +195,7 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
     if consumer is not None:
         consumer.unacked += len(restored)
     channel.replace(restored)
-    watch_claim(channel, claim.queue, consumer)
+    watch_restored_deliveries(channel, claim.queue, consumer)
 
 
 def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
@@ -207,14 +207,14 @@ def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
 def detach(claim: Claim) -> None:
     """Mark the claim's consumer as detached until its queue has a reachable leader."""
     if claim.consumer is not None and not claim.channel.closing:
-        claim.channel.detached[claim.consumer.tag] = claim.consumer
+        claim.channel.detached_consumers[claim.consumer.tag] = claim.consumer
 
 
 def cancel_detached(broker: Broker) -> None:
     """Cancel detached consumers whose queue was deleted, since no leader will cancel them."""
     for client in broker.clients.values():
         for channel in client.channels.values():
-            for tag, consumer in list(channel.detached.items()):
+            for tag, consumer in list(channel.detached_consumers.items()):
                 if consumer.queue.deleted:
-                    del channel.detached[tag]
-                    client.cancels.notify(channel, tag)
+                    del channel.detached_consumers[tag]
+                    client.cancel_notifier.notify(channel, tag)

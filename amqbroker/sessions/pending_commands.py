@@ -18,14 +18,14 @@ class PendingCommands(Work):
     is not read in the meantime, unless the connection is over a publish limit (read_ahead.py).
     """
 
-    __slots__ = ("_client", "_is_scheduled", "commands", "input_time")
+    __slots__ = ("_client", "_is_scheduled", "commands", "next_command_arrived_at")
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._is_scheduled = False
         self.commands: list[object] = []
         # The arrival time of the next command; 0 unless a publish limit is delaying input.
-        self.input_time = 0.0
+        self.next_command_arrived_at = 0.0
 
     def prepend(self, commands: list[object]) -> None:
         """Insert commands at the front of the list."""
@@ -36,7 +36,7 @@ class PendingCommands(Work):
         """Schedule the pending commands to be retried in this turn."""
         if self.commands and not self._is_scheduled:
             self._is_scheduled = True
-            self._client.broker.deferred.append(self)
+            self._client.broker.deferred_jobs.append(self)
 
     def is_runnable(self) -> bool:
         """Return whether commands are pending and nothing but the broker's workload delays them.

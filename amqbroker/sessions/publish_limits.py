@@ -30,10 +30,10 @@ def may_publish(broker: Broker, user: User, vhost: VirtualHost, size: i64) -> bo
     If they do, the message is charged against the limits of both the user and the virtual host.
     """
     now = broker.now
-    if not user.publish_limit.is_due(now):
+    if not user.publish_limit.has_allowance(now):
         _warn_once(broker, user.publish_limit, f"user '{user.name}'")
         return False
-    if not vhost.publish_limit.is_due(now):
+    if not vhost.publish_limit.has_allowance(now):
         _warn_once(broker, vhost.publish_limit, f"vhost '{vhost.name}'")
         return False
     user.publish_limit.count(size, now)
@@ -58,7 +58,7 @@ def throttle_if_needed(client: Client, size: i64) -> bool:
     assert client.vhost is not None, client.name
     if may_publish(broker, client.user, client.vhost, size):
         return False
-    client.is_over_limit = True
+    client.is_throttled = True
     if not broker.throttled_clients:
         broker.timers.set(broker.now + CHECK_INTERVAL_S, ThrottleTimer(broker), 0)
     broker.throttled_clients.append(client)
@@ -79,9 +79,9 @@ class ThrottleTimer(TimerTarget):
         waiting: list[Client] = []
         for client in throttled:
             if _can_resume(client, now):
-                client.is_over_limit = False
+                client.is_throttled = False
                 # If the client is throttled again, it is appended to `broker.throttled_clients`.
-                client.pending.resume()
+                client.pending_commands.resume()
             else:
                 waiting.append(client)
         broker.throttled_clients = waiting + broker.throttled_clients[len(throttled) :]
@@ -94,4 +94,4 @@ def _can_resume(client: Client, now: float) -> bool:
     if vhost is None:
         # The connection has closed.
         return True
-    return client.user.publish_limit.is_due(now) and vhost.publish_limit.is_due(now)
+    return client.user.publish_limit.has_allowance(now) and vhost.publish_limit.has_allowance(now)

@@ -68,13 +68,13 @@ def publish(channel: Channel, message: Message) -> None:
     route = channel.last_route
     if (
         route is None
-        or channel.last_version != channel.vhost.version
+        or channel.last_routing_version != channel.vhost.routing_version
         or message.address != channel.last_address
     ):
         route = _find_route(channel, message.address)
     queues = route.queues
     flags = properties.flags_of(message.header)
-    if flags & SPECIAL_PROPERTIES != 0 or route.by_headers or route.is_reply:
+    if flags & SPECIAL_PROPERTIES != 0 or route.needs_per_message_routing or route.is_reply:
         queues = _process_properties(channel, message, route, flags)
     channel.traffic.published += 1
     route.exchange.traffic.published += 1
@@ -137,7 +137,7 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     access.check_topic(channel.client, access.WRITE, route.exchange, route.routing_key)
     channel.last_address = route.address
     channel.last_route = route
-    channel.last_version = channel.vhost.version
+    channel.last_routing_version = channel.vhost.routing_version
     return route
 
 
@@ -153,14 +153,16 @@ def _process_properties(
         check_expiration(properties.property_text(message.header, properties.EXPIRATION) or "")
     queues = route.queues
     keys = [route.routing_key]
-    if route.by_headers or (flags & properties.HEADERS != 0 and may_have_cc(message.header)):
+    if route.needs_per_message_routing or (
+        flags & properties.HEADERS != 0 and may_have_cc(message.header)
+    ):
         queues = _route_by_headers(channel, message, route, keys)
     if flags & properties.HEADERS != 0 and has_dead_letter_marker(message.header):
         message.header = demote_marker(message.header)
     if flags & properties.USER_ID != 0:
         _check_user_id(channel, properties.property_text(message.header, properties.USER_ID) or "")
     expect_expiry(message, queues)
-    if channel.vhost.traced:
+    if channel.vhost.is_traced:
         trace_publish(channel, message, queues)
     if route.is_reply or len(keys) > 1:
         reply(channel, route.exchange.name, keys, message)
@@ -171,7 +173,7 @@ def expect_expiry(message: Message, queues: list[Queue]) -> None:
     """Prepare the target queues for a message that has an expiration property."""
     if properties.flags_of(message.header) & properties.EXPIRATION != 0:
         for queue in queues:
-            queue.expect_expiry()
+            queue.enable_expiry_checks()
 
 
 def may_have_cc(header: bytes) -> bool:
@@ -196,12 +198,12 @@ def _route_by_headers(
         access.check_topic(channel.client, access.WRITE, route.exchange, key)
     header = without_bcc(message.header)
     result = channel.vhost.find_queues(route.exchange, keys, headers, header)
-    queues = channel.client.broker.targets(channel.vhost, result)
+    queues = channel.client.broker.target_queues(channel.vhost, result)
     if "BCC" in headers:
         if not queues:
             message.header = header
         for queue in queues:
-            queue.expect_bcc()
+            queue.enable_bcc_stripping()
     return queues
 
 

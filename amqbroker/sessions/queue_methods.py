@@ -150,7 +150,7 @@ def _check_equivalent(
 
 def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:
     channel.last_queue = queue.name
-    channel.client.broker.queue_used(channel.vhost, queue)
+    channel.client.broker.mark_queue_used(channel.vhost, queue)
     if not nowait:
         frame = m.QueueDeclareOk(queue.name, int(queue.unclaimed_count()), len(queue.consumers.all))
         channel.reply_when_durable(position, frame)
@@ -277,7 +277,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     cluster = client.broker.cluster
     if cluster is None or cluster.is_controller():
         vhost.unbind_queue_batch(queue)
-    client.cancels.defer()
+    client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue)
         if method.nowait:
@@ -285,4 +285,4 @@ def delete(channel: Channel, frame: Frame) -> None:
         else:
             channel.reply_when_durable(position, m.QueueDeleteOk(count))
     finally:
-        client.cancels.flush()
+        client.cancel_notifier.flush()

@@ -10,8 +10,8 @@ are removed immediately, and deliveries that the buffered input does not settle 
 connection stays listed until its input has been executed. The exception is a connection blocked by
 an alarm, whose input is discarded with the socket.
 
-Consumer timeouts use `PendingCommands.input_time`, the arrival time of the next command, so a
-buffered ack counts from when it arrived.
+Consumer timeouts use `PendingCommands.next_command_arrived_at`, the arrival time of the next
+command, so a buffered ack counts from when it arrived.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ WATERMARK_DIVISOR: Final = 8
 OVERHEAD_BYTES: Final = 200
 # The maximum number of parsed commands in a chunk. The limit is small because the remainder of a
 # chunk is copied each time a publish is throttled.
-CHUNK_COMMANDS: Final = 256
+COMMANDS_PER_CHUNK_MAX: Final = 256
 CHECK_INTERVAL_S: Final = 0.05
 # After a pause in reading, new input may have been waiting in the socket. It is dated to the start
 # of the pause until reading has continued for this many seconds.
 CATCH_UP_S: Final = 1.0
 # `ReadAhead.flush` gives up after this many attempts without progress, since the next command must
 # then be waiting for something other than the publish limit.
-ATTEMPTS_MAX: Final = 1024
+FLUSH_ATTEMPTS_MAX: Final = 1024
 
 
 @final
@@ -87,7 +87,7 @@ class ReadAhead(TimerTarget):
         # The state for finishing the buffered input after the peer has stopped sending; else None.
         self.drain: InputDrain | None = None
         self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
-        client.pending.input_time = client.broker.now
+        client.pending_commands.next_command_arrived_at = client.broker.now
         self._report_delay(1)
 
     def add(self, data: bytes) -> None:
@@ -119,16 +119,16 @@ class ReadAhead(TimerTarget):
         return self.size >= size_max or is_total_limit_reached(client.broker)
 
     def _has_commands(self) -> bool:
-        return bool(self._chunks) or bool(self._client.pending.commands)
+        return bool(self._chunks) or bool(self._client.pending_commands.commands)
 
     def resume(self) -> None:
         """Execute buffered input as far as the publish limits and the turn's budget allow."""
         client = self._client
         broker = client.broker
         work_max = broker.turn.connection_work_limit()
-        while self._chunks and not client.pending.commands and self._can_resume():
+        while self._chunks and not client.pending_commands.commands and self._can_resume():
             if broker.turn.work >= work_max:
-                broker.deferred.append(ReadAheadJob(client))
+                broker.deferred_jobs.append(ReadAheadJob(client))
                 return
             broker.turn.work += 1
             self._run_next_chunk()
@@ -149,23 +149,25 @@ class ReadAhead(TimerTarget):
         client = self._client
         chunk = self._chunks.popleft()
         self._adjust_size(-chunk.size)
-        client.pending.input_time = chunk.arrived_at
+        client.pending_commands.next_command_arrived_at = chunk.arrived_at
         client.run(client.parse(chunk.data) if chunk.data else chunk.commands)
 
     def flush(self) -> None:
         """Execute the commands delayed by a publish limit now, ignoring the turn's work budget."""
         client = self._client
         broker = client.broker
-        client.is_over_limit = False
+        client.is_throttled = False
         attempts = 0
-        while self._has_commands() and client.can_resume() and attempts < ATTEMPTS_MAX:
-            before = (self.size, len(client.pending.commands))
+        while self._has_commands() and client.can_resume() and attempts < FLUSH_ATTEMPTS_MAX:
+            before = (self.size, len(client.pending_commands.commands))
             broker.turn.work = 0
-            if client.pending.commands:
-                client.pending.run()
+            if client.pending_commands.commands:
+                client.pending_commands.run()
             else:
                 self._run_next_chunk()
-            attempts = attempts + 1 if before == (self.size, len(client.pending.commands)) else 0
+            attempts = (
+                attempts + 1 if before == (self.size, len(client.pending_commands.commands)) else 0
+            )
 
     def on_timer(self, kind: int, now: float) -> None:
         """Retry input that was waiting for the disk or other nodes. Close the buffer if it is
@@ -180,10 +182,12 @@ class ReadAhead(TimerTarget):
         elif now - self._paused_at >= CATCH_UP_S:
             self._unread_since = 0.0
         if any(channel.unacked.count > 0 for channel in client.channels.values()):
-            self._report_delay(max(1, int((now - client.pending.input_time) * 1000)))
+            self._report_delay(
+                max(1, int((now - client.pending_commands.next_command_arrived_at) * 1000))
+            )
         if self.drain is not None or self._has_commands():
             self.resume()
-        elif not self._unread_since and not client.is_over_limit:
+        elif not self._unread_since and not client.is_throttled:
             self.close()
 
     def close(self) -> None:
@@ -194,7 +198,7 @@ class ReadAhead(TimerTarget):
         self._adjust_size(-self.size)
         self.drain = None
         client.read_ahead = None
-        client.pending.input_time = 0.0
+        client.pending_commands.next_command_arrived_at = 0.0
         self._report_delay(0)
 
     def _report_delay(self, delay_ms: int) -> None:
@@ -202,13 +206,13 @@ class ReadAhead(TimerTarget):
         timeouts.
         """
         for session in self._client.remote_sessions.values():
-            session.cluster.delay_session(session.node, self._client.id, delay_ms)
+            session.cluster.report_input_delay(session.node, self._client.id, delay_ms)
 
     def log_discard(self) -> None:
         """Log a warning if closing the connection discards buffered input."""
         client = self._client
-        if self._chunks or has_publish(client.pending.commands):
-            size = self.size + Chunk(b"", client.pending.commands, 0.0).size
+        if self._chunks or has_publish(client.pending_commands.commands):
+            size = self.size + Chunk(b"", client.pending_commands.commands, 0.0).size
             client.broker.log(
                 log.WARNING,
                 f"connection {client.name}: about {size} bytes of publishes and other commands "
@@ -222,18 +226,27 @@ class ReadAhead(TimerTarget):
         client = self._client
         drain = InputDrain(client)
         self.drain = drain
-        chunks = [Chunk(b"", client.pending.commands, client.pending.input_time), *self._chunks]
-        client.pending.commands = []
+        chunks = [
+            Chunk(
+                b"",
+                client.pending_commands.commands,
+                client.pending_commands.next_command_arrived_at,
+            ),
+            *self._chunks,
+        ]
+        client.pending_commands.commands = []
         self._chunks.clear()
         self._adjust_size(-self.size)
         for chunk in chunks:
             commands = drain.filter_commands(
                 client.parse(chunk.data) if chunk.data else chunk.commands
             )
-            for start in range(0, len(commands), CHUNK_COMMANDS):
-                self._append(Chunk(b"", commands[start : start + CHUNK_COMMANDS], chunk.arrived_at))
+            for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
+                self._append(
+                    Chunk(b"", commands[start : start + COMMANDS_PER_CHUNK_MAX], chunk.arrived_at)
+                )
         drain.begin()
-        client.broker.deferred.append(ReadAheadJob(client))
+        client.broker.deferred_jobs.append(ReadAheadJob(client))
         return drain
 
 
@@ -340,11 +353,11 @@ class InputDrain:
         client = self._client
         consumers = list(channel.consumers.values())
         channel.consumers = {}
-        channel.detached = {}
+        channel.detached_consumers = {}
         for consumer in consumers:
             consumer.leave()
         for consumer in consumers:
-            client.broker.consumer_left(channel.vhost, consumer.queue)
+            client.broker.on_consumer_removed(channel.vhost, consumer.queue)
         for session in list(client.remote_sessions.values()):
             remote = session.channels.get(int(channel.number))
             if remote is not None:
@@ -396,13 +409,13 @@ def has_publish(commands: list[object]) -> bool:
     return any(isinstance(command, Message) for command in commands)
 
 
-def has_deferred(client: Client) -> bool:
+def has_deferred_publishes(client: Client) -> bool:
     """Return whether any channel has a deferred publish or may have a deferred commit of
     publishes.
     """
     for channel in client.channels.values():
         is_open = channel.transaction is not None and bool(channel.transaction.publishes)
-        if has_publish(channel.deferred) or (is_open and channel.deferred):
+        if has_publish(channel.deferred_commands) or (is_open and channel.deferred_commands):
             return True
     return False
 
@@ -416,8 +429,10 @@ def on_input_closed(client: Client, *, has_socket: bool) -> bool:
     if client.vhost is None or client.is_closing():
         return False
     if buffer is None or buffer.drain is None:
-        has_input = bool(client.pending.commands) or (buffer is not None and buffer.size > 0)
-        if not has_input and not has_deferred(client):
+        has_input = bool(client.pending_commands.commands) or (
+            buffer is not None and buffer.size > 0
+        )
+        if not has_input and not has_deferred_publishes(client):
             return False
         if buffer is None and client.reading_blocked:
             # Discard the input. During an alarm, keeping the input of every closed connection could

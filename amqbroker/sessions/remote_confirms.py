@@ -28,13 +28,13 @@ class ChannelPublisher(Publisher):
         if self._channel.confirms is not None:
             self._channel.confirms.hold(sequence)
 
-    def accepted(self, sequence: i64) -> None:
+    def on_accepted(self, sequence: i64) -> None:
         """Record that a queue has accepted a publish whose confirm was being withheld."""
         if self._channel.confirms is not None:
             self._channel.confirms.release(sequence)
             self._channel.confirms_changed()
 
-    def refused(self, sequence: i64) -> None:
+    def on_refused(self, sequence: i64) -> None:
         """Nack a rejected publish. If the publish is part of a transaction, fail the commit."""
         channel = self._channel
         if sequence != 0:
@@ -44,4 +44,4 @@ class ChannelPublisher(Publisher):
         elif channel.committing and channel.client.channels.get(int(channel.number)) is channel:
             channel.client.close_channel(channel, partial_commit_error())
         elif channel.transaction is not None and channel.transaction.commit_started:
-            channel.transaction.refused = True
+            channel.transaction.has_refused_publish = True

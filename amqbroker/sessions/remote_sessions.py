@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
 # The value of `Channel.waiting_position` while the channel waits for another node.
-OTHER_NODE: Final = -2
+WAITING_FOR_OTHER_NODE: Final = -2
 # The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
 # in the meantime, because its window is much larger (1 MiB, see proxies.py).
 CREDIT_STEP_BYTES: Final = 64 * 1024
@@ -86,25 +86,35 @@ class RemoteCommand:
 class RemoteChannel:
     """This node's record of a channel that it has opened on another node for a local client."""
 
-    __slots__ = ("consumers", "expected", "held_back", "rejoining", "revoked")
+    __slots__ = (
+        "awaiting_reply",
+        "consumers",
+        "held_deliveries",
+        "rejoin_barriers",
+        "revoked_tags",
+    )
 
     def __init__(self) -> None:
         # The commands awaiting replies, in order. None stands for a command whose reply is ignored.
-        self.expected: deque[RemoteCommand | None] = deque()
+        self.awaiting_reply: deque[RemoteCommand | None] = deque()
         self.consumers: dict[str, ChannelConsumer] = {}
         # Deliveries held back by the channel's prefetch limit.
-        self.held_back: deque[Content] = deque()
+        self.held_deliveries: deque[Content] = deque()
         # For each reattached consumer tag, a no-op command sent as a barrier. Deliveries that
         # arrive before the barrier's reply are from an earlier leadership term.
-        self.rejoining: dict[str, RemoteCommand] = {}
+        self.rejoin_barriers: dict[str, RemoteCommand] = {}
         # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
-        self.revoked: set[int] = set()
+        self.revoked_tags: set[int] = set()
 
     def revoke(self, tags: list[int]) -> None:
         """Prevent the deliveries with these tags from being relayed to the client."""
-        self.revoked.update(tags)
-        self.held_back = deque(
-            [delivery for delivery in self.held_back if delivery.delivery_tag not in self.revoked]
+        self.revoked_tags.update(tags)
+        self.held_deliveries = deque(
+            [
+                delivery
+                for delivery in self.held_deliveries
+                if delivery.delivery_tag not in self.revoked_tags
+            ]
         )
 
     def is_revoked(self, tag: int) -> bool:
@@ -112,8 +122,8 @@ class RemoteChannel:
 
         Tags arrive in ascending order, so revoked tags up to and including `tag` are forgotten.
         """
-        is_revoked = tag in self.revoked
-        self.revoked = {revoked_tag for revoked_tag in self.revoked if revoked_tag > tag}
+        is_revoked = tag in self.revoked_tags
+        self.revoked_tags = {revoked_tag for revoked_tag in self.revoked_tags if revoked_tag > tag}
         return is_revoked
 
 
@@ -121,7 +131,15 @@ class RemoteChannel:
 class RemoteSession:
     """A client's session on another node."""
 
-    __slots__ = ("_acks", "channels", "client", "closing", "cluster", "node", "uncredited_bytes")
+    __slots__ = (
+        "_acks",
+        "channels",
+        "client",
+        "cluster",
+        "node",
+        "pending_channel_closes",
+        "uncredited_bytes",
+    )
 
     def __init__(self, client: Client, node: str, cluster: ClusterApi) -> None:
         self.client = client
@@ -130,7 +148,7 @@ class RemoteSession:
         self.channels: dict[int, RemoteChannel] = {}
         # For each channel number, how many channel.close methods still await close-ok. Other frames
         # for such a channel are ignored, even if the client has reopened the channel.
-        self.closing: dict[int, int] = {}
+        self.pending_channel_closes: dict[int, int] = {}
         # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
         # Bytes received for which flow control credit has not been returned yet.
@@ -170,13 +188,15 @@ class RemoteSession:
         """
         frame = m.BasicQos(0, int(channel.prefetch_default), False)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
-        remote.rejoining[tag] = command
-        remote.held_back = deque([delivery for delivery in remote.held_back if delivery.tag != tag])
+        remote.rejoin_barriers[tag] = command
+        remote.held_deliveries = deque(
+            [delivery for delivery in remote.held_deliveries if delivery.tag != tag]
+        )
         self.send_request(int(channel.number), frame, command)
 
     def send_request(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
         """Send a method that expects a reply."""
-        self.channels[number].expected.append(command)
+        self.channels[number].awaiting_reply.append(command)
         self.send_method(number, frame)
 
     def send_method(self, number: int, frame: Frame) -> None:
@@ -198,15 +218,17 @@ class RemoteSession:
                 number = int(reply.channel)
                 channel = self.client.channels.get(number)
                 remote = self.channels.get(number)
-                if channel is None or remote is None or number in self.closing:
+                if channel is None or remote is None or number in self.pending_channel_closes:
                     continue
-                if remote.revoked and remote.is_revoked(int(reply.delivery_tag)):
+                if remote.revoked_tags and remote.is_revoked(int(reply.delivery_tag)):
                     if reply.tag is None:
-                        _retry_get(channel, remote.expected.popleft())
+                        _retry_get(channel, remote.awaiting_reply.popleft())
                 elif reply.tag is None:
                     self._relay_get_ok(channel, remote, reply)
-                elif reply.tag not in remote.rejoining and (remote.held_back or channel.is_full()):
-                    remote.held_back.append(reply)
+                elif reply.tag not in remote.rejoin_barriers and (
+                    remote.held_deliveries or channel.is_full()
+                ):
+                    remote.held_deliveries.append(reply)
                 else:
                     self.deliver(channel, remote, reply)
             elif isinstance(reply, Method):
@@ -223,7 +245,7 @@ class RemoteSession:
         """Relay a delivery to its consumer on the local channel."""
         tag = content.tag or ""
         consumer = remote.consumers.get(tag)
-        if consumer is None or tag in remote.rejoining:
+        if consumer is None or tag in remote.rejoin_barriers:
             # The consumer was cancelled, or its queue's leader changed, while the delivery was in
             # flight. The client never saw the message, so requeue it.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
@@ -234,7 +256,7 @@ class RemoteSession:
 
     def _relay_get_ok(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
         """Relay a basic.get-ok to the client."""
-        command = remote.expected.popleft()
+        command = remote.awaiting_reply.popleft()
         if command is None or command.queue is None or channel.remote_command is not command:
             # The basic.get has since been retried on another leader.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
@@ -272,11 +294,11 @@ class RemoteSession:
         if isinstance(frame, m.ConnectionClose):
             client.close(ConnectionException(*_close_reason(frame)))
             return
-        if number in self.closing:
+        if number in self.pending_channel_closes:
             if isinstance(frame, m.ChannelCloseOk):
-                self.closing[number] -= 1
-                if self.closing[number] == 0:
-                    del self.closing[number]
+                self.pending_channel_closes[number] -= 1
+                if self.pending_channel_closes[number] == 0:
+                    del self.pending_channel_closes[number]
             return
         channel = client.channels.get(number)
         remote = self.channels.get(number)
@@ -289,12 +311,12 @@ class RemoteSession:
         elif isinstance(frame, m.BasicCancel):
             tag = frame.consumer_tag or ""
             if remote.consumers.pop(tag, None) is not None:
-                client.cancels.notify(channel, tag)
-        elif remote.expected:
-            command = remote.expected.popleft()
-            for tag, barrier in list(remote.rejoining.items()):
+                client.cancel_notifier.notify(channel, tag)
+        elif remote.awaiting_reply:
+            command = remote.awaiting_reply.popleft()
+            for tag, barrier in list(remote.rejoin_barriers.items()):
                 if barrier is command:
-                    del remote.rejoining[tag]
+                    del remote.rejoin_barriers[tag]
             if command is None or channel.remote_command is not command:
                 return
             command.is_in_flight = False
@@ -318,7 +340,7 @@ class RemoteSession:
         """
         cluster = self.cluster
         if cluster.is_controller():
-            self.client.broker.awaiting_retry.append(channel)
+            self.client.broker.channels_awaiting_retry.append(channel)
         elif self.node == cluster.controller():
             _retry_command(channel)
         else:
@@ -403,7 +425,7 @@ def _track_delivery(
     entry.file = ON_REMOTE_NODE
     if channel.prefetch_global != 0:
         entry.counts_in_global_prefetch = True
-        channel.unacked_global += 1
+        channel.global_prefetch_used += 1
     channel.unacked.add(entry)
 
 
@@ -454,10 +476,10 @@ def _dispatch(channel: Channel, command: RemoteCommand) -> None:
     cluster = client.broker.cluster
     assert cluster is not None
     node = command.node
-    channel.waiting_position = OTHER_NODE
+    channel.waiting_position = WAITING_FOR_OTHER_NODE
     channel.remote_command = command
     if not node or node == cluster.node_id or not cluster.is_up(node):
-        client.broker.awaiting_remote.append(channel)
+        client.broker.channels_awaiting_remote.append(channel)
         return
     attach_channel(client, channel, node, None)
     _send_command(client.remote_sessions[node], channel, command)
@@ -480,21 +502,21 @@ def _send_command(session: RemoteSession, channel: Channel, command: RemoteComma
         frame.nowait = True  # type: ignore[attr-defined]
 
 
-def retry_waiting(broker: Broker) -> None:
+def retry_waiting_commands(broker: Broker) -> None:
     """Retry the commands that are waiting for another node, after a change in the cluster."""
-    channels = broker.awaiting_remote
-    broker.awaiting_remote = []
+    channels = broker.channels_awaiting_remote
+    broker.channels_awaiting_remote = []
     for channel in channels:
         _retry_command(channel)
 
 
-def retry_bounced(broker: Broker) -> None:
+def retry_bounced_commands(broker: Broker) -> None:
     """Retry the commands that other nodes sent back unexecuted.
 
     Call this on the controller once all nodes have applied its definition changes.
     """
-    channels = broker.awaiting_retry
-    broker.awaiting_retry = []
+    channels = broker.channels_awaiting_retry
+    broker.channels_awaiting_retry = []
     for channel in channels:
         _retry_command(channel)
 
@@ -528,20 +550,20 @@ def on_session_lost(client: Client, node: str) -> None:
         channel = client.channels.get(number)
         if channel is None:
             continue
-        for entry in channel.held():
+        for entry in channel.held_entries():
             if entry.file == ON_REMOTE_NODE and entry.line.queue.leader == node:
                 # Clear the remote delivery tag, because a new session would reuse it for another
                 # message.
                 entry.deliveries = 0
         for tag, consumer in remote.consumers.items():
             if consumer.queue.placement is not None and not consumer.queue.deleted:
-                channel.detached[tag] = consumer
+                channel.detached_consumers[tag] = consumer
             else:
-                client.cancels.notify(channel, tag)
+                client.cancel_notifier.notify(channel, tag)
         command = channel.remote_command
         if command is not None and command.is_in_flight and command.node == node:
             command.is_in_flight = False
-            client.broker.awaiting_remote.append(channel)
+            client.broker.channels_awaiting_remote.append(channel)
 
 
 def attach_channel(
@@ -567,7 +589,9 @@ def close_channel(channel: Channel) -> None:
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         if session.channels.pop(number, None) is not None:
-            session.closing[number] = session.closing.get(number, 0) + 1
+            session.pending_channel_closes[number] = (
+                session.pending_channel_closes.get(number, 0) + 1
+            )
             session.send_method(number, m.ChannelClose(200, "", 0, 0))
 
 
@@ -595,7 +619,7 @@ def redirect_if_remote(channel: Channel, tag: str) -> None:
 def has_consumer(channel: Channel, tag: str) -> bool:
     """Return whether the channel has a remote or detached consumer with this tag."""
     number = int(channel.number)
-    return tag in channel.detached or any(
+    return tag in channel.detached_consumers or any(
         number in session.channels and tag in session.channels[number].consumers
         for session in channel.client.remote_sessions.values()
     )
@@ -623,7 +647,9 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         number = int(channel.number)
         queue = entry.line.queue
         if supports_claims(queue) and channel.client.broker.cluster is not None:
-            channel.client.broker.cluster.settled(channel.client.id, number, entry, outcome)
+            channel.client.broker.cluster.on_delivery_settled(
+                channel.client.id, number, entry, outcome
+            )
         session = channel.client.remote_sessions.get(queue.leader)
         if session is not None and number in session.channels and entry.deliveries != 0:
             session.settle(number, entry.deliveries, outcome)
@@ -634,17 +660,17 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         for session in channel.client.remote_sessions.values():
             session.send_acks()
     if released > 0:
-        channel.release(released)
+        channel.release_prefetch(released)
     return local_entries
 
 
-def deliver_held_back(channel: Channel) -> None:
+def relay_held_deliveries(channel: Channel) -> None:
     """Relay the deliveries that were held back by the channel's prefetch limit."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(number)
-        while remote is not None and remote.held_back and not channel.is_full():
-            session.deliver(channel, remote, remote.held_back.popleft())
+        while remote is not None and remote.held_deliveries and not channel.is_full():
+            session.deliver(channel, remote, remote.held_deliveries.popleft())
 
 
 def publish(channel: Channel, queue: Queue, message: Message) -> i64:

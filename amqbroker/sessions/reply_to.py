@@ -42,7 +42,7 @@ class ReplyConsumer:
         self.channel = channel
         self.tag = tag
         self.key = key
-        self.prefix = prefix
+        self.deliver_frame_prefix = prefix
 
 
 def own_reply_address(channel: Channel) -> str:
@@ -98,7 +98,7 @@ def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
         write_deliver(
             client.output,
             channel.number,
-            consumer.prefix,
+            consumer.deliver_frame_prefix,
             channel.next_delivery_tag,
             False,
             message,

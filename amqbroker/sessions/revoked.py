@@ -29,7 +29,7 @@ def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, 
     """
     missing = dict.fromkeys(deliveries, True)
     revoked: list[QueueEntry] = []
-    for entry in channel.held():
+    for entry in channel.held_entries():
         key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
         if entry.file == ON_REMOTE_NODE and missing.pop(key, False):
             revoked.append(entry)
@@ -59,4 +59,4 @@ def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
                 if settlement.outcome in (ACK, REJECT):
                     transaction.verdict = DELIVERY_REVOKED
     channel.mark_revoked(revoked)
-    channel.release(clear_global_prefetch_flags(entries))
+    channel.release_prefetch(clear_global_prefetch_flags(entries))

@@ -1,6 +1,6 @@
 """Samples the node's counters, from which rates and charts are computed.
 
-Every SAMPLE_S seconds the I/O layer creates a `Sampling` and runs it in small steps, so that it
+Every SAMPLE_S seconds the I/O layer creates a `SamplingPass` and runs it in small steps, so that it
 does not delay clients.
 """
 
@@ -17,7 +17,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL, sample_ages, unacknowledged_of
 from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.client import Client
-from amqbroker.traffic import SAMPLE_S, SAMPLES_DEFAULT, SAMPLES_MAX, SAMPLES_MIN, Traffic
+from amqbroker.traffic import SAMPLE_INTERVAL_S, SAMPLES_DEFAULT, SAMPLES_MAX, SAMPLES_MIN, Traffic
 
 # The number of queues, clients or message holders sampled in one step.
 OBJECTS_PER_STEP: Final = 500
@@ -28,7 +28,7 @@ EXTENDED_SAMPLES_MAX: Final = 50_000
 # The number of samples kept for each virtual host and for the node: one hour's worth.
 SAMPLES_PER_HOUR: Final = 721
 # The number of sampling intervals in a minute.
-SAMPLES_PER_MINUTE: Final = 60 // SAMPLE_S
+SAMPLES_PER_MINUTE: Final = 60 // SAMPLE_INTERVAL_S
 # The number of per-minute samples kept for the node: one day's worth.
 MINUTE_SAMPLES_MAX: Final = 1441
 
@@ -41,13 +41,15 @@ def samples_per_object(object_count: int) -> int:
 
 
 @final
-class Sampling:
+class SamplingPass:
     """One sampling pass over all queues, clients and exchanges of a node."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         turn = broker.turn
-        turn.sample_number = max(turn.sample_number + 1, broker.wall_ms() // (SAMPLE_S * 1000))
+        turn.sample_number = max(
+            turn.sample_number + 1, broker.wall_ms() // (SAMPLE_INTERVAL_S * 1000)
+        )
         turn.sampled_at = broker.now
         self._sample_number = turn.sample_number
         self._queues = [queue for queue in broker.all_queues() if queue.role != REMOTE_LEADER]
@@ -118,7 +120,7 @@ class Sampling:
         byte_counters = client.byte_counters
         byte_counters.history.add(
             self._sample_number,
-            [int(byte_counters.received), int(byte_counters.sent)],
+            [int(byte_counters.bytes_received), int(byte_counters.bytes_sent)],
             self._samples_max,
         )
         totals = self._totals.get(client.vhost_name)
@@ -143,7 +145,7 @@ class Sampling:
             node_totals.unacked += totals.unacked
         values = node_totals.values()
         values.extend(self._broker.churn.counters())
-        values.extend(self._broker.turn.deaths)
+        values.extend(self._broker.turn.dead_letter_counts)
         self._broker.history.add(self._sample_number, values, SAMPLES_PER_HOUR)
         turn = self._broker.turn
         minute = self._sample_number // SAMPLES_PER_MINUTE

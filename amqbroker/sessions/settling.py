@@ -165,14 +165,14 @@ def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
     counted = clear_global_prefetch_flags(entries)
     was_stalled = bool(channel.stalled_queues)
     if not was_stalled:
-        channel.release(counted)
+        channel.release_prefetch(counted)
     for key in sorted(by_consumer):
         for entry in by_consumer[key]:
             entry.line.settle(entry)
             channel.release_delivery(entry)
         by_consumer[key][0].line.queue.serve()
     if was_stalled:
-        channel.release(counted)
+        channel.release_prefetch(counted)
 
 
 def take_deliveries(channel: Channel, delivery_tag: i64, multiple: bool) -> list[QueueEntry]:

@@ -48,7 +48,7 @@ class RequeueJob(Work):
                 channel.requeue(local_entries, True)
         if channel.transaction is not None or channel.unacked.count > 0:
             broker.closing_channels[id(channel)] = channel
-            broker.deferred.append(self)
+            broker.deferred_jobs.append(self)
         else:
             broker.closing_channels.pop(id(channel), None)
 
@@ -87,7 +87,7 @@ class ExclusiveQueueCleanup(Work):
         work_max = turn.connection_work_limit()
         while self.queues:
             if turn.work >= work_max:
-                self._broker.deferred.append(self)
+                self._broker.deferred_jobs.append(self)
                 return
             queue = self.queues.pop()
             if not queue.deleted:

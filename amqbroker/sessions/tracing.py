@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
-from amqbroker.core.definitions import short
+from amqbroker.core.definitions import encode_short_string
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 # The levels of table nesting that a trace copy adds, because it stores the original headers in
 # headers["properties"]["headers"].
-COPY_DEPTH: Final = 2
+TRACE_NESTING_DEPTH: Final = 2
 
 
 def trace_publish(channel: Channel, message: Message, queues: list[Queue]) -> None:
@@ -91,7 +91,7 @@ def _publish_copy(
     }
     header = encode_header(len(message.body), {"headers": cast("FieldTable", headers)})
     # Truncate the routing key to the maximum length of a short string.
-    address = short(TRACE_EXCHANGE) + short(key[:255])
+    address = encode_short_string(TRACE_EXCHANGE) + encode_short_string(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
     for queue in vhost.find_queues(trace, [key], headers, header).queues.values():
         queue.enqueue(copy)
@@ -105,7 +105,7 @@ def _is_nested_too_deep(header: bytes) -> bool:
     position = find(header, HEADERS)
     if position >= 0:
         try:
-            table_end(header, position, len(header), COPY_DEPTH)
+            table_end(header, position, len(header), TRACE_NESTING_DEPTH)
         except AmqpError:
             return True
     return False

@@ -54,10 +54,10 @@ class Transaction:
     __slots__ = (
         "capacity_checked",
         "commit_started",
+        "has_refused_publish",
         "is_atomic",
         "position",
         "publishes",
-        "refused",
         "settlements",
         "verdict",
     )
@@ -73,7 +73,7 @@ class Transaction:
         # The journal position at which the transaction's publishes are durable.
         self.position = 0
         # Whether a queue has rejected one of the transaction's messages.
-        self.refused = False
+        self.has_refused_publish = False
         # The result of the checks that precede the commit (commit_checks.py).
         self.verdict = UNDECIDED
         # Whether the commit checks covered the capacity of every target queue.

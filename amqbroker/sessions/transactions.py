@@ -27,7 +27,7 @@ from pamqp.base import Frame
 
 from amqbroker import log
 from amqbroker.core.work import TurnExhausted
-from amqbroker.errors import broken_journal, partial_commit_error, precondition_failed
+from amqbroker.errors import journal_failed_error, partial_commit_error, precondition_failed
 from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
@@ -70,10 +70,10 @@ def commit(channel: Channel, frame: Frame) -> None:
         # If the channel closes during the wait, the deliveries must be requeued rather than
         # settled.
         transaction.commit_started = False
-        if transaction.refused:
+        if transaction.has_refused_publish:
             raise partial_commit_error()
         if channel.client.broker.journal.broken:
-            raise broken_journal()
+            raise journal_failed_error()
         channel.committing = True
         channel.defer(Method(channel.number, frame))
         channel.wait(transaction.position)
@@ -125,7 +125,7 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
         if turn.work >= work_max:
             raise TurnExhausted
         _apply_publish(channel, transaction, transaction.publishes.pop())
-    if transaction.refused:
+    if transaction.has_refused_publish:
         return False
     must_wait = transaction.settlements and broker.cluster is not None
     if must_wait and not broker.is_durable(transaction.position):
@@ -160,14 +160,14 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     expect_expiry(publish.message, queues)
     if has_bcc(publish.message.header):
         for queue in queues:
-            queue.expect_bcc()
+            queue.enable_bcc_stripping()
     turn = channel.client.broker.turn
     turn.limits_checked = transaction.capacity_checked
     position = deliver(channel, publish.message, queues)
     turn.limits_checked = False
     transaction.position = max(transaction.position, position)
     if position == REFUSED:
-        transaction.refused = True
+        transaction.has_refused_publish = True
         transaction.publishes = []
 
 

@@ -75,7 +75,7 @@ class Backlog:
         "_outbox",
         "_read_length",
         "_segment_being_read",
-        "dropped",
+        "dropped_ranges",
         "generation",
         "is_partial_block",
         "is_reading",
@@ -104,7 +104,7 @@ class Backlog:
         self._next_segment_number: i64 = 1
         self._open_segment: Segment | None = None
         # Index ranges of evicted messages that were dropped. The caller must settle these ranges.
-        self.dropped: list[tuple[int, int]] = []
+        self.dropped_ranges: list[tuple[int, int]] = []
         # Whether the reader is reloading evicted messages, as opposed to reading new ones.
         self._is_rereading = False
         # Position in `segments` of the segment to read next.
@@ -125,7 +125,7 @@ class Backlog:
         for segment in segments:
             segment.recovered = True
             segment.settled_at_recovery = segment.settled.total
-            segment.readable = segment.size
+            segment.readable_bytes = segment.size
             segment.unread = segment.live()
             segment.unread_bytes = segment.body_bytes * segment.unread // segment.count
             self.unread += segment.unread
@@ -325,7 +325,7 @@ class Backlog:
         return [
             segment.name
             for segment in self.segments
-            if segment is self._open_segment or segment.readable < segment.size
+            if segment is self._open_segment or segment.readable_bytes < segment.size
         ]
 
     # Reading segments.
@@ -361,7 +361,11 @@ class Backlog:
 
     def _read_limit(self, segment: Segment) -> i64:
         """Return the file offset at which the current read or reread of `segment` must stop."""
-        return min(segment.offset, segment.readable) if self._is_rereading else segment.readable
+        return (
+            min(segment.offset, segment.readable_bytes)
+            if self._is_rereading
+            else segment.readable_bytes
+        )
 
     def wants_block(self, reader: SegmentReader) -> bool:
         """Return whether the reader's current block may contain an unread message.
@@ -380,7 +384,7 @@ class Backlog:
         self.is_partial_block = segment.recovered and segment.settled.overlaps(first, last)
         return not self.is_partial_block or not segment.settled.covers(first, last)
 
-    def wants(self, index: i64) -> bool:
+    def is_unread(self, index: i64) -> bool:
         """Return whether message `index` is unread. Used for blocks that are only partly unread."""
         segment = self._segment_being_read
         assert segment is not None
@@ -401,7 +405,7 @@ class Backlog:
         end = self._read_limit(segment)
         advanced = reader.offset > self._cursor_offset
         self._min_read_bytes = reader.needed_bytes
-        self._is_searching_for_block = reader.searching
+        self._is_searching_for_block = reader.is_searching_for_block
         self._cursor_offset = reader.offset
         if reader.last >= self.next_index:
             self.next_index = reader.last + 1
@@ -440,9 +444,9 @@ class Backlog:
             lost = self._finish_reread(segment, loaded, durable)
         else:
             segment.offset = self._cursor_offset
-            segment.read_to = self.next_index
-            segment.searching = self._is_searching_for_block
-        segment.durable_read += durable
+            segment.next_read_index = self.next_index
+            segment.is_searching_for_block = self._is_searching_for_block
+        segment.durable_read_count += durable
         segment.unread -= loaded + lost
         self.unread -= loaded + lost
         if segment.unread == 0:
@@ -529,7 +533,7 @@ class Backlog:
         """
         segment = self.segment_with_copy(index)
         if segment is not None:
-            segment.unacked_transient += count
+            segment.unacked_transient_count += count
             self._remove_if_unneeded(segment)
 
     # Settling and dropping messages.
@@ -552,7 +556,7 @@ class Backlog:
             self._advance_segment()
         return self.segments[self._cursor_position]
 
-    def drop_next(self) -> i64:
+    def drop_next_segment(self) -> i64:
         """Drop the unread messages of the first segment that has any. Return the number dropped."""
         segment = self.next_segment()
         dropped = segment.unread
@@ -561,9 +565,9 @@ class Backlog:
         self.unread -= dropped
         self.unread_bytes -= segment.unread_bytes
         was_live = segment.live() > 0
-        self.dropped.extend(segment.cancel_rereads())
-        if segment.durable_read > 0:
-            segment.drop_unread_after(segment.read_to - 1, segment.offset)
+        self.dropped_ranges.extend(segment.cancel_rereads())
+        if segment.durable_read_count > 0:
+            segment.drop_unread_after(segment.next_read_index - 1, segment.offset)
         else:
             segment.invalidate()
         if was_live:
@@ -578,7 +582,7 @@ class Backlog:
         self.cancel_read()
         self._open_segment = None
         while self.unread > 0:
-            self.drop_next()
+            self.drop_next_segment()
 
     def close(self) -> None:
         """Delete all segments, because the queue was deleted."""
@@ -597,7 +601,7 @@ class Backlog:
             return []
         return self.redelivered.items_from(self.next_index)
 
-    def has(self, index: i64) -> bool:
+    def has_unsettled(self, index: i64) -> bool:
         """Return whether `index` lies in a segment and is not known to be settled."""
         position = bisect_segments(self.segments, index)
         if position == len(self.segments) or self.segments[position].first > index:
@@ -606,7 +610,7 @@ class Backlog:
 
     def _remove_if_unneeded(self, segment: Segment) -> bool:
         """Remove the segment if none of its messages is needed. Return True if it was removed."""
-        if segment.unread > 0 or segment.live() > 0 or segment.unacked_transient > 0:
+        if segment.unread > 0 or segment.live() > 0 or segment.unacked_transient_count > 0:
             return False
         if segment is self._open_segment:
             self._open_segment = None
@@ -646,6 +650,6 @@ class Backlog:
                 self.next_index = segment.evicted.first()
                 self._cursor_offset = segment.offset_of(self.next_index)
             else:
-                self._is_searching_for_block = segment.searching
-                self.next_index = segment.read_to
+                self._is_searching_for_block = segment.is_searching_for_block
+                self.next_index = segment.next_read_index
                 self._cursor_offset = segment.offset

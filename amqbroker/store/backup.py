@@ -60,7 +60,7 @@ class Backup:
     def __init__(self, source: Path, destination: Path) -> None:
         self.destination = destination
         self.files = 0
-        self.linked = 0
+        self.linked_files = 0
         self.bytes = 0
         self._source = source
         self._partial_path = destination.with_name(destination.name + PARTIAL_SUFFIX)
@@ -128,7 +128,7 @@ class Backup:
             if planned.grows or not self._try_hard_link(source, target):
                 done = self._copy_chunk(source, target, planned.size)
             else:
-                self.linked += 1
+                self.linked_files += 1
                 done = True
         except OSError as error:
             raise _disk_error("write", target, error) from error

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from amqbroker.store.segment_outbox import SegmentWrite
 
 # A batch up to this size may be written on the event loop, and may overwrite preallocated zeros.
-SMALL_BYTES: Final = 4096
+SMALL_BATCH_BYTES: Final = 4096
 
 
 @final
@@ -45,7 +45,7 @@ class Batch:
         self.is_last = False
         self.starts_file = starts_file
         self.snapshot = snapshot
-        self.deletable = deletable
+        self.deletable_files = deletable
         self.segments: list[SegmentWrite] = []
         self.unlinks: list[str] = []
         self.truncations: list[tuple[str, int]] = []
@@ -54,7 +54,11 @@ class Batch:
     def only_appends(self) -> bool:
         """Return whether the batch appends to the current journal file and does nothing else."""
         has_other_work = (
-            self.segments or self.deletable or self.unlinks or self.truncations or self.quarantined
+            self.segments
+            or self.deletable_files
+            or self.unlinks
+            or self.truncations
+            or self.quarantined
         )
         return not (self.starts_file or self.snapshot is not None or has_other_work)
 

@@ -49,8 +49,8 @@ class BlockReader:
 
     After `next()` returns True, the block's records lie between `start` and `end`. Damaged regions
     are skipped and listed in `damage` as (offset, description). If no intact block follows a
-    damaged region, its offset is stored in `tail`, which is otherwise -1. In the last journal file,
-    such a tail is usually a torn write.
+    damaged region, its offset is stored in `tail_offset`, which is otherwise -1. In the last
+    journal file, such a tail is usually a torn write.
     """
 
     def __init__(self, data: bytes, file_crc: int) -> None:
@@ -58,7 +58,7 @@ class BlockReader:
         self.end: i64 = 0
         self.sequence: i64 = 0
         self.damage: list[tuple[int, str]] = []
-        self.tail: i64 = -1
+        self.tail_offset: i64 = -1
         self.tail_description = ""
         self._data = data
         self._file_crc = file_crc
@@ -86,7 +86,7 @@ class BlockReader:
                     return True
             following = self._find_header(search_from)
             if following < 0:
-                self.tail = offset
+                self.tail_offset = offset
                 self.tail_description = description
                 self._offset = size
             else:
@@ -96,7 +96,7 @@ class BlockReader:
 
     def tail_is_padding(self) -> bool:
         """Return whether the bytes after the last intact block are all zeros (unused padding)."""
-        return self._data.count(0, self.tail) == len(self._data) - self.tail
+        return self._data.count(0, self.tail_offset) == len(self._data) - self.tail_offset
 
     def _header_is_valid(self, offset: i64) -> bool:
         data = self._data

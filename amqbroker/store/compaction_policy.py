@@ -37,7 +37,7 @@ class CompactionPolicy:
         """Return the maximum in-memory size of the live messages in a file considered sparse."""
         return file_bytes_max // self.sparse_divisor
 
-    def select_excess(
+    def select_excess_file(
         self, files: list[JournalFile], file_bytes_max: i64, resident_bytes: i64
     ) -> i64:
         """Return the oldest file's number if it has live entries and there are too many files.
@@ -48,20 +48,24 @@ class CompactionPolicy:
         """
         oldest = files[0]
         files_max = FILES_MAX + 2 * resident_bytes // file_bytes_max
-        if len(files) <= files_max or oldest.live == 0 or oldest.number == self._last_excess_file:
+        if (
+            len(files) <= files_max
+            or oldest.live_count == 0
+            or oldest.number == self._last_excess_file
+        ):
             return 0
         self._last_excess_file = oldest.number
         return self._last_excess_file
 
-    def select_sparse(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
+    def select_sparse_file(self, files: list[JournalFile], file_bytes_max: i64) -> i64:
         """Return the oldest file's number if the file is closed and has few live entries.
 
         Otherwise return 0. The entries are only counted; the caller must check their size.
         """
         oldest = files[0]
-        if len(files) < 2 or oldest.live == 0 or oldest.number == self._last_sparse_file:
+        if len(files) < 2 or oldest.live_count == 0 or oldest.number == self._last_sparse_file:
             return 0
-        if oldest.live * MESSAGE_OVERHEAD_BYTES > self.sparse_bytes(file_bytes_max):
+        if oldest.live_count * MESSAGE_OVERHEAD_BYTES > self.sparse_bytes(file_bytes_max):
             return 0
         self._last_sparse_file = oldest.number
         return self._last_sparse_file

@@ -56,7 +56,9 @@ class DeliveryCounts:
     def for_snapshot(self, backlog: Backlog) -> list[tuple[int, int]]:
         """Return the (index, count) pairs for a snapshot, omitting messages not in `backlog`."""
         self.in_segments = {
-            index: count for index, count in self.in_segments.items() if backlog.has(index)
+            index: count
+            for index, count in self.in_segments.items()
+            if backlog.has_unsettled(index)
         }
         return list(self.in_segments.items())
 

@@ -185,7 +185,9 @@ class JournalFiles:
         try:
             self._write_or_undo(batch)
         except DiskFullError:
-            deletes = batch.position == RELIEF_POSITION and bool(batch.deletable or batch.unlinks)
+            deletes = batch.position == RELIEF_POSITION and bool(
+                batch.deletable_files or batch.unlinks
+            )
             if not (deletes and self._reserves and self._reserves[-1].release()):
                 raise
             self._write_or_undo(batch)
@@ -212,13 +214,13 @@ class JournalFiles:
             self._start_file(batch.file_number)
         assert batch.file_number == self._file_number, (batch.file_number, self._file_number)
         self._file_size += self._current_file().write(batch)
-        if batch.sync or batch.deletable:
+        if batch.sync or batch.deletable_files:
             self._synced_size = self._file_size
         if batch.starts_file:
             self._sync_directory()
         if batch.snapshot is not None:
             self._write_snapshot(batch.snapshot)
-        if batch.deletable:
+        if batch.deletable_files:
             try:
                 self._delete_journal_files(batch)
             except DiskFullError as error:
@@ -256,8 +258,11 @@ class JournalFiles:
     def _delete_journal_files(self, batch: Batch) -> None:
         """Update the mark file, then delete obsolete journal files or rename them if damaged."""
         disk = self._disk
-        count = len(batch.deletable)
-        assert batch.deletable == self._file_numbers[:count], (batch.deletable, self._file_numbers)
+        count = len(batch.deletable_files)
+        assert batch.deletable_files == self._file_numbers[:count], (
+            batch.deletable_files,
+            self._file_numbers,
+        )
         del self._file_numbers[:count]
         try:
             self._replace_mark(batch)
@@ -267,7 +272,7 @@ class JournalFiles:
             if MARK_NAME in disk.list_names():
                 disk.delete(MARK_NAME)
                 self._sync_directory()
-        for number in batch.deletable:
+        for number in batch.deletable_files:
             if self._has_unsynced_delete:
                 self._sync_directory()
             name = journal_name(number)

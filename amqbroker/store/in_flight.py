@@ -23,7 +23,7 @@ class JournalFile:
 
     def __init__(self, number: i64) -> None:
         self.number: i64 = number
-        self.live: i64 = 0
+        self.live_count: i64 = 0
 
 
 @final
@@ -58,13 +58,13 @@ class InFlightBatch:
         self.is_last = False
         self.is_atomic = False
         self.batch: Batch | None = None
-        self.appended: list[Entry] = []
-        self.numbers: PendingNumbers | None = None
+        self.appended_entries: list[Entry] = []
+        self.publish_numbers: PendingNumbers | None = None
         self.definitions: list[tuple[bytes, bytes | None]] = []
-        self.rewritten: list[RewrittenEntry] = []
-        self.replaced: list[Entry] = []
+        self.rewritten_entries: list[RewrittenEntry] = []
+        self.replaced_entries: list[Entry] = []
         self.segment_records: list[SegmentRecord] = []
-        self.counts: list[tuple[QueueLog, list[tuple[int, int]]]] = []
+        self.delivery_counts: list[tuple[QueueLog, list[tuple[int, int]]]] = []
         self.ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         # Journal files that the batch deletes.
         self.deleted_files: list[JournalFile] = []

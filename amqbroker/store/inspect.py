@@ -103,7 +103,7 @@ class SegmentReport:
         self.valid_bytes = 0
         self.live = 0
         # Number of live messages that can actually be read.
-        self.readable = 0
+        self.readable_count = 0
         self.settled: list[tuple[int, int]] = []
 
 
@@ -274,8 +274,8 @@ class _Inspection:
             counter = _RecordCounter()
             reader = BlockReader(data, header.crc)
             self._check_blocks(file, data, reader, counter, findings)
-            if reader.tail >= 0:
-                findings.append(Problem(name, reader.tail, reader.tail_description))
+            if reader.tail_offset >= 0:
+                findings.append(Problem(name, reader.tail_offset, reader.tail_description))
             elif not counter.has_end:
                 findings.append(Problem(name, len(data), "the end is missing"))
         if is_current:
@@ -324,8 +324,8 @@ class _Inspection:
             counter = _RecordCounter()
             reader = BlockReader(data, crc)
             self._check_blocks(file, data, reader, counter, problems)
-            if reader.tail >= 0:
-                self._check_tail(name, reader.tail, reader.tail_description, data, is_last)
+            if reader.tail_offset >= 0:
+                self._check_tail(name, reader.tail_offset, reader.tail_description, data, is_last)
         if not self.report.refusal:
             try:
                 self._recovery.add_file(number, data, is_last)
@@ -472,8 +472,10 @@ class _Inspection:
                 self._add_problem(name, offset, description)
             else:
                 self._add_note(name, offset, f"{description}, beyond the valid part")
-        if report.readable != report.live and not damaged and len(data) >= segment.size:
-            description = f"expected {report.live} messages, but {report.readable} can be read"
+        if report.readable_count != report.live and not damaged and len(data) >= segment.size:
+            description = (
+                f"expected {report.live} messages, but {report.readable_count} can be read"
+            )
             self._add_problem(name, FILE_HEADER_BYTES, description)
 
     def _check_unreferenced_segment(self, name: str, journal_is_damaged: bool) -> None:
@@ -522,7 +524,7 @@ class _Inspection:
                         )
                     index = reader.index
                     if segment is None or _is_live(segment, reader):
-                        report.readable += 1
+                        report.readable_count += 1
             except (AssertionError, IndexError, ValueError):
                 findings.append((end, "in the preceding block: a record cannot be read"))
             else:

@@ -166,7 +166,7 @@ class Journal:
             self.next_queue_id = queue_id + 1
         return log
 
-    def drop_unclaimed(self) -> int:
+    def drop_unopened_queues(self) -> int:
         """Discard the recovered messages of queues that were not opened. Return the message count.
 
         Call this at startup, after opening all queues.
@@ -174,7 +174,7 @@ class Journal:
         dropped = 0
         for state in self.queue_states.values():
             for number, count in state.live.items():
-                self.files_by_number[number].live -= count
+                self.files_by_number[number].live_count -= count
                 dropped += count
             for segment in state.segments:
                 dropped += segment.live()
@@ -209,7 +209,7 @@ class Journal:
         """Delete a definition, and return the position to wait for."""
         return self._define(key, None, durable)
 
-    def note_changed(self, key: bytes) -> None:
+    def record_definition_change(self, key: bytes) -> None:
         """Record that definition `key` changed, so that requests using it wait for the commit."""
         self.change_positions.pop(key, None)
         self.change_positions[key] = int(self.position)
@@ -239,12 +239,12 @@ class Journal:
         """Make the next batch atomic: after a crash, either all or none of it is recovered."""
         self._is_atomic = True
 
-    def replaced_in(self, queue_id: i64) -> list[tuple[int, int]]:
+    def replaced_ranges(self, queue_id: i64) -> list[tuple[int, int]]:
         """Return the index ranges of a queue's superseded messages that are stored in segments.
 
         Only messages whose settlement is not yet durable are included.
         """
-        replaced = [] if self._in_flight_batch is None else self._in_flight_batch.replaced
+        replaced = [] if self._in_flight_batch is None else self._in_flight_batch.replaced_entries
         entries = replacing.in_segments(replaced + self.replaced)
         return replacing.ranges_of(entries).get(queue_id, [])
 
@@ -300,7 +300,7 @@ class Journal:
         """Return the number of the oldest file if the journal has too many files, otherwise 0."""
         if self._rewrites or self.is_disk_full():
             return 0
-        return self.compaction_policy.select_excess(
+        return self.compaction_policy.select_excess_file(
             self._files, self.file_bytes_max, resident_bytes
         )
 
@@ -308,7 +308,7 @@ class Journal:
         """Return the number of the oldest file if it has few live entries, otherwise 0."""
         if self._rewrites or self.is_disk_full():
             return 0
-        return self.compaction_policy.select_sparse(self._files, self.file_bytes_max)
+        return self.compaction_policy.select_sparse_file(self._files, self.file_bytes_max)
 
     def rewrite(self, entries: list[Entry]) -> None:
         """Schedule entries for copying to the current file, so their old file can be deleted."""
@@ -401,7 +401,7 @@ class Journal:
         deletable = [] if keeps_files else self._take_deletable_files(in_flight)
         snapshot: bytes | None = None
         if deletable and deletable[-1] >= self._first_uncovered_file:
-            snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced)
+            snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced_entries)
             self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
         if in_flight.is_relief:
@@ -438,13 +438,13 @@ class Journal:
         if in_flight.is_relief:
             return
         self._mode = WRITE_ALL
-        self.segments.refused = {}
+        self.segments.failed_writes = {}
         self.synced_position = position
         self.pending_bytes -= in_flight.pending_bytes
         assert in_flight.batch is not None, position
         for write in in_flight.batch.segments:
             write.mark_readable()
-        replacing.release_replaced(in_flight.replaced, self.logs)
+        replacing.release_replaced(in_flight.replaced_entries, self.logs)
         self._skip_idle_positions()
 
     def await_turn(self) -> None:
@@ -533,7 +533,7 @@ class Journal:
         if self.replicates_definitions:
             self.definitions_to_replicate.append((key, value, not durable))
         if self.replicates_definitions or (durable and not self.delays_definitions):
-            self.note_changed(key)
+            self.record_definition_change(key)
         if self.broken or not durable:
             return self.position
         if value is None:
@@ -556,7 +556,7 @@ class Journal:
             state = QueueState(recovered, queue_id)
             self.queue_states[queue_id] = state
             for number, count in state.live.items():
-                self.files_by_number[number].live += count
+                self.files_by_number[number].live_count += count
 
     def _add_file(self, number: i64) -> JournalFile:
         file = JournalFile(number)
@@ -579,7 +579,7 @@ class Journal:
             self._ranges_to_retry = self._deferred_ranges + self._ranges_to_retry
             self._deferred_ranges = []
             replacing.encode(self._writer, self.replaced, self.logs)
-            in_flight.replaced = self.replaced
+            in_flight.replaced_entries = self.replaced
             self.replaced = []
             self._encode_settled(in_flight, {})
             self._encode_segments(in_flight)
@@ -608,7 +608,7 @@ class Journal:
                 self._writer.segment(record)
                 in_flight.segment_records.append(record)
         outbox.records = kept
-        in_flight.numbers = self.numbers.encode_resets(self._writer)
+        in_flight.publish_numbers = self.numbers.encode_resets(self._writer)
         self._encode_settled(in_flight, limits)
         return True
 
@@ -634,13 +634,13 @@ class Journal:
             entry.state = WRITTEN
             entry.file = number
             if entry.message is message:
-                writer.same(entry)
+                writer.same_message(entry)
             else:
                 message = entry.message
                 writer.message(entry)
-        in_flight.appended = self.appended
+        in_flight.appended_entries = self.appended
         self.appended = []
-        in_flight.numbers = self.numbers.encode_all(writer)
+        in_flight.publish_numbers = self.numbers.encode_all(writer)
 
     def _encode_settled(self, in_flight: InFlightBatch, limits: dict[int, int]) -> None:
         """Encode delivery counts and settled ranges.
@@ -651,7 +651,7 @@ class Journal:
         for log in self.logs_with_new_counts:
             counts = log.counts.take()
             writer.ranges(DELIVERIES, log.queue_id, counts)
-            in_flight.counts.append((log, counts))
+            in_flight.delivery_counts.append((log, counts))
         self.logs_with_new_counts = []
         queue_ranges = self._ranges_to_retry
         self._ranges_to_retry = []
@@ -678,7 +678,7 @@ class Journal:
     def _count_appended_as_live(self) -> None:
         still_dirty: list[QueueLog] = []
         for log in self.dirty_logs:
-            self._file.live += log.take_appended(self._file.number)
+            self._file.live_count += log.take_appended(self._file.number)
             log.is_dirty = log.has_ranges()
             if log.is_dirty:
                 still_dirty.append(log)
@@ -689,11 +689,11 @@ class Journal:
         number = self._file.number
         self._pending_definitions = in_flight.definitions + self._pending_definitions
         self._ranges_to_retry = in_flight.ranges + self._ranges_to_retry
-        for log, counts in in_flight.counts:
+        for log, counts in in_flight.delivery_counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):
                 self.logs_with_new_counts.append(log)
         waiting: list[Entry] = []
-        for entry in in_flight.appended:
+        for entry in in_flight.appended_entries:
             entry_log = self.logs.get(entry.queue_id)
             if entry.state == WRITTEN and entry.file != IN_SEGMENT and entry_log is not None:
                 entry.state = PENDING
@@ -701,15 +701,15 @@ class Journal:
                 waiting.append(entry)
         self.appended = waiting + self.appended
         self._rewrites = rewriting.put_back(in_flight, self.logs, number) + self._rewrites
-        self.replaced = in_flight.replaced + self.replaced
+        self.replaced = in_flight.replaced_entries + self.replaced
         self._is_atomic = self._is_atomic or in_flight.is_atomic
-        if in_flight.numbers is not None:
-            self.numbers.put_back(in_flight.numbers)
+        if in_flight.publish_numbers is not None:
+            self.numbers.put_back(in_flight.publish_numbers)
         self.segments.records = in_flight.segment_records + self.segments.records
 
     def _take_deletable_files(self, in_flight: InFlightBatch) -> list[int]:
         deletable: list[int] = []
-        while self._files[0] is not self._file and self._files[0].live == 0:
+        while self._files[0] is not self._file and self._files[0].live_count == 0:
             file = self._files.pop(0)
             del self.files_by_number[file.number]
             in_flight.deleted_files.append(file)

@@ -15,7 +15,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.store.batch import SMALL_BYTES, Batch
+from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.disk import DiskFile
 
 # Number of consecutive small batches after which zero padding is appended to the journal file.
@@ -52,7 +52,7 @@ class JournalAppender:
             else:
                 self._padding_bytes = self._file.write_with_padding(batch.chunks, PADDING_BYTES)
             self._sequence = batch.sequence
-        if batch.sync or batch.deletable:
+        if batch.sync or batch.deletable_files:
             self._file.sync()
         return size
 
@@ -72,4 +72,4 @@ class JournalAppender:
     def _is_small(self, batch: Batch, size: i64) -> bool:
         """Return whether the batch is one small synced block, and not the shutdown batch."""
         is_one_block = batch.sequence == self._sequence + 1
-        return size <= SMALL_BYTES and is_one_block and batch.sync and not batch.is_last
+        return size <= SMALL_BATCH_BYTES and is_one_block and batch.sync and not batch.is_last

@@ -34,14 +34,14 @@ class Mark:
     def __init__(self, number: i64, sequence: i64, oldest: i64) -> None:
         self.number: i64 = number
         self.sequence: i64 = sequence
-        self.oldest: i64 = oldest
+        self.oldest_file: i64 = oldest
 
     def encode(self) -> bytes:
         writer = BytesWriter()
         write_i64_be(writer, self.sequence)
         sequence = writer.getvalue()
         last = file_header(MARK_MAGIC, self.number, sequence)
-        return last + file_header(MARK_MAGIC, self.oldest, sequence)
+        return last + file_header(MARK_MAGIC, self.oldest_file, sequence)
 
 
 def read_mark(data: bytes) -> Mark | None:

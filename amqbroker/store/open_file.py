@@ -23,7 +23,7 @@ NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 # noticeable with many small batches.
 LINK_CHECK_INTERVAL_S: Final = 1.0
 # Errors from file systems that lack F_FULLFSYNC, such as network shares.
-NOT_SUPPORTED: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+NOT_SUPPORTED_ERRNOS: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
 
 def sync_all(descriptor: int) -> None:
@@ -33,7 +33,7 @@ def sync_all(descriptor: int) -> None:
         try:
             fcntl.fcntl(descriptor, full_sync)
         except OSError as error:
-            if error.errno not in NOT_SUPPORTED:
+            if error.errno not in NOT_SUPPORTED_ERRNOS:
                 raise
         else:
             return

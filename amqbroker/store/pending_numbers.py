@@ -23,18 +23,22 @@ class PendingNumbers:
     """Changes to publish sequence numbers that are not yet written to the journal."""
 
     def __init__(self) -> None:
-        self.latest: Numbers = {}
+        self.latest_numbers: Numbers = {}
         # Zeros to write for the numbers that were lowered. A zero can be written before any
         # message.
         self._resets: Numbers = {}
 
     def advance(self, queue_id: int, source: int, number: int) -> None:
         """Record the publish number of a message from `source` that was appended to the journal."""
-        self.latest.setdefault(queue_id, {})[source] = number
+        self.latest_numbers.setdefault(queue_id, {})[source] = number
 
     def replace(self, queue_id: int, old: dict[int, int], new: dict[int, int]) -> None:
         """Replace a queue's publish numbers `old` with `new`. Sources missing from `new` get 0."""
-        self.latest[queue_id] = {**self.latest.get(queue_id, {}), **dict.fromkeys(old, 0), **new}
+        self.latest_numbers[queue_id] = {
+            **self.latest_numbers.get(queue_id, {}),
+            **dict.fromkeys(old, 0),
+            **new,
+        }
         for source, number in old.items():
             if new.get(source, 0) < number:
                 self._resets.setdefault(queue_id, {})[source] = 0
@@ -45,9 +49,9 @@ class PendingNumbers:
         Call this after encoding the batch's messages.
         """
         changes = PendingNumbers()
-        changes.latest, self.latest = self.latest, {}
+        changes.latest_numbers, self.latest_numbers = self.latest_numbers, {}
         changes._resets, self._resets = self._resets, {}
-        _encode(writer, changes.latest)
+        _encode(writer, changes.latest_numbers)
         return changes
 
     def encode_resets(self, writer: BlockWriter) -> PendingNumbers:
@@ -59,7 +63,7 @@ class PendingNumbers:
 
     def put_back(self, changes: PendingNumbers) -> None:
         """Restore the changes of a batch that the disk refused. Newer changes take precedence."""
-        _merge(self.latest, changes.latest)
+        _merge(self.latest_numbers, changes.latest_numbers)
         _merge(self._resets, changes._resets)
 
 

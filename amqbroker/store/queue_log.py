@@ -185,7 +185,7 @@ class QueueLog:
         journal = self.journal
         self._flush_settled_count()
         for number, count in self.live.items():
-            journal.files_by_number[number].live -= count
+            journal.files_by_number[number].live_count -= count
         self.live = {}
         self._settled_ranges = []
         self._open_range_first = UNSET
@@ -228,11 +228,11 @@ class QueueLog:
             self.live[number] = live
         else:
             del self.live[number]
-        self.journal.files_by_number[number].live -= count
+        self.journal.files_by_number[number].live_count -= count
 
     def apply_pending_settlements(self) -> None:
         """Mark messages as settled in the backlog now, without waiting for the next batch."""
-        ranges = self.journal.replaced_in(self.queue_id)
+        ranges = self.journal.replaced_ranges(self.queue_id)
         if self._open_range_last != UNSET:
             ranges = [
                 *self._settled_ranges,
@@ -260,7 +260,7 @@ class QueueLog:
         """Transfer one entry from the live count of journal file `old` to that of file `number`."""
         self.subtract_live(old, 1)
         self.live[number] = self.live.get(number, 0) + 1
-        self.journal.files_by_number[number].live += 1
+        self.journal.files_by_number[number].live_count += 1
 
     def has_ranges(self) -> bool:
         """Return whether settled ranges are waiting for a batch."""

@@ -246,7 +246,7 @@ class BlockWriter:
             self._parts.append(body)
             self._part_bytes += len(body)
 
-    def same(self, entry: Entry) -> None:
+    def same_message(self, entry: Entry) -> None:
         """Add a SAME record, which puts the preceding message into another queue."""
         writer = self._records
         writer.append(SAME)

@@ -96,8 +96,9 @@ class Recovered:
     For the journal as a whole:
     - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
     - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
-    - `superseded` lists the definitions that were replaced or deleted after the snapshot.
-    - The mark requires files `marked_oldest` (0 if unknown) and `marked_number`, and block
+    - `superseded_definitions` lists the definitions that were replaced or deleted after the
+    snapshot.
+    - The mark requires files `marked_oldest_file` (0 if unknown) and `marked_number`, and block
       `marked_sequence`, to exist.
     """
 
@@ -117,10 +118,10 @@ class Recovered:
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_queue_id = 1
-        self.superseded: list[tuple[bytes, bytes]] = []
+        self.superseded_definitions: list[tuple[bytes, bytes]] = []
         self.marked_number = 0
         self.marked_sequence = 0
-        self.marked_oldest = 0
+        self.marked_oldest_file = 0
         self.clean = False
         self.problems: list[Problem] = []
         self.torn_tail: Problem | None = None
@@ -229,8 +230,8 @@ class Recovery(RecordVisitor):
                 raise _damaged_snapshot(error.offset, error.description) from error
         if reader.damage:
             raise _damaged_snapshot(*reader.damage[0])
-        if reader.tail >= 0:
-            raise _damaged_snapshot(reader.tail, reader.tail_description)
+        if reader.tail_offset >= 0:
+            raise _damaged_snapshot(reader.tail_offset, reader.tail_description)
         if not self._snapshot_is_complete:
             raise _damaged_snapshot(len(data), "the end is missing")
         self._result.snapshot_sequence = header.number
@@ -249,7 +250,7 @@ class Recovery(RecordVisitor):
             return
         self._result.marked_number = mark.number
         self._result.marked_sequence = mark.sequence
-        self._result.marked_oldest = mark.oldest
+        self._result.marked_oldest_file = mark.oldest_file
 
     def add_file(self, number: int, data: bytes, is_last: bool) -> None:
         """Replay a journal file. Raise DiskError if it cannot be used safely."""
@@ -288,8 +289,8 @@ class Recovery(RecordVisitor):
                 reported += 1
             self._add_block(name, data, reader, file)
         self._decode_live_messages(data)
-        if reader.tail >= 0:
-            self._report_tail(name, reader.tail, reader.tail_description, len(data), is_last)
+        if reader.tail_offset >= 0:
+            self._report_tail(name, reader.tail_offset, reader.tail_description, len(data), is_last)
             self._result.tail_is_padding = reader.tail_is_padding()
 
     def finish(self) -> Recovered:
@@ -343,8 +344,10 @@ class Recovery(RecordVisitor):
                 f"blocks up to {result.marked_sequence} were synced, but the journal files end with"
                 f" block {result.sequence}"
             )
-        elif 0 < result.marked_oldest < (result.files[0].number if last else 0):
-            description = f"{journal_name(result.marked_oldest)} was the oldest file and is missing"
+        elif 0 < result.marked_oldest_file < (result.files[0].number if last else 0):
+            description = (
+                f"{journal_name(result.marked_oldest_file)} was the oldest file and is missing"
+            )
         torn = result.torn_tail
         if torn is not None:
             torn.description = (
@@ -457,7 +460,7 @@ class Recovery(RecordVisitor):
     def _record_superseded(self, key: bytes, value: bytes) -> None:
         before = self._result.definitions.get(key, value)
         if before != value:
-            self._result.superseded.append((key, before))
+            self._result.superseded_definitions.append((key, before))
 
     def on_stopped(self) -> None:
         """Record a clean shutdown. Any later block or file resets the flag."""

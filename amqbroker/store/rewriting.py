@@ -47,7 +47,7 @@ def encode_replaced(
 
 
 def _write(writer: BlockWriter, entry: Entry, number: i64, in_flight: InFlightBatch) -> i64:
-    in_flight.rewritten.append(RewrittenEntry(entry, entry.file))
+    in_flight.rewritten_entries.append(RewrittenEntry(entry, entry.file))
     entry.file = number
     writer.message(entry)
     return entry.message.cost
@@ -55,7 +55,7 @@ def _write(writer: BlockWriter, entry: Entry, number: i64, in_flight: InFlightBa
 
 def update_live_counts(in_flight: InFlightBatch, logs: dict[int, QueueLog]) -> None:
     """Move the live counts of the batch's rewritten entries to their new file."""
-    for each in in_flight.rewritten:
+    for each in in_flight.rewritten_entries:
         log = logs.get(each.entry.queue_id)
         if log is not None:
             log.move(each.file, each.entry.file)
@@ -64,7 +64,7 @@ def update_live_counts(in_flight: InFlightBatch, logs: dict[int, QueueLog]) -> N
 def put_back(in_flight: InFlightBatch, logs: dict[int, QueueLog], number: i64) -> list[Entry]:
     """Undo the rewrites of a failed batch, and return the entries that still need rewriting."""
     remaining: list[Entry] = []
-    for each in in_flight.rewritten:
+    for each in in_flight.rewritten_entries:
         entry = each.entry
         log = logs.get(entry.queue_id)
         if log is not None and entry.state in (WRITTEN, REPLACED):

@@ -26,19 +26,19 @@ class Segment:
     Contents:
     - `count` is the number of durable messages, including the `settled` ones. Their bodies total
       `body_bytes`.
-    - `size` is the valid length of the file, of which `readable` bytes have been written. No
+    - `size` is the valid length of the file, of which `readable_bytes` bytes have been written. No
       durable message lies beyond `durable_size`.
     - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
       latest, or 0 if some message never expires.
 
     Read progress:
     - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
-    - `durable_read` durable messages were read, and are now in memory or settled.
+    - `durable_read_count` durable messages were read, and are now in memory or settled.
     - `settled_at_recovery` messages were already settled at recovery.
-    - The part that was never read starts at index `read_to` and byte `offset`.
+    - The part that was never read starts at index `next_read_index` and byte `offset`.
     - Below that index, only the messages in `evicted` are unread. `evicted_transient` is the subset
       that is not durable.
-    - `unacked_transient` transient messages are unacknowledged and exist only in this file.
+    - `unacked_transient_count` transient messages are unacknowledged and exist only in this file.
     """
 
     __slots__ = (
@@ -47,7 +47,7 @@ class Segment:
         "body_bytes",
         "count",
         "crc",
-        "durable_read",
+        "durable_read_count",
         "durable_size",
         "evicted",
         "evicted_transient",
@@ -55,21 +55,21 @@ class Segment:
         "expires_until",
         "first",
         "is_damaged",
+        "is_searching_for_block",
         "last",
         "messages",
         "name",
+        "next_read_index",
         "number",
         "offset",
         "queue_id",
-        "read_to",
-        "readable",
+        "readable_bytes",
         "recovered",
-        "searching",
         "seed",
         "settled",
         "settled_at_recovery",
         "size",
-        "unacked_transient",
+        "unacked_transient_count",
         "unread",
         "unread_bytes",
     )
@@ -88,19 +88,19 @@ class Segment:
         self.settled_at_recovery: i64 = 0
         self.size: i64 = 0
         self.durable_size: i64 = 0
-        self.readable: i64 = 0
+        self.readable_bytes: i64 = 0
         self.unread: i64 = 0
         self.unread_bytes: i64 = 0
         self.body_bytes: i64 = 0
         self.expires_from: i64 = 0
         self.expires_until: i64 = 0
-        self.durable_read: i64 = 0
-        self.read_to: i64 = first
+        self.durable_read_count: i64 = 0
+        self.next_read_index: i64 = first
         self.offset: i64 = FILE_HEADER_BYTES
-        self.searching = False
+        self.is_searching_for_block = False
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
-        self.unacked_transient: i64 = 0
+        self.unacked_transient_count: i64 = 0
         # The message index at which each earlier read started, used to seek when rereading.
         self._seek_indexes: list[int] = []
         self._seek_offsets: list[int] = []
@@ -164,7 +164,7 @@ class Segment:
         for first, last in holes:
             self.settled.add(first, last)
         self.count += self.settled.total
-        self.durable_read += self.settled.total
+        self.durable_read_count += self.settled.total
         self.body_bytes = self.body_bytes * self.count // messages
 
     def knows_holes(self) -> bool:
@@ -182,7 +182,7 @@ class Segment:
         unknown = self.last - self.first + 1 - self.count
         self.body_bytes += self.body_bytes * unknown // max(self.count, 1)
         self.count += unknown
-        self.durable_read += unknown
+        self.durable_read_count += unknown
         return holes
 
     def _find_holes(self, data: bytes) -> list[tuple[int, int]]:
@@ -202,10 +202,10 @@ class Segment:
 
     def mark_new_as_read(self, writer: SegmentWriter) -> None:
         """Mark a new segment as fully read, because its messages are unacknowledged."""
-        self._seek_indexes = writer.block_firsts
+        self._seek_indexes = writer.block_first_indexes
         self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
-        self.durable_read += writer.durable_count
-        self.read_to = self.last + 1
+        self.durable_read_count += writer.durable_count
+        self.next_read_index = self.last + 1
         self.offset = self.size
         self.unread = 0
         self.unread_bytes = 0
@@ -214,13 +214,13 @@ class Segment:
         """Reset the read progress to the state that recovery would produce."""
         self.recovered = True
         self.settled_at_recovery = self.settled.total
-        self.durable_read = 0
-        self.read_to = self.first
+        self.durable_read_count = 0
+        self.next_read_index = self.first
         self.offset = FILE_HEADER_BYTES
-        self.searching = False
+        self.is_searching_for_block = False
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
-        self.unacked_transient = 0
+        self.unacked_transient_count = 0
         self._seek_indexes = []
         self._seek_offsets = []
         self.unread = self.live()
@@ -229,8 +229,8 @@ class Segment:
     def mark_all_read(self) -> None:
         """Mark every message as read, without loading any."""
         self.reset_reads()
-        self.durable_read = self.unread
-        self.read_to = self.last + 1
+        self.durable_read_count = self.unread
+        self.next_read_index = self.last + 1
         self.offset = self.size
         self._seek_indexes = [int(self.first)]
         self._seek_offsets = [FILE_HEADER_BYTES]
@@ -254,13 +254,13 @@ class Segment:
         ):
             self.evicted.add(first, last)
         self.unread = self.evicted.total
-        self.durable_read -= self.unread
+        self.durable_read_count -= self.unread
         self.unread_bytes = self.body_bytes * self.unread // self.count
         return True
 
     def has_unread(self, index: i64, flags: i64) -> bool:
         """Return whether message `index`, whose record has `flags`, is ready and not in memory."""
-        if index < self.read_to:
+        if index < self.next_read_index:
             return self.evicted.contains(index)
         return not self.recovered or (
             flags & FLAG_DURABLE != 0 and not self.settled.contains(index)
@@ -268,15 +268,15 @@ class Segment:
 
     def was_read(self, index: i64) -> bool:
         """Return whether message `index` lies before the segment's read position."""
-        return self.first <= index < self.read_to
+        return self.first <= index < self.next_read_index
 
     def can_reread(self) -> bool:
         """Return whether all data before the read position is written, and so can be reread."""
-        return self.offset <= self.readable
+        return self.offset <= self.readable_bytes
 
     def add_seek_point(self) -> None:
         """Remember the current read position, so that a later reread can seek to it."""
-        self._seek_indexes.append(self.read_to)
+        self._seek_indexes.append(self.next_read_index)
         self._seek_offsets.append(self.offset)
 
     def offset_of(self, index: i64) -> i64:
@@ -287,13 +287,13 @@ class Segment:
         """Mark a ready entry as evicted. Return False if the entry is not in this segment."""
         index = entry.index
         is_durable = entry.state == WRITTEN
-        if entry.file != IN_SEGMENT or not self.first <= index < self.read_to:
+        if entry.file != IN_SEGMENT or not self.first <= index < self.next_read_index:
             return False
         self.evicted.add(index, index)
         self.unread += 1
         self.unread_bytes += entry.message.body_bytes()
         if is_durable:
-            self.durable_read -= 1
+            self.durable_read_count -= 1
         else:
             self.evicted_transient.add(index, index)
         return True
@@ -315,7 +315,7 @@ class Segment:
         """
         durable = difference(self.evicted.items(), self.evicted_transient.items())
         if durable:
-            self.durable_read += self.evicted.total - self.evicted_transient.total
+            self.durable_read_count += self.evicted.total - self.evicted_transient.total
         self.unread -= self.evicted.total
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
@@ -326,13 +326,13 @@ class Segment:
         settled_since = self.settled.total - self.settled_at_recovery
         self.settled.remove_after(last)
         self.settled_at_recovery = self.settled.total - settled_since
-        count = self.settled_at_recovery + self.durable_read
+        count = self.settled_at_recovery + self.durable_read_count
         if self.count > 0:
             self.body_bytes = self.body_bytes * count // self.count
         self.count = count
         self.last = last
         self.size = size
-        self.readable = size
+        self.readable_bytes = size
         self.unread = 0
         self.unread_bytes = 0
 

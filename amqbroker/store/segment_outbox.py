@@ -47,7 +47,7 @@ class SegmentWrite:
     def mark_readable(self) -> None:
         """Make the written data readable, up to the segment's current valid size."""
         segment = self.segment
-        segment.readable = max(segment.readable, min(self.end, segment.size))
+        segment.readable_bytes = max(segment.readable_bytes, min(self.end, segment.size))
 
 
 @final
@@ -71,10 +71,10 @@ class SegmentOutbox:
         self._pinned_segments: dict[str, Segment] = {}
         # Names of segments whose messages were superseded. Their files must stay until the
         # replacement messages are on disk.
-        self.replaced: dict[str, bool] = {}
+        self.replaced_segments: dict[str, bool] = {}
         self._replaced_in_last_batch: dict[str, bool] = {}
         # Failed writes, by segment name. Reads use this in-memory data until it is written to disk.
-        self.refused: dict[str, list[SegmentWrite]] = {}
+        self.failed_writes: dict[str, list[SegmentWrite]] = {}
 
     def has_work(self) -> bool:
         """Return whether any operation is pending."""
@@ -142,8 +142,8 @@ class SegmentOutbox:
         self.writes = []
         self._open_writes = {}
         self.quarantined = []
-        self._replaced_in_last_batch = self.replaced
-        self.replaced = {}
+        self._replaced_in_last_batch = self.replaced_segments
+        self.replaced_segments = {}
         if self.unlinks:
             self._add_deletions(batch, is_awaited)
 
@@ -175,28 +175,28 @@ class SegmentOutbox:
         self.writes = batch.segments + self.writes
         self.unlinks = {**dict.fromkeys(batch.unlinks, 0), **self.unlinks}
         self.quarantined = batch.quarantined + self.quarantined
-        self.replaced = {**self._replaced_in_last_batch, **self.replaced}
+        self.replaced_segments = {**self._replaced_in_last_batch, **self.replaced_segments}
         self.serve_from_memory()
 
     def serve_from_memory(self) -> None:
         """Make the data of pending writes readable from memory after a failed disk write."""
-        self.refused = {}
+        self.failed_writes = {}
         for write in self.writes:
             # Join the chunks once here instead of on every read.
             write.chunks = [b"".join(write.chunks)]
-            self.refused.setdefault(write.name, []).append(write)
+            self.failed_writes.setdefault(write.name, []).append(write)
             write.mark_readable()
 
     def read_length(self, name: str, offset: i64, length: i64) -> i64:
         """Return `length`, reduced so that the read does not span written and unwritten data."""
-        writes = self.refused.get(name)
+        writes = self.failed_writes.get(name)
         if writes is None or offset >= writes[0].offset:
             return length
         return min(length, writes[0].offset - offset)
 
-    def read_refused(self, name: str, offset: i64, length: i64) -> bytes | None:
+    def read_unwritten(self, name: str, offset: i64, length: i64) -> bytes | None:
         """Read a byte range from the in-memory data of failed writes, or return None if on disk."""
-        writes = self.refused.get(name)
+        writes = self.failed_writes.get(name)
         if writes is None or offset < writes[0].offset:
             return None
         chunks = [chunk for write in writes for chunk in write.chunks]
@@ -205,15 +205,17 @@ class SegmentOutbox:
 
     def unwritten_segments(self) -> dict[str, bool]:
         """Return the segments that have pending writes or are waiting for replacement messages."""
-        return {**self.replaced, **{write.name: True for write in self.writes}}
+        return {**self.replaced_segments, **{write.name: True for write in self.writes}}
 
     def has_unwritten(self) -> bool:
         """Return whether any segment has pending writes or is waiting for replacement messages."""
-        return bool(self.writes or self.replaced)
+        return bool(self.writes or self.replaced_segments)
 
     def can_unlink(self) -> bool:
         """Return whether a file can be removed without first writing any segment data."""
-        return any(name not in self.replaced for name in [*self.unlinks, *self.quarantined])
+        return any(
+            name not in self.replaced_segments for name in [*self.unlinks, *self.quarantined]
+        )
 
     def fill_relief_batch(self, batch: Batch) -> None:
         """Move the file removals that need no prior write into `batch`. Call `prune` first."""
@@ -234,7 +236,7 @@ class SegmentOutbox:
         removed = dict.fromkeys([*self.unlinks, *self.quarantined], True)
         is_new: dict[str, bool] = {}
         for write in self.writes:
-            if write.name in removed and write.name not in self.replaced:
+            if write.name in removed and write.name not in self.replaced_segments:
                 is_new.setdefault(write.name, write.offset == 0)
         if not is_new:
             return []
@@ -251,6 +253,6 @@ class SegmentOutbox:
         self.records = kept
         self.writes = [write for write in self.writes if write.name not in is_new]
         for name in is_new:
-            self.refused.pop(name, None)
+            self.failed_writes.pop(name, None)
             self._open_writes.pop(name, None)
         return pruned

@@ -74,7 +74,7 @@ class SegmentWriter:
 
     def __init__(self) -> None:
         # The first message index of each block encoded since `begin`.
-        self.block_firsts: list[int] = []
+        self.block_first_indexes: list[int] = []
         self.block_offsets: list[int] = []
         self.size: i64 = 0  # total size of the blocks closed since `begin`
         self.durable_count: i64 = 0  # number of durable messages since `begin`
@@ -101,7 +101,7 @@ class SegmentWriter:
         """Start encoding entries. `file_crc` is the header CRC of the segment to append to."""
         assert not self._block_chunks, "the previous entries were not taken"
         self._file_crc = file_crc
-        self.block_firsts = []
+        self.block_first_indexes = []
         self.block_offsets = []
         self.size = 0
         self.durable_count = 0
@@ -197,7 +197,7 @@ class SegmentWriter:
         write_i32_be(writer, as_i32(crc32(writer.getvalue(), self._file_crc)))
         self._block_chunks.append(writer.getvalue())
         self._block_chunks.extend(self._parts)
-        self.block_firsts.append(self._first_index)
+        self.block_first_indexes.append(self._first_index)
         self.block_offsets.append(self.size)
         self.size += SEGMENT_BLOCK_HEADER_BYTES + self._part_bytes
         self._parts = []
@@ -230,7 +230,7 @@ class SegmentReader:
         # Address and header of the previous record, shared by messages that repeat them.
         self._previous_address = b""
         self._previous_header = b""
-        self.searching = searching
+        self.is_searching_for_block = searching
         self.problems: list[tuple[int, str]] = []
         self.offset: i64 = base
         self.needed_bytes: i64 = 0
@@ -260,7 +260,7 @@ class SegmentReader:
                 if not self._find_header(at):
                     return False
                 continue
-            self.searching = False
+            self.is_searching_for_block = False
             start = at + SEGMENT_BLOCK_HEADER_BYTES
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
@@ -316,7 +316,7 @@ class SegmentReader:
     def _request_more_data(self, needed_bytes: i64) -> bool:
         """Handle a block that extends beyond `data`: request more, or report it as truncated."""
         if self.offset + needed_bytes > self._end_offset:
-            if not self.searching:
+            if not self.is_searching_for_block:
                 self.problems.append((self.offset, "a block is incomplete"))
             self.offset = self._end_offset
         self.needed_bytes = needed_bytes
@@ -324,9 +324,9 @@ class SegmentReader:
 
     def _find_header(self, at: i64) -> bool:
         """Search for the next block header after damage. Return False if `data` contains none."""
-        if not self.searching:
+        if not self.is_searching_for_block:
             self.problems.append((self._base_offset + at, "the header of a block is damaged"))
-            self.searching = True
+            self.is_searching_for_block = True
         found: i64 = self._data.find(SEGMENT_MARKER, at + 1)
         while found >= 0:
             if found + SEGMENT_BLOCK_HEADER_BYTES > len(self._data) or self._header_is_valid(found):

@@ -23,7 +23,7 @@ from typing import Final, Protocol, final
 
 from anyio import to_thread
 
-from amqbroker.store.batch import SMALL_BYTES, Batch
+from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
 
 # Completion callback for a batch. It receives the error, or None on success.
 WriteCallback = Callable[[Exception | None], object]
@@ -52,13 +52,13 @@ class Files(Protocol):
 class WriteTask:
     """A batch to write, with its completion callback."""
 
-    __slots__ = ("batch", "done", "is_small", "loop")
+    __slots__ = ("batch", "is_small", "loop", "on_done")
 
     def __init__(self, batch: Batch, loop: asyncio.AbstractEventLoop, done: WriteCallback) -> None:
         self.batch = batch
         self.loop = loop
-        self.done = done
-        self.is_small = batch.only_appends() and batch.size() <= SMALL_BYTES
+        self.on_done = done
+        self.is_small = batch.only_appends() and batch.size() <= SMALL_BATCH_BYTES
 
 
 @final
@@ -142,7 +142,7 @@ class JournalWriter:
             if not self._is_mark_due:
                 self._is_mark_due = True
                 task.loop.call_later(MARK_DELAY_S, self._update_mark)
-            task.done(failure)
+            task.on_done(failure)
         else:
             self._submit_to_thread(task)
 
@@ -169,7 +169,7 @@ class JournalWriter:
                     self._record_thread_write(time.monotonic() - started_at)
             # The event loop may have been closed in the meantime.
             with suppress(RuntimeError):
-                task.loop.call_soon_threadsafe(task.done, failure)
+                task.loop.call_soon_threadsafe(task.on_done, failure)
 
     def _write(self, batch: Batch, update_mark: bool) -> Exception | None:
         """Write a batch and return the exception, if any."""

@@ -44,13 +44,13 @@ class ThreadEnvironment(Environment):
     clock = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC))
 
     def __init__(self, ahead_s: float = 0.0) -> None:
-        self.ahead_s = ahead_s
+        self.clock_offset_s = ahead_s
         self.runner: Runner | None = None
         self.commands: Commands | None = None
 
-    def wall(self) -> float:
+    def wall_time(self) -> float:
         """Return the wall-clock time, including the offset."""
-        return time.clock_gettime(time.CLOCK_REALTIME) + self.ahead_s
+        return time.clock_gettime(time.CLOCK_REALTIME) + self.clock_offset_s
 
     def on_start(self, runner: Runner, commands: Commands) -> None:
         """Keep references to the broker's runner and commands once it has started."""

@@ -116,7 +116,7 @@ class Broker(Inspection):
         """
         thread = self._require_thread()
         wait_for_input([thread])
-        thread.environment.ahead_s += seconds
+        thread.environment.clock_offset_s += seconds
 
         async def process_due_work() -> None:
             runner = thread.runner
@@ -203,7 +203,7 @@ def _bound_listeners(
 def _http_addresses(listeners: Listeners, protocol: str) -> list[Address]:
     return [
         (str(each["host"]), int(str(each["port"])))
-        for each in listeners.http
+        for each in listeners.http_listeners
         if each["protocol"] == protocol
     ]
 

@@ -14,7 +14,7 @@ from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.config import Cluster as ClusterConfig
 from amqbroker.config import Config
-from amqbroker.server.cluster.peers import PeerAccess, Peers
+from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from amqbroker.server.runner import Runner
 from amqbroker.testing.broker_thread import (
     STOP_TIMEOUT_S,
@@ -39,7 +39,7 @@ class PartitionablePeers(Peers):
     Data sent across a cut is not lost: it arrives after `heal` is called.
     """
 
-    def __init__(self, runner: Runner, access: PeerAccess) -> None:
+    def __init__(self, runner: Runner, access: PeerCredentials) -> None:
         super().__init__(runner, access)
         self._cut_peer_ids: set[str] = set()
 
@@ -78,7 +78,7 @@ class _NodeEnvironment(ThreadEnvironment):
         """Return a coordinator backed by the state that all nodes of the cluster share."""
         return InMemoryCoordinator(self._coordinator_state)
 
-    def peers(self, runner: Runner, access: PeerAccess) -> Peers:
+    def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
         """Return peer connections that support simulated partitions."""
         self.links = PartitionablePeers(runner, access)
         return self.links
@@ -233,7 +233,7 @@ class Cluster(Inspection):
             self._settings[number]["listeners"] = [f"{host}:{port}"]
             section = self._settings[number]["cluster"]
             assert isinstance(section, dict)
-            section["bind"] = thread.links.cluster.election.me.address
+            section["bind"] = thread.links.cluster.election.own_member.address
         self._wait_until_formed()
 
     def _wait_until_formed(self) -> None:

@@ -12,7 +12,11 @@ from amqbroker.admin.dispatch import NodeUnreachableError
 from amqbroker.admin.registry import Rows
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
-from amqbroker.management.state_columns import AGES, BYTES, COUNTS
+from amqbroker.management.state_columns import (
+    AGE_COLUMN_BY_STATE,
+    BYTES_COLUMN_BY_STATE,
+    COUNT_COLUMN_BY_STATE,
+)
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.testing.broker_thread import BrokerThread
 from amqbroker.testing.quiescence import wait_for_input
@@ -22,7 +26,14 @@ BODY_BYTES_MAX: Final = 1 << 40
 # columns for ready messages also include blocked messages.
 COLUMNS: Final = {
     READY: ("messages_ready", "message_bytes", "oldest_message_s"),
-    **{state: (COUNTS[state], BYTES[state], AGES[state]) for state in COUNTS},
+    **{
+        state: (
+            COUNT_COLUMN_BY_STATE[state],
+            BYTES_COLUMN_BY_STATE[state],
+            AGE_COLUMN_BY_STATE[state],
+        )
+        for state in COUNT_COLUMN_BY_STATE
+    },
 }
 
 

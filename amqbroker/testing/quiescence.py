@@ -16,7 +16,7 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.read_ahead import has_deferred
+from amqbroker.sessions.read_ahead import has_deferred_publishes
 from amqbroker.testing.broker_thread import BrokerThread
 
 # The longest wait for the brokers to become idle, which a broker under constant load never does.
@@ -48,14 +48,14 @@ def _is_busy(thread: BrokerThread) -> bool:
     if isinstance(gateway, ClusterGateway) and _is_waiting_for_other_nodes(broker, gateway):
         return True
     for client in broker.local_clients():
-        if client.reading_blocked or client.is_over_limit or client.is_closing():
+        if client.reading_blocked or client.is_throttled or client.is_closing():
             continue
         connection = runner.connections.get(client.id)
         if connection is not None and _has_unread_data(connection.transport()):
             return True
         if client.id in runner.paused_connections or _has_unprocessed_input(client):
             return True
-    return bool(broker.turn.uncommitted)
+    return bool(broker.turn.pending_watermarks)
 
 
 def _is_waiting_for_other_nodes(broker: Broker, gateway: ClusterGateway) -> bool:
@@ -72,7 +72,11 @@ def _is_waiting_for_other_nodes(broker: Broker, gateway: ClusterGateway) -> bool
 
 def _has_unprocessed_input(client: Client) -> bool:
     buffer = client.read_ahead
-    return bool(client.pending.commands) or has_deferred(client) or bool(buffer and buffer.size)
+    return (
+        bool(client.pending_commands.commands)
+        or has_deferred_publishes(client)
+        or bool(buffer and buffer.size)
+    )
 
 
 def _has_unread_data(transport: asyncio.Transport | None) -> bool:

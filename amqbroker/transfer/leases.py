@@ -56,7 +56,7 @@ class Leases(ExternalHolder):
         # The number of unsettled leased messages.
         self.leased_count = 0
         # The number of leases that are waiting for messages.
-        self.waiting = 0
+        self.waiting_count = 0
         self._leases: dict[str, Lease] = {}
         broker.external_holders.append(self)
 
@@ -110,11 +110,11 @@ class Leases(ExternalHolder):
         if self._leases.get(lease.name) is lease:
             del self._leases[lease.name]
 
-    def held(self) -> list[QueueEntry]:
+    def held_entries(self) -> list[QueueEntry]:
         return [entry for lease in self._leases.values() for entry in lease.entries.values()]
 
-    def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_evicted()]
+    def loaded_entries(self) -> list[QueueEntry]:
+        return [entry for entry in self.held_entries() if not entry.message.is_evicted()]
 
     def release_entries(self) -> None:
         self._leases = {}
@@ -142,14 +142,14 @@ class Lease(TimerTarget):
         # The unsettled entries, by their number within the lease.
         self.entries: dict[int, QueueEntry] = {}
         # Every message that the lease has received, including settled ones.
-        self.taken: list[LeasedMessage] = []
+        self.received_messages: list[LeasedMessage] = []
         # The total size of the received messages.
         self.bytes: i64 = 0
         self.is_waiting = True
         self._leases = leases
         self._on_ready = on_ready
         self._timer: Timer | None = None
-        leases.waiting += 1
+        leases.waiting_count += 1
         self.consumer = LeaseConsumer(self, generate_name("amq.lease", leases.broker.random), count)
 
     def add_entry(self, entry: QueueEntry) -> None:
@@ -160,17 +160,17 @@ class Lease(TimerTarget):
             traffic.gets += 1
             if entry.redelivered:
                 traffic.redelivered += 1
-        leased = LeasedMessage(len(self.taken) + 1, entry)
+        leased = LeasedMessage(len(self.received_messages) + 1, entry)
         entry.consumer = None
         entry.outstanding = True
         queue.add_unacked(entry)
         self.bytes += entry.message.cost
         self.entries[leased.number] = entry
-        self.taken.append(leased)
+        self.received_messages.append(leased)
         self._leases.leased_count += 1
         if leased.number == 1:
             self._on_ready()
-        if self.vhost.traced:
+        if self.vhost.is_traced:
             trace_lease(
                 self._leases.broker, self.vhost, queue.name, leased.message, leased.redelivered
             )
@@ -181,10 +181,15 @@ class Lease(TimerTarget):
         """
         queue = self.queue
         consumers = queue.consumers
-        if self.taken or not self.is_waiting or consumers.is_paused or queue.ready_count() == 0:
+        if (
+            self.received_messages
+            or not self.is_waiting
+            or consumers.is_paused
+            or queue.ready_count() == 0
+        ):
             return False
-        is_eligible = not consumers.single_active or consumers.active is self.consumer
-        return is_eligible and not queue.first_line().is_loaded()
+        is_eligible = not consumers.is_single_active or consumers.active_consumer is self.consumer
+        return is_eligible and not queue.first_line().is_head_loaded()
 
     def start_expiry(self, seconds: float) -> list[LeasedMessage]:
         """Stop collecting, start the expiry timer, and return the unsettled messages."""
@@ -194,7 +199,7 @@ class Lease(TimerTarget):
             self._timer = broker.timers.set(broker.now + seconds, self, 0)
         else:
             self._leases.unregister(self)
-        return [leased for leased in self.taken if leased.number in self.entries]
+        return [leased for leased in self.received_messages if leased.number in self.entries]
 
     def settle(self, number: int, outcome: int) -> bool:
         """Settle one message. Return False if it is no longer outstanding."""
@@ -227,7 +232,7 @@ class Lease(TimerTarget):
         self._close()
         if self.is_waiting:
             self.is_waiting = False
-            self._leases.waiting -= 1
+            self._leases.waiting_count -= 1
             self._on_ready()
         return entries
 
@@ -246,9 +251,9 @@ class Lease(TimerTarget):
         if not self.is_waiting:
             return
         self.is_waiting = False
-        self._leases.waiting -= 1
+        self._leases.waiting_count -= 1
         self.queue.consumers.remove(self.consumer)
-        self._leases.broker.consumer_left(self.vhost, self.queue)
+        self._leases.broker.on_consumer_removed(self.vhost, self.queue)
 
     def _close(self) -> None:
         if self._timer is not None:
@@ -284,9 +289,11 @@ class LeaseConsumer(Consumer):
 
     def can_take(self) -> bool:
         """Return whether the lease is below its count and size limits."""
-        return len(self._lease.taken) < self._count and self._lease.bytes < LEASE_BYTES_MAX
+        return (
+            len(self._lease.received_messages) < self._count and self._lease.bytes < LEASE_BYTES_MAX
+        )
 
-    def must_wait(self, publisher: int) -> bool:
+    def must_defer_delivery(self, publisher: int) -> bool:
         """Return True, so that the lease receives all of a turn's messages as one batch at the end
         of the turn.
         """

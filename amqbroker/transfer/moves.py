@@ -17,13 +17,13 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import Origin, encode_address, has_bcc, origin_of
+from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, has_bcc, origin_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
-from amqbroker.queues.scan import AGAIN, END, FOUND, HEAD, QueueScan, ScannedMessage
+from amqbroker.queues.scan import AGAIN, AWAITING_HEAD, END, FOUND, QueueScan, ScannedMessage
 from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import EXPIRATION, flags_of
@@ -61,27 +61,27 @@ class MovePublisher(Publisher):
     message's 1-based position in the batch.
     """
 
-    __slots__ = ("full_targets", "sent")
+    __slots__ = ("full_targets", "sent_messages")
 
     def __init__(self) -> None:
         super().__init__(0)
-        self.sent: list[InFlightMessage] = []
+        self.sent_messages: list[InFlightMessage] = []
         # The ids of targets that have rejected a message. Nothing more is sent to them in this
         # batch, so that smaller messages cannot overtake the rejected one.
         self.full_targets: list[int] = []
 
     def defer_confirm(self, sequence: i64) -> None:
         """Mark the message as waiting for an individual confirm."""
-        self.sent[sequence - 1].awaits_confirm = True
+        self.sent_messages[sequence - 1].awaits_confirm = True
 
-    def accepted(self, sequence: i64) -> None:
+    def on_accepted(self, sequence: i64) -> None:
         """Mark a message that was waiting for an individual confirm as durable."""
-        self.sent[sequence - 1].awaits_confirm = False
-        self.sent[sequence - 1].position = 0
+        self.sent_messages[sequence - 1].awaits_confirm = False
+        self.sent_messages[sequence - 1].position = 0
 
-    def refused(self, sequence: i64) -> None:
+    def on_refused(self, sequence: i64) -> None:
         """Mark the message as rejected by its target."""
-        self.sent[sequence - 1].is_refused = True
+        self.sent_messages[sequence - 1].is_refused = True
 
 
 @final
@@ -109,7 +109,7 @@ class HeadRequest(WaitingGet):
 
 
 @final
-class Targets:
+class MoveTargets:
     """The target queues of a move, and the number of messages that each has dropped during the
     move.
     """
@@ -134,7 +134,7 @@ class Targets:
                 target.overflow_drop_count() - before + _pending_drops(target)
             )
 
-    def dropped(self) -> int:
+    def dropped_count(self) -> int:
         """Return the number of messages that length limits have dropped from local targets."""
         return sum(self._drop_counts.values())
 
@@ -200,13 +200,13 @@ class Move(ExternalHolder):
         self.vhost = vhost
         self.queue = queue
         self.target = target
-        self.moved = 0
+        self.moved_count = 0
         # The number of selected dead letters that have no queue to return to.
-        self.skipped = 0
+        self.skipped_count = 0
         # The number of messages still to process. Consumers may take some of them first.
-        self.remaining = int(queue.waiting_count())
+        self.remaining_count = int(queue.waiting_count())
         self.scan = QueueScan(queue)
-        self.targets = Targets()
+        self.targets = MoveTargets()
         # Whether the move is waiting for the first ready message to be paged in or committed.
         self.awaits_head = False
         # Whether the scan has reached the end of the queue.
@@ -233,7 +233,9 @@ class Move(ExternalHolder):
         scanned = 0
         if not self.is_aborted():
             self.queue.catch_up()
-        while scanned < scan_max and len(self._publisher.sent) < count and self._scan_next():
+        while (
+            scanned < scan_max and len(self._publisher.sent_messages) < count and self._scan_next()
+        ):
             scanned += 1
         self._broker.turn.work += scanned
         return scanned
@@ -244,7 +246,7 @@ class Move(ExternalHolder):
             return False
         outcome = self.scan.step()
         self.is_done = outcome == END
-        if outcome == HEAD:
+        if outcome == AWAITING_HEAD:
             self.awaits_head = True
             self.queue.consumers.waiting_gets.append(HeadRequest(self))
             self.queue.wake()
@@ -253,8 +255,8 @@ class Move(ExternalHolder):
             assert scanned is not None, self.queue.name
             if not self._send(scanned):
                 self.scan.leave(scanned)
-                if scanned.is_new:
-                    self.remaining -= 1
+                if scanned.is_first_visit:
+                    self.remaining_count -= 1
         return outcome in (FOUND, AGAIN)
 
     def on_head_loaded(self) -> None:
@@ -274,8 +276,10 @@ class Move(ExternalHolder):
     def warning(self) -> str:
         """Return a warning about dropped or unreadable messages, or "" if there were none."""
         warnings = self.targets.warnings()
-        if self.scan.unreadable > 0:
-            warnings.append(f"{self.scan.unreadable} messages are unreadable and were not moved")
+        if self.scan.unreadable_count > 0:
+            warnings.append(
+                f"{self.scan.unreadable_count} messages are unreadable and were not moved"
+            )
         return "; ".join(warnings)
 
     def _send(self, scanned: ScannedMessage) -> bool:
@@ -288,18 +292,20 @@ class Move(ExternalHolder):
             return True
         original = None if origin is None else self._original_queue(origin)
         if origin is None or original is None:
-            if scanned.is_new:
-                self.skipped += 1
+            if scanned.is_first_visit:
+                self.skipped_count += 1
             return False
         self._publish(scanned, original, encode_address(origin.exchange, origin.routing_key))
         return True
 
-    def _original_queue(self, origin: Origin) -> Queue | None:
+    def _original_queue(self, origin: DeadLetterOrigin) -> Queue | None:
         """Return a dead letter's original queue, or None if it cannot be returned there."""
         queue = self.vhost.queues.get(origin.queue)
         if queue is None or queue is self.queue:
             return None
-        if self._user is not None and not self._user.may(WRITE, QUEUE, queue.name, self.vhost.name):
+        if self._user is not None and not self._user.has_permission(
+            WRITE, QUEUE, queue.name, self.vhost.name
+        ):
             return None
         return queue
 
@@ -309,20 +315,20 @@ class Move(ExternalHolder):
         original = scanned.message
         message = Message(0, address, MOVED, original.header, original.body, original.persistent)
         sent = InFlightMessage(scanned, target)
-        self._publisher.sent.append(sent)
+        self._publisher.sent_messages.append(sent)
         if target.deleted or target.id in self._publisher.full_targets:
             sent.is_refused = True
             return
         if flags_of(message.header) & EXPIRATION != 0:
-            target.expect_expiry()
+            target.enable_expiry_checks()
         if has_bcc(message.header):
-            target.expect_bcc()
+            target.enable_bcc_stripping()
         if target.role == SOLE_REPLICA:
             sent.position = target.publish(message, 0)
         else:
             cluster = self._broker.cluster
             assert cluster is not None, target.name
-            number = len(self._publisher.sent)
+            number = len(self._publisher.sent_messages)
             sent.position = cluster.publish(target, message, self._publisher, number)
         if sent.position == REFUSED:
             sent.is_refused = True
@@ -330,7 +336,7 @@ class Move(ExternalHolder):
 
     def is_batch_resolved(self) -> bool:
         """Return whether every message in flight has been either stored durably or rejected."""
-        for sent in self._publisher.sent:
+        for sent in self._publisher.sent_messages:
             if not sent.is_refused and (
                 sent.awaits_confirm or not self._broker.is_durable(sent.position)
             ):
@@ -345,7 +351,7 @@ class Move(ExternalHolder):
         """
         refused: list[InFlightMessage] = []
         done: list[QueueEntry] = []
-        for sent in self._publisher.sent:
+        for sent in self._publisher.sent_messages:
             if sent.is_refused or sent.awaits_confirm or not self._broker.is_durable(sent.position):
                 refused.append(sent)
             else:
@@ -357,8 +363,8 @@ class Move(ExternalHolder):
         for traffic in (self.queue.traffic, self.vhost.traffic):
             traffic.gets += len(done)
             traffic.acknowledged += len(done)
-        self.moved += len(done)
-        self.remaining -= len(done)
+        self.moved_count += len(done)
+        self.remaining_count -= len(done)
         self._put_back([sent.scanned for sent in refused])
         self.targets.update_drop_counts()
         return refused
@@ -388,11 +394,11 @@ class Move(ExternalHolder):
 
     # The `ExternalHolder` interface.
 
-    def held(self) -> list[QueueEntry]:
-        return [sent.scanned.entry for sent in self._publisher.sent]
+    def held_entries(self) -> list[QueueEntry]:
+        return [sent.scanned.entry for sent in self._publisher.sent_messages]
 
-    def loaded(self) -> list[QueueEntry]:
-        return [entry for entry in self.held() if not entry.message.is_evicted()]
+    def loaded_entries(self) -> list[QueueEntry]:
+        return [entry for entry in self.held_entries() if not entry.message.is_evicted()]
 
     def release_entries(self) -> None:
         self._publisher = MovePublisher()
@@ -403,7 +409,7 @@ class Move(ExternalHolder):
         """
         if queue is not self.queue:
             return []
-        entries = self.held()
+        entries = self.held_entries()
         for entry in entries:
             entry.outstanding = False
         self.release_entries()

@@ -9,7 +9,7 @@ from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.headers import MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import Origin, split_address
+from amqbroker.queues.dead_letters import DeadLetterOrigin, split_address
 from amqbroker.wire.properties import headers_of
 
 FIELDS: Final = ("headers", "routing_key", "died_in", "reason")
@@ -47,7 +47,7 @@ class Selection:
         self._died_in = _string_field(fields, "died_in")
         self._reason = _string_field(fields, "reason")
 
-    def matches(self, message: Message, origin: Origin | None) -> bool:
+    def matches(self, message: Message, origin: DeadLetterOrigin | None) -> bool:
         """Return whether the message matches. `origin` is None unless it is a dead letter."""
         if origin is None:
             if self._died_in or self._reason:

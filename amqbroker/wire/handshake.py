@@ -57,7 +57,7 @@ PROTOCOL_HEADER: Final = b"AMQP\x00\x00\x09\x01"
 PROTOCOL_HEADER_0_9: Final = b"AMQP\x01\x01\x00\x09"
 
 TLS_HANDSHAKE: Final = b"\x16\x03"
-HTTP_STARTS: Final = (
+HTTP_PREFIXES: Final = (
     b"GET ",
     b"HEAD ",
     b"POST ",
@@ -68,7 +68,7 @@ HTTP_STARTS: Final = (
     b"PATCH ",
     b"PRI * ",
 )
-PROXY_STARTS: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
+PROXY_PREFIXES: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
 
 CAPABILITIES: Final = (
     "publisher_confirms",
@@ -254,9 +254,9 @@ def diagnose(header: bytes) -> str:
     """Guess which protocol sent this invalid header, and describe it for the log."""
     if header.startswith(TLS_HANDSHAKE):
         return "a TLS client hello on a port without TLS"
-    if header.startswith(HTTP_STARTS):
+    if header.startswith(HTTP_PREFIXES):
         return "an HTTP request on an AMQP port"
-    if header.startswith(PROXY_STARTS):
+    if header.startswith(PROXY_PREFIXES):
         return "a PROXY protocol header, which is not supported"
     if header.startswith(b"AMQP"):
         version = " ".join(str(byte) for byte in header[4:])

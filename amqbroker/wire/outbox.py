@@ -1,8 +1,8 @@
 """The output buffer of one connection.
 
-Small frames are appended to the buffer `small`. A large body is not copied: the contents of `small`
-become a finished piece, and the body becomes the next piece. The I/O layer sends the pieces in
-order.
+Small frames are appended to the buffer `frame_buffer`. A large body is not copied: the contents of
+`frame_buffer` become a finished piece, and the body becomes the next piece. The I/O layer sends the
+pieces in order.
 
 Invariants: `_closed_size` is the total size of the finished pieces, and every byte written is taken
 exactly once, in order.
@@ -32,10 +32,17 @@ POOLED_BUFFER_BYTES_MAX: Final = 262_144
 class Outbox:
     """A connection's output waiting to be sent. `pool` is a shared list of large, empty buffers."""
 
-    __slots__ = ("_closed_size", "_pieces", "_pool", "reply_bytes", "small", "uses_pooled_buffer")
+    __slots__ = (
+        "_closed_size",
+        "_pieces",
+        "_pool",
+        "frame_buffer",
+        "reply_bytes",
+        "uses_pooled_buffer",
+    )
 
     def __init__(self, pool: list[BytesWriter]) -> None:
-        self.small = BytesWriter()
+        self.frame_buffer = BytesWriter()
         self.uses_pooled_buffer = False
         self._pool = pool
         self._pieces: list[Piece] = []
@@ -45,12 +52,12 @@ class Outbox:
 
     def size(self) -> i64:
         """Return the number of buffered bytes."""
-        return self._closed_size + i64(len(self.small))
+        return self._closed_size + i64(len(self.frame_buffer))
 
     def write_reply(self, data: bytes) -> None:
         """Append complete frames and count them as replies rather than deliveries."""
         self.reply_bytes += len(data)
-        self.small.write(data)
+        self.frame_buffer.write(data)
 
     def write_large(self, data: Piece) -> None:
         """Append bytes without copying them."""
@@ -59,27 +66,27 @@ class Outbox:
         self._closed_size += len(data)
 
     def switch_to_pooled_buffer(self) -> BytesWriter:
-        """Move the contents of `small` to a pooled buffer, and return that buffer."""
+        """Move the contents of `frame_buffer` to a pooled buffer, and return that buffer."""
         buffer = self._pool.pop() if self._pool else BytesWriter()
-        buffer.write(self.small.getvalue())
-        self.small = buffer
+        buffer.write(self.frame_buffer.getvalue())
+        self.frame_buffer = buffer
         self.uses_pooled_buffer = True
         return buffer
 
     def _close_piece(self) -> None:
-        size: i64 = len(self.small)
+        size: i64 = len(self.frame_buffer)
         if size > 0:
-            self._pieces.append(self.small.getvalue())
+            self._pieces.append(self.frame_buffer.getvalue())
             self._closed_size += size
             if self.uses_pooled_buffer:
                 self._return_to_pool(size)
-            self.small = BytesWriter()
+            self.frame_buffer = BytesWriter()
 
     def _return_to_pool(self, size: i64) -> None:
         self.uses_pooled_buffer = False
         if size <= POOLED_BUFFER_BYTES_MAX and len(self._pool) < POOLED_BUFFERS_MAX:
-            self.small.truncate(0)
-            self._pool.append(self.small)
+            self.frame_buffer.truncate(0)
+            self._pool.append(self.frame_buffer)
 
     def take(self) -> list[Piece]:
         """Remove and return all buffered output, as pieces in order."""

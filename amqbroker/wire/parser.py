@@ -2,8 +2,8 @@
 
 `Parser.receive` never raises on invalid input. It returns the complete commands in order and stores
 the first error in `error`. After an error it parses only connection.close and close-ok, into
-`after_error`. After a framing error (`framing_lost`) it parses nothing, because the next frame
-boundary is unknown.
+`commands_after_error`. After a framing error (`framing_lost`) it parses nothing, because the next
+frame boundary is unknown.
 
 Each channel's `Assembly` is in one of three states:
 
@@ -46,11 +46,11 @@ HEADER_DUE: Final = 1
 BODY_DUE: Final = 2
 
 # Offset of the exchange name in basic.publish, after the class id, method id and ticket.
-PUBLISH_ADDRESS: Final = 6
+PUBLISH_ADDRESS_OFFSET: Final = 6
 HEADER_SIZE_MIN: Final = 14
 ACK_SIZE: Final = 13
 LARGE_FRAME_BYTES: Final = 16_384
-CONTENT_NOT_DUE: Final = "expected method frame, got non method frame instead"
+UNEXPECTED_CONTENT_TEXT: Final = "expected method frame, got non method frame instead"
 # The number of payload bytes quoted in an error text.
 SNIPPET_SIZE: Final = 16
 
@@ -67,7 +67,7 @@ class Assembly:
         "header",
         "parts",
         "persistent",
-        "remaining",
+        "remaining_bytes",
         "state",
     )
 
@@ -79,7 +79,7 @@ class Assembly:
         self.header = b""
         self.persistent = False
         # The number of body bytes not yet received in complete frames.
-        self.remaining: i64 = 0
+        self.remaining_bytes: i64 = 0
         self.parts: list[bytes | memoryview] = []
         # Whether to discard the body because it exceeds the message size limit.
         self.discard = False
@@ -100,7 +100,7 @@ class Parser:
         "_needed_bytes",
         "_parts",
         "_parts_size",
-        "after_error",
+        "commands_after_error",
         "error",
         "framing_lost",
         "message_size_max",
@@ -109,7 +109,7 @@ class Parser:
 
     def __init__(self, frame_size_max: int, message_size_max: int) -> None:
         self.error: AmqpError | None = None
-        self.after_error: list[object] = []
+        self.commands_after_error: list[object] = []
         self.framing_lost = False
         self.payload_size_max: i64 = 0
         self.message_size_max: i64 = message_size_max
@@ -249,7 +249,11 @@ class Parser:
         if length < LARGE_FRAME_BYTES or available <= SNIPPET_SIZE or data[position] != frames.BODY:
             return False
         assembly = self._switch_channel(i64(read_i16_be(data, position + 1)) & 0xFFFF)
-        if assembly.state != BODY_DUE or length > assembly.remaining or self.error is not None:
+        if (
+            assembly.state != BODY_DUE
+            or length > assembly.remaining_bytes
+            or self.error is not None
+        ):
             return False
         self._large_frame_assembly = assembly
         self._large_frame_size = length
@@ -276,10 +280,10 @@ class Parser:
             raise bad_frame(frames.BODY, self._large_frame_snippet, reason)
         if assembly.state != BODY_DUE:
             # The channel was closed while this frame was arriving.
-            self.error = unexpected_frame(CONTENT_NOT_DUE)
+            self.error = unexpected_frame(UNEXPECTED_CONTENT_TEXT)
             return left + 1
-        assembly.remaining -= self._large_frame_size
-        is_last = assembly.remaining == 0
+        assembly.remaining_bytes -= self._large_frame_size
+        is_last = assembly.remaining_bytes == 0
         if left > 0 and not assembly.discard:
             # A memoryview keeps all of `data` alive, so use a view only for the body's last part.
             assembly.parts.append(memoryview(data)[:left] if is_last else data[:left])
@@ -296,23 +300,23 @@ class Parser:
         start: i64 = position + frames.PREFIX_SIZE
         if kind == frames.METHOD:
             if assembly.state != METHOD_DUE:
-                raise expected_content(assembly)
+                raise expected_content_error(assembly)
             self._parse_method(assembly, data, start, end)
         elif kind == frames.HEADER:
             if channel == 0:
                 raise unexpected_frame(f"type {kind}, {snippet(data[start:end])}")
             if assembly.state == METHOD_DUE:
-                raise unexpected_frame(CONTENT_NOT_DUE)
+                raise unexpected_frame(UNEXPECTED_CONTENT_TEXT)
             if assembly.state == BODY_DUE:
-                raise expected_content(assembly)
+                raise expected_content_error(assembly)
             self._parse_header(assembly, data, start, end)
         elif kind == frames.BODY:
             if channel == 0:
                 raise unexpected_frame(f"type {kind}, {snippet(data[start:end])}")
             if assembly.state == METHOD_DUE:
-                raise unexpected_frame(CONTENT_NOT_DUE)
+                raise unexpected_frame(UNEXPECTED_CONTENT_TEXT)
             if assembly.state == HEADER_DUE:
-                raise expected_content(assembly)
+                raise expected_content_error(assembly)
             self._parse_body(assembly, data, start, end)
         elif kind == frames.HEARTBEAT:
             if channel != 0:
@@ -330,7 +334,7 @@ class Parser:
         method: i64 = i64(read_i32_be(data, start))
         if method == frames.CONNECTION_CLOSE or method == frames.CONNECTION_CLOSE_OK:
             try:
-                self.after_error.append(Method(0, decode_method(data[start:end])))
+                self.commands_after_error.append(Method(0, decode_method(data[start:end])))
             except AmqpError:
                 # Even a malformed connection.close or close-ok ends the connection.
                 self.framing_lost = True
@@ -369,7 +373,7 @@ class Parser:
 
         The exchange name and routing key are stored undecoded in `assembly.address`.
         """
-        address: i64 = start + PUBLISH_ADDRESS
+        address: i64 = start + PUBLISH_ADDRESS_OFFSET
         if address >= end:
             raise syntax_error("basic.publish is truncated")
         routing_key: i64 = address + 1 + i64(data[address])
@@ -394,7 +398,7 @@ class Parser:
                 )
             )
         if read_i16_be(data, start + 2) != 0:
-            raise expected_content(assembly)
+            raise expected_content_error(assembly)
         body_size = read_i64_be(data, start + 4)
         if body_size < 0 or body_size > frames.BODY_SIZE_MAX:
             raise frame_error(
@@ -410,20 +414,20 @@ class Parser:
         if body_size == 0:
             self._complete_message(assembly, b"")
         else:
-            assembly.remaining = body_size
+            assembly.remaining_bytes = body_size
             assembly.state = BODY_DUE
 
     def _parse_body(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         length: i64 = end - start
-        if length > assembly.remaining:
+        if length > assembly.remaining_bytes:
             raise frame_error("content body frame exceeds remaining content size")
-        if length == assembly.remaining and not assembly.parts:
+        if length == assembly.remaining_bytes and not assembly.parts:
             self._complete_message(assembly, b"" if assembly.discard else data[start:end])
             return
-        assembly.remaining -= length
+        assembly.remaining_bytes -= length
         if not assembly.discard:
             assembly.parts.append(data[start:end])
-        if assembly.remaining == 0:
+        if assembly.remaining_bytes == 0:
             self._join_body(assembly)
 
     def _join_body(self, assembly: Assembly) -> None:
@@ -455,7 +459,7 @@ def unsigned(value: i64) -> int:
     return int(value) & 0xFFFFFFFFFFFFFFFF
 
 
-def expected_content(assembly: Assembly) -> AmqpError:
+def expected_content_error(assembly: Assembly) -> AmqpError:
     """Return RabbitMQ's 505 error for an unexpected frame in the middle of a message."""
     text = "expected content body, got non content body frame instead"
     if assembly.state == HEADER_DUE:

@@ -75,12 +75,12 @@ FLAGS: Final[dict[str, int]] = {
 }
 
 # Flag mask of the properties that are not short strings.
-NOT_STRINGS: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
-ONE_OCTET: Final = DELIVERY_MODE | PRIORITY
+NON_STRING_FLAGS: Final = HEADERS | DELIVERY_MODE | PRIORITY | TIMESTAMP
+ONE_BYTE_FLAGS: Final = DELIVERY_MODE | PRIORITY
 
-BODY_SIZE_AT: Final = 4
-FLAGS_AT: Final = 12
-PROPERTIES_AT: Final = 14
+BODY_SIZE_OFFSET: Final = 4
+FLAGS_OFFSET: Final = 12
+PROPERTIES_OFFSET: Final = 14
 
 PERSISTENT: Final = 2
 SHORT_STRING_MAX: Final = 255
@@ -93,15 +93,15 @@ def check_properties(header: bytes) -> bool:
     already checked the 14-byte fixed part: class, weight and body size.
     """
     size: i64 = len(header)
-    flags: i64 = i64(read_i16_be(header, FLAGS_AT)) & 0xFFFF
+    flags: i64 = i64(read_i16_be(header, FLAGS_OFFSET)) & 0xFFFF
     if flags & ANOTHER_FLAG_WORD != 0:
         raise syntax_error("content properties have a second flags word")
-    position: i64 = PROPERTIES_AT
+    position: i64 = PROPERTIES_OFFSET
     persistent = False
     flag: i64 = CONTENT_TYPE
     while flag >= CLUSTER_ID:
         if flags & flag != 0:
-            if flag & NOT_STRINGS == 0:
+            if flag & NON_STRING_FLAGS == 0:
                 if position >= size:
                     raise syntax_error("content properties are truncated")
                 position += 1 + i64(header[position])
@@ -126,12 +126,12 @@ def check_properties(header: bytes) -> bool:
 
 def flags_of(header: bytes) -> i64:
     """Return the property flags, which say which properties are present."""
-    return i64(read_i16_be(header, FLAGS_AT)) & 0xFFFF
+    return i64(read_i16_be(header, FLAGS_OFFSET)) & 0xFFFF
 
 
 def body_size_of(header: bytes) -> i64:
     """Return the body size in bytes."""
-    return read_i64_be(header, BODY_SIZE_AT)
+    return read_i64_be(header, BODY_SIZE_OFFSET)
 
 
 def priority_of(header: bytes) -> i64:
@@ -177,7 +177,7 @@ def find(header: bytes, flag: i64) -> i64:
 def _offset_of(header: bytes, wanted: i64) -> i64:
     """Return the offset at which a property starts, or would start if it were present."""
     flags = flags_of(header)
-    position: i64 = PROPERTIES_AT
+    position: i64 = PROPERTIES_OFFSET
     flag: i64 = CONTENT_TYPE
     while flag > wanted:
         if flags & flag != 0:
@@ -188,9 +188,9 @@ def _offset_of(header: bytes, wanted: i64) -> i64:
 
 def _end_of(header: bytes, flag: i64, position: i64) -> i64:
     """Return the end offset of the property that starts at `position`."""
-    if flag & NOT_STRINGS == 0:
+    if flag & NON_STRING_FLAGS == 0:
         return position + 1 + i64(header[position])
-    if flag & ONE_OCTET != 0:
+    if flag & ONE_BYTE_FLAGS != 0:
         return position + 1
     if flag == TIMESTAMP:
         return position + 8
@@ -285,11 +285,11 @@ def _with_property(header: bytes, flag: i64, value: bytes | None) -> bytes:
     start = _offset_of(header, flag)
     end = _end_of(header, flag, start) if flags & flag != 0 else start
     out = BytesWriter()
-    out.write(header[:FLAGS_AT])
+    out.write(header[:FLAGS_OFFSET])
     flags = flags & ~flag if value is None else flags | flag
     out.append(int(flags >> 8))
     out.append(int(flags & 0xFF))
-    out.write(header[PROPERTIES_AT:start])
+    out.write(header[PROPERTIES_OFFSET:start])
     if value is not None:
         out.write(value)
     out.write(header[end:])
@@ -300,12 +300,12 @@ def decode_properties(header: bytes) -> FieldTable:
     """Return all properties that are present, keyed by their names in FLAGS."""
     found: FieldTable = {}
     flags = flags_of(header)
-    position: i64 = PROPERTIES_AT
+    position: i64 = PROPERTIES_OFFSET
     for name, flag in FLAGS.items():
         if flags & flag == 0:
             continue
         end = _end_of(header, flag, position)
-        if flag & NOT_STRINGS == 0:
+        if flag & NON_STRING_FLAGS == 0:
             found[name] = header[position + 1 : end].decode(errors="replace")
         elif flag == HEADERS:
             found[name] = decode_checked_table(header, position)
@@ -351,9 +351,9 @@ def _encode_property(name: str, flag: int, value: object) -> bytes:
             return value.seconds.to_bytes(8, "big")
         if isinstance(value, int):
             return value.to_bytes(8, "big")
-    if flag & ONE_OCTET and isinstance(value, int):
+    if flag & ONE_BYTE_FLAGS and isinstance(value, int):
         return bytes([value])
-    if flag & NOT_STRINGS == 0 and isinstance(value, str):
+    if flag & NON_STRING_FLAGS == 0 and isinstance(value, str):
         return _short_string(value)
     raise TypeError(f"the message property {name} cannot be a {type(value).__name__}")
 

@@ -74,7 +74,7 @@ BINARY: Final = 0x78
 
 # Entry in the value size table for an invalid type code.
 UNKNOWN: Final = 255
-SIZED: Final = 254  # the value has a 4-byte length prefix
+LENGTH_PREFIXED: Final = 254  # the value has a 4-byte length prefix
 
 
 def _build_size_table() -> bytes:
@@ -86,7 +86,7 @@ def _build_size_table() -> bytes:
         (4, b"Iif"),
         (5, b"D"),
         (8, b"lLdT"),
-        (SIZED, b"SxFA"),
+        (LENGTH_PREFIXED, b"SxFA"),
     ):
         for kind in kinds:
             sizes[kind] = size
@@ -117,7 +117,7 @@ def table_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
     while position < end:
         key_end: i64 = position + 1 + i64(data[position])
         if key_end >= end:
-            raise malformed("a field is truncated")
+            raise malformed_table_error("a field is truncated")
         check_utf8(data, position + 1, key_end)
         position = value_end(data, key_end, end, depth)
     return end
@@ -134,12 +134,12 @@ def _array_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
 def _container_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
     """Return the end offset of the table or array whose length prefix is at `offset`."""
     if depth >= DEPTH_MAX:
-        raise malformed(f"nested deeper than {DEPTH_MAX} levels")
+        raise malformed_table_error(f"nested deeper than {DEPTH_MAX} levels")
     if limit - offset < 4:
-        raise malformed("its length prefix is truncated")
+        raise malformed_table_error("its length prefix is truncated")
     size: i64 = i64(read_i32_be(data, offset)) & 0xFFFFFFFF
     if size > limit - offset - 4:
-        raise malformed("it extends past the end of its container")
+        raise malformed_table_error("it extends past the end of its container")
     return offset + 4 + size
 
 
@@ -151,25 +151,25 @@ def value_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
     kind: i64 = data[offset]
     start: i64 = offset + 1
     size: i64 = SIZES[kind]
-    if size == SIZED:
+    if size == LENGTH_PREFIXED:
         if kind == TABLE:
             return table_end(data, start, limit, depth + 1)
         if kind == ARRAY:
             return _array_end(data, start, limit, depth + 1)
         if limit - start < 4:
-            raise malformed("a string is truncated")
+            raise malformed_table_error("a string is truncated")
         size = 4 + (i64(read_i32_be(data, start)) & 0xFFFFFFFF)
     elif size == UNKNOWN:
-        raise malformed(f"unknown type code {kind}")
+        raise malformed_table_error(f"unknown type code {kind}")
     if size > limit - start:
-        raise malformed("a value is truncated")
+        raise malformed_table_error("a value is truncated")
     return start + size
 
 
 def checked_value_end(data: bytes, offset: i64) -> i64:
     """Return the end offset of the already validated value whose type code is at `offset`."""
     size: i64 = SIZES[data[offset]]
-    if size == SIZED:
+    if size == LENGTH_PREFIXED:
         size = 4 + (i64(read_i32_be(data, offset + 1)) & 0xFFFFFFFF)
     return offset + 1 + size
 
@@ -187,7 +187,7 @@ def check_utf8(data: bytes, start: i64, end: i64) -> None:
         position += 1
 
 
-def malformed(reason: str) -> ConnectionException:
+def malformed_table_error(reason: str) -> ConnectionException:
     """Return the 502 error for a malformed table."""
     return syntax_error(f"malformed table: {reason}")
 
@@ -236,7 +236,7 @@ class _TableReader:
     def value(self) -> FieldValue:
         kind: i64 = self.data[self.position]
         start: i64 = self.position + 1
-        if i64(SIZES[kind]) == SIZED:
+        if i64(SIZES[kind]) == LENGTH_PREFIXED:
             size: i64 = i64(read_i32_be(self.data, start)) & 0xFFFFFFFF
             self.position = start + 4
             end: i64 = start + 4 + size

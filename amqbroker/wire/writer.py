@@ -58,7 +58,7 @@ def write_deliver(
     payload_size_max: i64,
 ) -> None:
     """Write basic.deliver and its content. `prefix` is the result of `deliver_prefix`."""
-    out = outbox.small
+    out = outbox.frame_buffer
     address = message.address
     size: i64 = 10 + i64(len(prefix)) + i64(len(address))
     write_i64_be(out, METHOD_START | channel << 40 | size << 8)
@@ -80,7 +80,7 @@ def write_get_ok(
 ) -> None:
     """Write basic.get-ok and its content. `message_count` counts the remaining ready messages."""
     before = outbox.size()
-    out = outbox.small
+    out = outbox.frame_buffer
     address = message.address
     out.append(frames.METHOD)
     write_i16_be(out, as_i16(channel))
@@ -104,7 +104,7 @@ def write_return(
 ) -> None:
     """Write basic.return and its content."""
     before = outbox.size()
-    out = outbox.small
+    out = outbox.frame_buffer
     address = message.address
     out.append(frames.METHOD)
     write_i16_be(out, as_i16(channel))
@@ -120,7 +120,7 @@ def write_return(
 
 def write_position(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
     """Write the queue position of the next message, so that the client's node can settle it."""
-    out = outbox.small
+    out = outbox.frame_buffer
     out.append(frames.POSITION)
     write_i16_be(out, as_i16(channel))
     write_i32_be(out, 16)
@@ -136,7 +136,7 @@ def write_content(
 
     The body is split at the peer's frame size limit. An empty body has no body frame.
     """
-    out = outbox.small
+    out = outbox.frame_buffer
     if not outbox.uses_pooled_buffer and i64(len(out)) >= POOL_THRESHOLD_BYTES:
         out = outbox.switch_to_pooled_buffer()
     channel_bits: i64 = channel << 32
@@ -155,7 +155,7 @@ def write_content(
         end: i64 = min(start + payload_size_max, size)
         write_i64_be(out, END_AND_BODY | channel_bits | (end - start))
         outbox.write_large(body if end - start == size else view[start:end])
-        out = outbox.small
+        out = outbox.frame_buffer
         start = end
     out.append(frames.END)
 
@@ -163,7 +163,7 @@ def write_content(
 def write_ack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
     """Write basic.ack as a publisher confirm."""
     outbox.reply_bytes += ACK_FRAME_SIZE
-    append_ack(outbox.small, channel, delivery_tag, multiple)
+    append_ack(outbox.frame_buffer, channel, delivery_tag, multiple)
 
 
 def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool) -> None:
@@ -180,7 +180,7 @@ def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool
 def write_nack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:
     """Write basic.nack, which tells a publisher that the broker did not accept its message."""
     outbox.reply_bytes += ACK_FRAME_SIZE
-    out = outbox.small
+    out = outbox.frame_buffer
     out.append(frames.METHOD)
     write_i16_be(out, as_i16(channel))
     write_i32_be(out, ACK_PAYLOAD_SIZE)

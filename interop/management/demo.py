@@ -123,7 +123,7 @@ def running() -> Iterator[tuple[testing.Cluster, Api]]:
     """Run the cluster and its load; yield the cluster and the API of its first node."""
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=3, management=management) as nodes, ExitStack() as stack:
-        api = Api(nodes._nodes[0].wait().http[0]["port"])
+        api = Api(nodes._nodes[0].wait().http_listeners[0]["port"])
         _declare(api)
         shop = Shop(nodes.urls[0])
         for target in (shop.publish, shop.consume):

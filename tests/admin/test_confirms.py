@@ -20,7 +20,7 @@ class Command:
 
     def __init__(self, cluster, node, command, **arguments):
         known = commands_of(cluster.nodes[node])[1]
-        self.running = known.run_here(command, {"vhost": "/", **arguments})
+        self.running = known.run_locally(command, {"vhost": "/", **arguments})
         self.cluster, self.result, self.error = cluster, None, ""
         self.go_on()
 

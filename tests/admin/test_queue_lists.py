@@ -1,7 +1,7 @@
 """A cluster lists each queue exactly once, even during leader changes."""
 
 from amqbroker import testing
-from amqbroker.admin.queue_lists import QueueList
+from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import Rows
 from tests.admin.commands.test_health import GUEST, get
 from tests.cluster.nodes import MemoryCluster
@@ -10,7 +10,7 @@ from tests.cluster.test_sessions import broker, channel
 
 def listed(found, rows, columns=("name", "state"), **given):
     arguments = {"columns": list(columns), "vhost": "", "name": None, "names": None, **given}
-    queues = QueueList(found, arguments)
+    queues = QueueListMerger(found, arguments)
     asked = queues.arguments["columns"]
     answer = queues.merge(Rows(asked, ([row[name] for name in asked] for row in rows)))
     return list(answer.rows)
@@ -40,7 +40,7 @@ def test_a_queue_exists_while_its_leader_and_the_controller_are_away():
         first = nodes._nodes[0]
         declare = {"vhost": "/", "name": "orders", "arguments": {"x-queue-type": "quorum"}}
         first.run(lambda: first.environment.commands.run("declare_queue", declare))
-        port = nodes._nodes[1].wait().http[0]["port"]
+        port = nodes._nodes[1].wait().http_listeners[0]["port"]
         # Without the coordinator the failover does not end.
         nodes._coordinator_state.is_unavailable = True
         nodes.stop(0)

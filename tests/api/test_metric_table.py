@@ -66,7 +66,7 @@ def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_pa
 def test_a_missing_replica_and_a_missing_zookeeper(tmp_path):
     management = {"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}
     with testing.cluster(nodes=2, management=management) as nodes:
-        url = f"http://127.0.0.1:{nodes._nodes[0].wait().http[0]['port']}"
+        url = f"http://127.0.0.1:{nodes._nodes[0].wait().http_listeners[0]['port']}"
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
             quorum = {"x-queue-type": "quorum"}
             connection.channel().queue_declare("orders", durable=True, arguments=quorum)

@@ -12,8 +12,8 @@ from amqbroker.auth.permissions import (
     WRITE,
     NamePattern,
     Permissions,
-    checked_name,
-    refused,
+    permission_error,
+    permission_resource_name,
 )
 
 
@@ -55,15 +55,15 @@ def test_each_permission_has_its_own_pattern() -> None:
 
 
 def test_the_default_exchange_has_a_name_here() -> None:
-    assert checked_name(EXCHANGE, "") == "amq.default"
-    assert checked_name(EXCHANGE, "x") == "x"
-    assert checked_name(QUEUE, "") == ""
+    assert permission_resource_name(EXCHANGE, "") == "amq.default"
+    assert permission_resource_name(EXCHANGE, "x") == "x"
+    assert permission_resource_name(QUEUE, "") == ""
 
 
 def test_the_text_of_a_refusal_is_rabbitmqs() -> None:
-    assert refused(WRITE, EXCHANGE, "", "/", "u").reply_text == (
+    assert permission_error(WRITE, EXCHANGE, "", "/", "u").reply_text == (
         "ACCESS_REFUSED - write access to exchange 'amq.default' in vhost '/' refused for user 'u'"
     )
-    assert refused(CONFIGURE, QUEUE, "q", "v", "u").reply_text == (
+    assert permission_error(CONFIGURE, QUEUE, "q", "v", "u").reply_text == (
         "ACCESS_REFUSED - configure access to queue 'q' in vhost 'v' refused for user 'u'"
     )

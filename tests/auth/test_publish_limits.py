@@ -35,8 +35,8 @@ def test_a_large_message_is_waited_for_behind_it():
     limit = PublishLimit()
     limit.change(NO_LIMIT, 1000, 100.0)
     limit.count(5000, 100.0)
-    assert not limit.is_due(104.9)
-    assert limit.is_due(105.0)
+    assert not limit.has_allowance(104.9)
+    assert limit.has_allowance(105.0)
 
 
 def test_another_limit_forgets_what_was_owed():
@@ -44,6 +44,6 @@ def test_another_limit_forgets_what_was_owed():
     limit.change(NO_LIMIT, 1000, 100.0)
     limit.count(10**9, 100.0)
     limit.change(NO_LIMIT, 2000, 101.0)
-    assert limit.is_due(101.0)
+    assert limit.has_allowance(101.0)
     limit.change(NO_LIMIT, NO_LIMIT, 101.0)
     assert not limit.is_limited()

@@ -21,11 +21,11 @@ def test_permissions_go_by_virtual_host() -> None:
     user = make()
     assert user.may_access_vhost("/")
     assert not user.may_access_vhost("other")
-    assert user.may(CONFIGURE, QUEUE, "abc", "/")
-    assert not user.may(CONFIGURE, QUEUE, "abc", "other")
-    assert not user.may(READ, QUEUE, "abc", "/")
-    assert user.may(WRITE, EXCHANGE, "", "/")
-    assert not user.may(WRITE, QUEUE, "", "/")
+    assert user.has_permission(CONFIGURE, QUEUE, "abc", "/")
+    assert not user.has_permission(CONFIGURE, QUEUE, "abc", "other")
+    assert not user.has_permission(READ, QUEUE, "abc", "/")
+    assert user.has_permission(WRITE, EXCHANGE, "", "/")
+    assert not user.has_permission(WRITE, QUEUE, "", "/")
 
 
 def test_a_refusal_is_403_with_the_name() -> None:
@@ -57,29 +57,29 @@ def test_the_store_keeps_users_by_name() -> None:
 
 def test_only_a_verified_password_is_recalled() -> None:
     store = UserStore([make()], [])
-    assert not store.recall("u", b"secret")
-    assert not store.recall("u", b"")
-    store.remember("u", HASH, b"secret")
-    assert store.recall("u", b"secret")
-    assert not store.recall("u", b"other")
-    assert not store.recall("v", b"secret")
+    assert not store.matches_cached_password("u", b"secret")
+    assert not store.matches_cached_password("u", b"")
+    store.cache_password("u", HASH, b"secret")
+    assert store.matches_cached_password("u", b"secret")
+    assert not store.matches_cached_password("u", b"other")
+    assert not store.matches_cached_password("v", b"secret")
 
 
 def test_a_new_password_ends_the_memory_of_the_old() -> None:
     store = UserStore([make()], [])
-    store.remember("u", HASH, b"secret")
+    store.cache_password("u", HASH, b"secret")
     store.put(make(OTHER_HASH))
-    assert not store.recall("u", b"secret")
+    assert not store.matches_cached_password("u", b"secret")
 
 
 def test_a_verification_that_ends_after_the_change_is_forgotten() -> None:
     store = UserStore([make()], [])
     store.put(make(OTHER_HASH))
-    store.remember("u", HASH, b"secret")
-    assert not store.recall("u", b"secret")
+    store.cache_password("u", HASH, b"secret")
+    assert not store.matches_cached_password("u", b"secret")
     store.remove("u")
-    store.remember("u", HASH, b"secret")
-    assert not store.recall("u", b"secret")
+    store.cache_password("u", HASH, b"secret")
+    assert not store.matches_cached_password("u", b"secret")
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from amqbroker import cli
 from amqbroker.cli import failed_start
-from amqbroker.cli.failed_start import POLL_INTERVAL_S, RECENT_S, FailedStart
+from amqbroker.cli.failed_start import POLL_INTERVAL_S, RECENT_START_S, FailedStartDetector
 from amqbroker.server.startup import StartError
 from amqbroker.store.files import DirectoryLock
 from amqbroker.testing import broker
@@ -27,7 +27,7 @@ def looks(watch, *numbers):
 
 
 def test_a_start_that_still_runs_is_awaited(tmp_path):
-    watch = FailedStart(tmp_path, BEGAN)
+    watch = FailedStartDetector(tmp_path, BEGAN)
     assert looks(watch, 1, 2) == [False, False]
     lock = start(tmp_path, BEGAN + 1)
     assert looks(watch, 3, 4) == [False, False]
@@ -36,13 +36,13 @@ def test_a_start_that_still_runs_is_awaited(tmp_path):
 
 
 def test_an_earlier_run_does_not_count(tmp_path):
-    start(tmp_path, BEGAN - RECENT_S - 1).release()
-    assert looks(FailedStart(tmp_path, BEGAN), 1, 2, 3) == [False] * 3
+    start(tmp_path, BEGAN - RECENT_START_S - 1).release()
+    assert looks(FailedStartDetector(tmp_path, BEGAN), 1, 2, 3) == [False] * 3
 
 
 def test_await_startup_fails_after_a_failed_start(tmp_path, monkeypatch):
     monkeypatch.setattr(failed_start, "POLL_INTERVAL_S", 0.0)
-    monkeypatch.setattr(failed_start, "RECENT_S", 60.0)
+    monkeypatch.setattr(failed_start, "RECENT_START_S", 60.0)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(StartError), broker(data_dir=str(tmp_path), listeners=[address]):

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from amqbroker import __version__, cli, errors, interpreted_warning
+from amqbroker import __version__, cli, errors, not_compiled_warning
 from amqbroker.cli import common
 from amqbroker.config import (
     Config,
@@ -287,7 +287,7 @@ def test_the_version_and_the_build_are_told() -> None:
     is_compiled = not errors.__file__.endswith(".py")
     first, *others = invoke("--version").output.splitlines()
     assert first == f"amqbroker {__version__} ({'compiled' if is_compiled else 'interpreted'})"
-    assert others == ([] if is_compiled else [interpreted_warning()])
+    assert others == ([] if is_compiled else [not_compiled_warning()])
 
 
 def test_tls_files_are_checked_with_the_configuration(server: FakeServer, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from amqbroker.cluster.new_leader import RemoteClaim, Settlement, Takeover
 from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
-from amqbroker.queues.discard import Discard
+from amqbroker.queues.discard import DiscardBatch
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.remote_sessions import RemoteCommand
@@ -31,7 +31,7 @@ UNDER_WAY = (
     Handover,
     Resignation,
     CatchUp,
-    Discard,
+    DiscardBatch,
     RemoteCommand,
 )
 
@@ -132,16 +132,20 @@ def check_nothing_is_under_way(cluster):
             if isinstance(thing, PublishBuffer):
                 assert (thing.bytes, thing._detached_count) == (0, 0), f"{node.name}: {path}"
         broker = node.node.broker
-        channels = [*broker.awaiting_journal, *broker.awaiting_remote, *broker.awaiting_retry]
+        channels = [
+            *broker.channels_awaiting_journal,
+            *broker.channels_awaiting_remote,
+            *broker.channels_awaiting_retry,
+        ]
         assert not channels, f"{node.name}: {channels}"
         assert not broker.journal.definitions_to_replicate, f"{node.name} has changes for nobody"
         others = broker.cluster
         tables = {
-            "queues that lack messages on a mirror": others.led.incomplete,
-            "queues that have more to settle": others.led.settling,
-            "leaders that are to come": others.mirrored._pending_terms,
-            "lost copies": others.mirrored._lost_replicas,
-            "copies that are read": others.mirrored._readers,
+            "queues that lack messages on a mirror": others.queue_leaders.lagging_queues,
+            "queues that have more to settle": others.queue_leaders.queues_with_settlements,
+            "leaders that are to come": others.mirrored_queues._pending_terms,
+            "lost copies": others.mirrored_queues._lost_replicas,
+            "copies that are read": others.mirrored_queues._readers,
             "queues that take publishes later": others.forwarding._deferred_queues,
         }
         for what, table in tables.items():
@@ -166,5 +170,5 @@ def check_accounts(cluster):
         loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
         cost = sum({id(message): message.cost for message in loaded}.values())
         expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
-        known = (broker.memory.bytes, broker.memory.unloaded)
+        known = (broker.memory.bytes, broker.memory.evicted_unacked_count)
         assert known == expected, f"{node.name}: {known} instead of {expected}"

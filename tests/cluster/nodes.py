@@ -313,9 +313,9 @@ class MemoryCluster(Broker):
         wish = election.proposal
         if wish is not None and wish.version == (self.register.version + 1 if self.register else 1):
             self.register = wish
-            election.request_read()
-        if election.wants_read(self.now):
+            election.request_register_read()
+        if election.is_register_read_due(self.now):
             if self.register is not None:
-                cluster.register_read(self.register, self.now)
+                cluster.on_register_read(self.register, self.now)
             elif not election.cluster_id and cluster.own_id == "a":
                 election.propose_new_cluster("c1")

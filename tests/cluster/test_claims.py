@@ -24,7 +24,7 @@ def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
     cluster.late = {("c", "b")}
     for tag in tags:
         ch.ack(tag)
-    unheard = Unpacker(pack_integers(queue(cluster, "c").id, link.peer_stored))
+    unheard = Unpacker(pack_integers(queue(cluster, "c").id, link.peer_stored_position))
     broker(cluster, "c").cluster.claims.on_settlements_ignored("b", unheard)
     cluster.nodes["b"].stop()
     cluster.late = set()
@@ -230,9 +230,9 @@ def test_messages_that_are_claimed_late_return_to_their_places():
     assert queue(cluster, "a").unacked_count == 4
     then.nack(tags[-1], multiple=True)
     memory = broker(cluster, "a").memory
-    memory.bytes_max, memory.head_eviction_min_bytes, memory.segment_count_min = 0, 1, 2
+    memory.bytes_max, memory.head_eviction_min_bytes, memory.segment_messages_min = 0, 1, 2
     cluster.advance(1.0)
-    assert queue(cluster, "a").line.ready.on_disk == 10
+    assert queue(cluster, "a").line.ready.on_disk_count == 10
     assert channel(cluster, "a").get_bodies("q") == [b"m", *bodies]
 
 

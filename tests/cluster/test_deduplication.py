@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.cluster.links import protocol
-from amqbroker.cluster.replication.catch_up import CatchUp, IdTransfer
+from amqbroker.cluster.replication.catch_up import CatchUp, DeduplicationIdTransfer
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.management.policies import set_policy
@@ -199,7 +199,7 @@ def lead_again(cluster, node):
 @pytest.fixture
 def ids_are_late(monkeypatch):
     """The ids of a leader take longer than its life, as a million of them do."""
-    monkeypatch.setattr(IdTransfer, "step", lambda self: 0)
+    monkeypatch.setattr(DeduplicationIdTransfer, "step", lambda self: 0)
     return monkeypatch
 
 

@@ -32,8 +32,8 @@ def without_memory(cluster):
     """All messages go to disk, on leaders and mirrors."""
     for node in cluster.nodes.values():
         memory = node.node.broker.memory
-        memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_bytes = 0
-        memory.head_eviction_min_bytes, memory.segment_count_min = 1, 2
+        memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_spill_bytes = 0
+        memory.head_eviction_min_bytes, memory.segment_messages_min = 1, 2
 
 
 def use(cluster, name, random):
@@ -74,7 +74,7 @@ def test_nothing_is_left(kind, seed):
         if seed == 0:
             # It goes while its next leader waits for news of the clients of `c`.
             cluster.late = {("c", leader)}
-            starting = broker(cluster, leader).cluster.new_leader.starting
+            starting = broker(cluster, leader).cluster.new_leader.takeovers
             cluster.until(lambda: queue_id in starting)
         elif seed == 2:
             # Its mirrors know who is to lead it next.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.membership.election import CUT_OFF_S
+from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
 from tests.sim.members import World
 
 
@@ -131,7 +131,7 @@ def test_a_node_that_hears_nobody_sends_its_clients_away(world):
     world.register_is_away = True
     world.cuts = {frozenset("ac"), frozenset("bc")}
     election = world.nodes["c"].cluster.election
-    world.run(CUT_OFF_S - 1)
+    world.run(CUT_OFF_TIMEOUT_S - 1)
     assert not election.must_close_clients(world.now)
     world.run(2)
     assert election.must_close_clients(world.now)
@@ -158,7 +158,7 @@ def test_without_a_register_all_goes_on_until_somebody_must_go(world):
 def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(world, node):
     election = world.nodes[node].cluster.election
     for _ in range(2):
-        world.run(CUT_OFF_S + 1)
+        world.run(CUT_OFF_TIMEOUT_S + 1)
         assert world.members() == {"a", "b", "c"}
         world.cuts = {frozenset((node, other)) for other in "abc" if other != node}
         for _ in range(12):
@@ -170,9 +170,9 @@ def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(wor
 
 def test_a_node_that_was_removed_closes_its_clients_in_time(world):
     election = world.nodes["c"].cluster.election
-    world.run(CUT_OFF_S + 1)
+    world.run(CUT_OFF_TIMEOUT_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
-    world.run(CUT_OFF_S - 1)
+    world.run(CUT_OFF_TIMEOUT_S - 1)
     assert not election.must_close_clients(world.now)
     world.run(2)
     assert election.must_close_clients(world.now)
@@ -181,9 +181,9 @@ def test_a_node_that_was_removed_closes_its_clients_in_time(world):
 def test_a_controller_without_zookeeper_keeps_its_clients_when_a_member_falls_silent(world):
     election = world.nodes["a"].cluster.election
     world.register_is_away = True
-    world.run(CUT_OFF_S + 1)
+    world.run(CUT_OFF_TIMEOUT_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
     world.run(5)
     assert not election.must_close_clients(world.now)
-    world.run(CUT_OFF_S)
+    world.run(CUT_OFF_TIMEOUT_S)
     assert election.must_close_clients(world.now)

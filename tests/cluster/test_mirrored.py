@@ -93,11 +93,11 @@ def test_another_node_leads_when_the_leader_dies_and_clients_only_wait(cluster):
 
 def test_a_mirror_follows_its_leader_again_if_no_other_one_comes(cluster):
     ch = declared(cluster, "b")
-    mirrored = broker(cluster, "c").cluster.mirrored
+    mirrored = broker(cluster, "c").cluster.mirrored_queues
     queue_id = queue(cluster, "c").id
     mirrored.note_pending_term(queue_id, queue(cluster, "c").placement.term + 1)
     cluster.advance(1.0)
-    mirrored.forget_pending()
+    mirrored.forget_pending_terms()
     cluster.advance(1.0)
     ch.confirm()
     ch.publish(b"1", key="q")
@@ -196,8 +196,8 @@ def test_nobody_waits_for_a_mirror_that_dies_before_the_controller_has_named_it(
     cluster.nodes["b"].stop()
     cluster.advance(1.0)
     cluster.nodes["b"].start()
-    (lead,) = broker(cluster, "a").cluster.led.queues.values()
-    while not lead.in_sync.proposed:
+    (lead,) = broker(cluster, "a").cluster.queue_leaders.queues.values()
+    while not lead.in_sync.proposed_nodes:
         cluster.advance(0.01)
     cluster.nodes["b"].stop()
     ch.publish(b"1", key="q")
@@ -362,8 +362,8 @@ def small_memory(cluster):
         memory = node.node.broker.memory
         memory.replica_journal_bytes_max = 20_000
         memory.bytes_max = 100_000
-        memory.segment_count_min = 2
-        memory.eager_bytes = 5_000
+        memory.segment_messages_min = 2
+        memory.eager_spill_bytes = 5_000
 
 
 def test_a_queue_that_is_larger_than_memory_has_mirrors_too(cluster):
@@ -374,7 +374,7 @@ def test_a_queue_that_is_larger_than_memory_has_mirrors_too(cluster):
     for body in bodies:
         ch.publish(body, key="q")
     ch.expect_confirms(len(bodies))
-    assert queue(cluster, "b").line.ready.on_disk > 0
+    assert queue(cluster, "b").line.ready.on_disk_count > 0
     assert queue(cluster, "c").line.log.backlog.segments
     for _ in range(100):
         ch.ack(ch.must_get("q").method.delivery_tag)
@@ -396,7 +396,7 @@ def test_a_purge_reaches_mirrors_though_the_leader_has_read_no_message(cluster, 
     for _ in range(count):
         ch.publish(b"m", key="q", properties=PERSISTENT)
         cluster.advance(0.5)
-    assert queue(cluster, "b").line.ready.on_disk == count
+    assert queue(cluster, "b").line.ready.on_disk_count == count
     assert ch.purge("q") == count
     cluster.advance(0.5)
     assert [queue(cluster, node).line.log.observer.indexes() for node in "abc"] == [[], [], []]
@@ -489,7 +489,7 @@ def test_what_clients_hold_and_only_disks_have_can_be_dead_lettered(cluster):
     held = [other.must_get("q") for _ in bodies]
     cluster.nodes["b"].stop()
     cluster.advance(2.0)
-    assert queue(cluster, queue(cluster, "c").leader).line.memory.unloaded > 0
+    assert queue(cluster, queue(cluster, "c").leader).line.memory.evicted_unacked_count > 0
     other.send(Basic.Nack(held[-1].method.delivery_tag, multiple=True, requeue=False))
     cluster.nodes["b"].start()
     cluster.advance(2.0)
@@ -667,7 +667,7 @@ def test_mirrors_drop_messages_that_expired_on_the_leaders_disk(cluster):
     for number in range(300):
         ch.publish(b"%1000d" % number, key="q")
     cluster.advance(0.1)
-    assert queue(cluster, "b").line.ready.on_disk > 100
+    assert queue(cluster, "b").line.ready.on_disk_count > 100
     cluster.advance(6.0)
     assert queue(cluster, "b").ready_count() == 0
     copies = [queue(cluster, node).line.log.observer for node in "abc"]

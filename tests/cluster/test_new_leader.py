@@ -25,7 +25,7 @@ def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
     ((first, last),) = copy.indexes()
     copy.missing_until = last
     placement = found.placement.next(["c"], ["c"], "c", 1)
-    others.led.lead(found, placement)
+    others.queue_leaders.lead(found, placement)
     others.new_leader.begin(found, placement.term, is_forced=is_forced)
     assert copy.indexes() == [(first, last if is_forced else last - 1)]
     assert copy.missing_until == 0
@@ -65,7 +65,7 @@ def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():
     # So it does not know what the clients of `c` have.
     cluster.cuts = {frozenset("cd")}
     cluster.nodes["b"].stop()
-    cluster.until(lambda: broker(cluster, "d").cluster.new_leader.starting)
+    cluster.until(lambda: broker(cluster, "d").cluster.new_leader.takeovers)
     ch.ack(tag)
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "a")
     cluster.run()
@@ -178,7 +178,7 @@ def test_claims_for_one_queue_outlive_the_next_term_of_another():
     tag = ch.expect_delivery(b"1").tag
     cluster.cuts = {frozenset("cd")}
     cluster.nodes["b"].stop()
-    cluster.until(lambda: len(broker(cluster, "c").cluster.new_leader.starting) == 2)
+    cluster.until(lambda: len(broker(cluster, "c").cluster.new_leader.takeovers) == 2)
     cluster.run()
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a"), "c")
     cluster.run()

@@ -64,8 +64,8 @@ def test_a_node_without_a_backup_takes_only_its_own_queues_with_it():
     assert ch.get_bodies("on-c") == [b"m"]
     assert ch.get_bodies("mirrored") == [b"m"]
     placements = broker(cluster, "d").cluster.placements
-    assert [each.name for each in placements.queues_lost_with("b")] == ["on-b"]
-    assert placements.queues_lost_with("a") == []
+    assert [each.name for each in placements.queues_only_in_sync_on("b")] == ["on-b"]
+    assert placements.queues_only_in_sync_on("a") == []
 
 
 def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_says_so():
@@ -82,7 +82,7 @@ def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_sa
     assert [each.name for each in placements.leaderless_queues("d")] == ["alone"]
     assert placements.leaderless_queues("a") == []
     assert broker(cluster, "a").cluster.nodes.election.former_ids_of("d") == ["b"]
-    assert placements.force_lead_all("d") == 1
+    assert placements.force_lead_leaderless_queues("d") == 1
     cluster.advance(1.0)
     set_policy(cluster.administered, "/", "ha", "^alone", {"ha-mode": "all"})
     cluster.advance(2.0)
@@ -100,7 +100,7 @@ def test_a_forgotten_node_that_starts_on_its_old_disk_says_why_it_does_not_join(
     cluster.advance(1.0)
     cluster.nodes["b"].start()
     cluster.advance(1.0)
-    refusal = cluster.nodes["b"].node.cluster.refusal
+    refusal = cluster.nodes["b"].node.cluster.refusal_reason
     assert "removed from the cluster by `amqbroker ctl forget_cluster_node`" in refusal
     assert "start it with an empty data directory" in refusal
     assert set(cluster.register.members) == set("ac")

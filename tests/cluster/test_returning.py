@@ -152,7 +152,7 @@ def test_what_is_transient_ends_with_the_process_though_it_was_pending():
     kept = DefinitionLog(Records(records), Version(1, 1), [])
     kept._needs_snapshot = False
     kept.append(Version(1, 1), LogEntry(Version(1, 2), pack_changes(changes), False))
-    [pending] = DefinitionLog.recover(Records({}), records).pending
+    [pending] = DefinitionLog.recover(Records({}), records).pending_entries
     assert pending.changes == pack_changes(changes[:1])
 
 

@@ -179,14 +179,14 @@ def test_a_leader_knows_who_published_only_as_long_as_a_mirror_lacks_it(cluster)
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
-    (lead,) = broker(cluster, "b").cluster.led.queues.values()
+    (lead,) = broker(cluster, "b").cluster.queue_leaders.queues.values()
     cluster.cuts = {frozenset("ab")}
     cluster.run()
     publish(ch, "q")
-    assert (len(lead.origins), answers(ch)) == (1, [])
+    assert (len(lead.publish_origins), answers(ch)) == (1, [])
     cluster.cuts = set()
     cluster.advance(5.0)
-    assert (lead.origins, answers(ch)) == ({}, [("Ack", 1)])
+    assert (lead.publish_origins, answers(ch)) == ({}, [("Ack", 1)])
 
 
 def test_a_mirror_that_leaves_has_not_stored_what_it_left_out(cluster):
@@ -194,14 +194,14 @@ def test_a_mirror_that_leaves_has_not_stored_what_it_left_out(cluster):
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
-    mirrors = [broker(cluster, node).cluster.mirrored for node in "ac"]
+    mirrors = [broker(cluster, node).cluster.mirrored_queues for node in "ac"]
     for mirror in mirrors:
         mirror.note_pending_term(queue(cluster, "b").id, queue(cluster, "b").placement.term + 1)
     publish(ch, "q", b"1")
     cluster.advance(1.0)
     assert answers(ch) == []
     for mirror in mirrors:
-        mirror.forget_pending()
+        mirror.forget_pending_terms()
     cluster.advance(2.0)
     assert answers(ch) == [("Ack", 1)]
     assert all(cluster.nodes[node].has_on_disk(b"1") for node in "abc")

@@ -239,9 +239,9 @@ def test_an_operator_waits_for_an_uncommitted_message(cluster):
     session = Session(leader, leader.vhosts["/"])
     session.get("q")
     cluster.run()
-    assert (session.is_waiting(), session.fetched()) == (True, [])
+    assert (session.is_waiting_for_page_in(), session.fetched_entries()) == (True, [])
     disks_catch_up(cluster)
-    assert [entry.message.body for entry in session.fetched()] == [b"m"]
+    assert [entry.message.body for entry in session.fetched_entries()] == [b"m"]
     session.close(ack=True)
 
 

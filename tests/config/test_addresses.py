@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.config import Listener, parse_listener
-from amqbroker.config.addresses import overlap
+from amqbroker.config.addresses import listeners_overlap
 
 
 @pytest.mark.parametrize(
@@ -50,4 +50,4 @@ def test_which_addresses_meet(one: str, other: str, meet: bool) -> None:
     listeners = parse_listener(one), parse_listener(other)
     assert listeners[0] is not None
     assert listeners[1] is not None
-    assert overlap(*listeners) is overlap(*reversed(listeners)) is meet
+    assert listeners_overlap(*listeners) is listeners_overlap(*reversed(listeners)) is meet

@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.config import Config, environment_variables, load
 from amqbroker.config.changes import (
-    NEEDS_RESTART,
+    SETTINGS_NEEDING_RESTART,
     changed_settings,
     reloaded_config,
     with_log_level,
@@ -40,12 +40,12 @@ def test_what_needs_a_restart_stays_as_it_is() -> None:
     )
     taken = reloaded_config(before, after)
     assert changed_settings(before, taken) == ["store.journal_pending_bytes_max", "tls.ciphers"]
-    assert all(path in NEEDS_RESTART for path in changed_settings(taken, after))
+    assert all(path in SETTINGS_NEEDING_RESTART for path in changed_settings(taken, after))
 
 
 def test_only_settings_that_there_are_need_a_restart() -> None:
     known = {".".join(path) for path in environment_variables().values()}
-    assert set(NEEDS_RESTART) <= known
+    assert set(SETTINGS_NEEDING_RESTART) <= known
 
 
 def test_another_level_of_the_log() -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from amqbroker.config import ConfigError, load
-from amqbroker.config.changes import NEEDS_RESTART, changed_settings, reloaded_config
+from amqbroker.config.changes import SETTINGS_NEEDING_RESTART, changed_settings, reloaded_config
 from amqbroker.config.clusters import advertised_address
 from amqbroker.config.display import redacted_settings
 
@@ -121,5 +121,5 @@ def test_a_node_keeps_its_place_until_it_is_started_again() -> None:
     before = load(options={"cluster": GOOD})
     after = load(options={"cluster": GOOD | {"node": "b", "zookeeper": {"hosts": ["b"]}}})
     assert changed_settings(before, after) == ["cluster.node", "cluster.zookeeper.hosts"]
-    assert set(changed_settings(before, after)) <= set(NEEDS_RESTART)
+    assert set(changed_settings(before, after)) <= set(SETTINGS_NEEDING_RESTART)
     assert reloaded_config(before, after) == before

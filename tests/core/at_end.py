@@ -15,7 +15,7 @@ from tests.semantics.transports import NodeBroker
 def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
     assert not broker.journal.is_replacing
-    held = [entry for holder in broker.holders() for entry in holder.held()]
+    held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     entries = [entry for entry in held if entry.file != ON_REMOTE_NODE]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"
     for line in broker.all_lines():
@@ -23,16 +23,16 @@ def check_accounts(broker: Broker) -> None:
         is_copy = copy is not None and line.queue.role == REMOTE_LEADER
         ready = line.ready.entries()
         entries += copy.entries.values() if is_copy else ready
-        assert line.ready.count == len(ready) + line.ready.on_disk, line.queue.name
+        assert line.ready.count == len(ready) + line.ready.on_disk_count, line.queue.name
         assert not any(entry.outstanding for entry in ready), line.queue.name
-        if line.ready.on_disk == 0:
+        if line.ready.on_disk_count == 0:
             assert line.ready.body_bytes == sum(len(entry.message.body) for entry in ready)
     for queue in broker.all_queues():
         entries += [] if queue.deduplication is None else queue.deduplication.entries()
     loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
     cost = sum({id(message): message.cost for message in loaded}.values())
     expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
-    assert (broker.memory.bytes, broker.memory.unloaded) == expected
+    assert (broker.memory.bytes, broker.memory.evicted_unacked_count) == expected
 
 
 def check_end(house: NodeBroker) -> None:
@@ -64,7 +64,7 @@ def _check_clients(broker: Broker) -> None:
     for vhost in broker.vhosts.values():
         assert vhost.connections == 0, vhost.name
     lenders = [*broker.internal_channels, *broker.external_holders]
-    lent = [entry for lender in lenders for entry in lender.held()]
+    lent = [entry for lender in lenders for entry in lender.held_entries()]
     for queue in broker.all_queues():
         assert not queue.consumers.all, queue.name
         assert queue.unacked_count == sum(each.line.queue is queue for each in lent), queue.name
@@ -78,11 +78,11 @@ def _durable_definitions(broker: Broker) -> dict[bytes, bytes]:
 
 def _messages(broker: Broker) -> dict[int, list[tuple[int, bytes, bytes, int, int]]]:
     """Return the persistent messages by line, for lines that are entirely in memory."""
-    held = [entry for holder in broker.holders() for entry in holder.held()]
+    held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     found: dict[int, list[tuple[int, bytes, bytes, int, int]]] = {}
     for line in broker.all_lines():
         entries = [*line.ready.entries(), *[entry for entry in held if entry.line is line]]
-        if line.log is None or line.ready.on_disk > 0 or any_paged_out(entries):
+        if line.log is None or line.ready.on_disk_count > 0 or any_paged_out(entries):
             continue
         has_counts = line.queue.rules.counts_deliveries
         found[int(line.id)] = sorted(

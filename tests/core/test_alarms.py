@@ -70,7 +70,7 @@ def test_the_disk_is_measured_again_when_half_of_the_room_may_be_gone(alarms: Al
     alarms.measure_disk(1000 + room + 10, 10)
     assert not alarms.needs_disk_check(10 + room // 2)
     assert alarms.needs_disk_check(11 + room // 2)
-    alarms.disk_written(room // 2)
+    alarms.record_disk_write(room // 2)
     assert not alarms.needs_disk_check(10)
     assert alarms.needs_disk_check(11)
     # Not for every byte behind the last one.

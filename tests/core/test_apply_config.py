@@ -71,7 +71,7 @@ def test_the_first_start_makes_guest_and_the_default_vhost() -> None:
     guest = found(broker, "guest")
     assert guest.tags == ("administrator",)
     assert verify(guest.password_hash, b"guest")
-    assert guest.may(CONFIGURE, QUEUE, "any", "/")
+    assert guest.has_permission(CONFIGURE, QUEUE, "any", "/")
     assert list(broker.vhosts) == ["/"]
 
 
@@ -84,7 +84,7 @@ def test_the_first_user_and_virtual_host_may_have_other_names() -> None:
     assert ann.tags == ("administrator",)
     assert is_argon2(ann.password_hash or "")
     assert verify(ann.password_hash, b"secret")
-    assert ann.may(CONFIGURE, QUEUE, "any", "orders")
+    assert ann.has_permission(CONFIGURE, QUEUE, "any", "orders")
 
 
 def test_a_password_that_everybody_knows_is_named() -> None:
@@ -143,8 +143,8 @@ def test_users_of_the_configuration_are_what_it_says() -> None:
     assert "secret" not in first.password_hash
     assert verify(first.password_hash, b"secret")
     assert not verify(first.password_hash, b"Secret")
-    assert first.may(CONFIGURE, QUEUE, "c", "/")
-    assert not first.may(READ, QUEUE, "w", "/")
+    assert first.has_permission(CONFIGURE, QUEUE, "c", "/")
+    assert not first.has_permission(READ, QUEUE, "w", "/")
     topic = first.topic_permissions["/"]["amq.topic"]
     assert topic.allow("write", "a")
     assert not topic.allow("write", "aa")

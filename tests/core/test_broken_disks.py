@@ -26,8 +26,8 @@ class BrokenLife:
         self.house = SmallHouse()
         memory = core(self.house.node).memory
         memory.bytes_max = random.choice([0, 3_000, 20_000])
-        memory.eager_bytes = random.choice([0, 1_000])
-        memory.segment_count_min = random.choice([1, 2, 4])
+        memory.eager_spill_bytes = random.choice([0, 1_000])
+        memory.segment_messages_min = random.choice([1, 2, 4])
         memory.outbox.messages_max = random.choice([2, 5, 40])
         memory.read_bytes = random.choice([1, 300])
         self.publishers = [self.house.channel() for _ in range(3)]

@@ -68,7 +68,7 @@ def test_a_long_queue_that_rests_is_written_once_more_and_never_again(
         ch.must_get("busy", no_ack=True)
         house.advance(0.1)
     assert min(house._disk.files) > 1
-    assert house.queue("q").line.ready.on_disk == 300
+    assert house.queue("q").line.ready.on_disk_count == 300
     assert ch.get_bodies("q") == bodies
 
 
@@ -130,8 +130,8 @@ def test_a_long_queue_that_is_in_newer_files_stays_in_memory(house: House, ch: C
     house.run()
     compact_file(core(house.node), old)
     house.advance(1.0)
-    assert house.queue("long").line.ready.on_disk == 0
-    assert old not in journal.files_by_number or journal.files_by_number[old].live == 0
+    assert house.queue("long").line.ready.on_disk_count == 0
+    assert old not in journal.files_by_number or journal.files_by_number[old].live_count == 0
 
 
 def test_a_long_tail_in_the_oldest_file_becomes_a_segment(house: House, ch: Channel) -> None:
@@ -145,7 +145,7 @@ def test_a_long_tail_in_the_oldest_file_becomes_a_segment(house: House, ch: Chan
         ch.publish(bytes(5000), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
     assert len(house._disk.segments) == 1
-    assert house.queue("q").line.ready.on_disk == 300
+    assert house.queue("q").line.ready.on_disk_count == 300
     assert len(house._disk.files) <= FILES_MAX + 1
     assert ch.get_bodies("q") == bodies
 

@@ -10,7 +10,7 @@ from amqbroker.config.model import DeadLetters
 from amqbroker.message import SETTLED, WRITTEN
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
-    DISCARDED_MAX,
+    NODE_UNROUTED_MAX,
     PENDING_DEAD_LETTER_BYTES_MAX,
     PENDING_DEAD_LETTERS_MAX,
 )
@@ -99,7 +99,7 @@ def test_letters_wait_for_a_slow_disk(house: House, ch: Channel, limit: str) -> 
     which nothing could be done."""
     ch.declare_queue("dead", durable=True)
     ch.declare_queue("q", durable=True, arguments={**to("dead"), "x-message-ttl": 100})
-    count = 4 * DISCARDED_MAX
+    count = 4 * NODE_UNROUTED_MAX
     size = 1 if limit == "letters" else 100
     ch.fill("q", *[b"%0*d" % (size, number) for number in range(count)], properties=PERSISTENT)
     broker = core(house.node)
@@ -112,9 +112,9 @@ def test_letters_wait_for_a_slow_disk(house: House, ch: Channel, limit: str) -> 
     house.settle()
     sent = house.queue("dead").ready_count()
     assert 1000 <= sent < count // 2
-    assert broker.dead_letters.waits_for_disk()
-    assert broker.turn.discarded <= DISCARDED_MAX
-    assert house.queue("q").ready_count() == count - sent - broker.turn.discarded
+    assert broker.dead_letters.must_wait_for_disk()
+    assert broker.turn.discarded_count <= NODE_UNROUTED_MAX
+    assert house.queue("q").ready_count() == count - sent - broker.turn.discarded_count
     house.paused = False
     house.run()
     assert ch.get_bodies("dead") == [b"%0*d" % (size, number) for number in range(count)]
@@ -147,21 +147,21 @@ def test_queues_discard_in_turns(house: House, ch: Channel) -> None:
     ch.declare_queue("dead")
     for name in ("a", "b"):
         ch.declare_queue(name, arguments={**to("dead"), "x-message-ttl": 100})
-        ch.fill(name, *[b"m"] * 4 * DISCARDED_MAX)
+        ch.fill(name, *[b"m"] * 4 * NODE_UNROUTED_MAX)
     house.now += 1.0
     house.node.fire_timers(house.now)
     for _ in range(10):
         house.node.end_turn(house.now)
     left = [int(house.queue(name).ready_count()) for name in ("a", "b")]
-    assert abs(left[0] - left[1]) <= DISCARDED_MAX
-    assert max(left) < 4 * DISCARDED_MAX
+    assert abs(left[0] - left[1]) <= NODE_UNROUTED_MAX
+    assert max(left) < 4 * NODE_UNROUTED_MAX
 
 
 def test_what_new_messages_push_out_goes_at_once(house: House, ch: Channel) -> None:
     """However much is discarded; but then publishers wait until dead letters have caught up."""
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments={**to("dead"), "x-max-length": 1})
-    count = DISCARDED_MAX + DEAD_LETTERS_PER_TURN + 1
+    count = NODE_UNROUTED_MAX + DEAD_LETTERS_PER_TURN + 1
     core(house.node).turn.work_max = 100 * count
     house.paused = True
     for number in range(count):
@@ -345,7 +345,7 @@ def test_with_too_much_refused_a_queue_holds_back(
     assert queue.ready_count() == 0
     assert len(ch.get_bodies("dead")) == 5
     assert not holds_back(house)
-    assert not queue.ensure_dead_letters().has_blocked(1, 1)
+    assert not queue.ensure_dead_letters().is_blocked_limit_reached(1, 1)
     assert core(house.node).memory_bytes == 0
 
 

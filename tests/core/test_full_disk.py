@@ -234,7 +234,7 @@ def test_what_is_purged_before_there_is_room_leaves_memory(house: SmallHouse) ->
     ch, other = house.channel(), house.channel()
     ch.declare_queue("q")
     memory = core(house.node).memory
-    memory.eager_bytes = memory.bytes_max = 0
+    memory.eager_spill_bytes = memory.bytes_max = 0
     ch.publish(bytes(2_000), key="q")
     memory.bytes_max = 3_000
     house.disk_is_slow = True
@@ -259,7 +259,7 @@ def test_what_was_purged_on_its_way_to_a_segment_stays_so(house: SmallHouse) -> 
     house.leave_room(1000)
     core(house.node).memory.bytes_max = 0
     house.advance(0.1)
-    assert house.queue("q").line.ready.on_disk == 10
+    assert house.queue("q").line.ready.on_disk_count == 10
     assert ch.purge("q") == 10
     house.advance(3)
     house.folder.disk.crash()
@@ -311,7 +311,7 @@ class FullLife(Life):
             if self.is_full:
                 self.make_room()
                 self.house.advance(10)
-                assert not core(self.house.node).alarm
+                assert not core(self.house.node).alarm_reason
                 assert core(self.house.node).memory.writing_bytes == 0
                 self.hear()
                 assert not self.unconfirmed

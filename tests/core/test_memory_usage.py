@@ -38,35 +38,35 @@ def test_everything_is_in_the_account(house: House) -> None:
     assert found.routes >= ROUTE_BYTES
     assert found.unacked == 3 * UNACKED_BYTES
     assert found.messages == core(house.node).memory.bytes
-    assert found.total() == sum(found.parts().values())
+    assert found.total() == sum(found.by_category().values())
 
 
 def test_what_is_gone_is_not_in_the_account(house: House) -> None:
-    before = measure_usage(core(house.node), 0).parts()
+    before = measure_usage(core(house.node), 0).by_category()
     ch = house.channel()
     ch.declare_queue("q")
     ch.fill("q", b"1")
     ch.delete_queue("q")
     ch.peer.close()
-    after = measure_usage(core(house.node), 0).parts()
+    after = measure_usage(core(house.node), 0).by_category()
     assert after | {"routes": 0} == before | {"routes": 0}
 
 
 def test_what_went_and_is_still_resident_is_unused(house: House) -> None:
     house.node.start_serving(0)
     house.node.memory_measured(50_000_000, 0.0)
-    assert house.node.memory_usage().unused == 0
+    assert house.node.memory_usage().retained_by_allocator == 0
     core(house.node).memory.bytes += 1_000_000
     house.node.memory_measured(51_000_000, 1.0)
     core(house.node).memory.bytes -= 1_000_000
     account = house.node.memory_usage()
-    assert account.unused == 1_000_000
-    assert account.total() - account.used() == 1_000_000
+    assert account.retained_by_allocator == 1_000_000
+    assert account.total() - account.used_bytes() == 1_000_000
     # Most of it was given back, and new messages take the rest.
-    house.node.memory_measured(account.used() + 300_000, 2.0)
-    assert house.node.memory_usage().unused == 300_000
+    house.node.memory_measured(account.used_bytes() + 300_000, 2.0)
+    assert house.node.memory_usage().retained_by_allocator == 300_000
     core(house.node).memory.bytes += 200_000
-    assert house.node.memory_usage().unused == 100_000
+    assert house.node.memory_usage().retained_by_allocator == 100_000
     core(house.node).memory.bytes -= 200_000
 
 

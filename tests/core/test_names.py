@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from amqbroker.core.definitions import short
+from amqbroker.core.definitions import encode_short_string
 from amqbroker.core.names import (
     REPLY_PREFIX,
     REPLY_QUEUE,
@@ -49,4 +49,4 @@ def test_line_ends_are_dropped_wherever_they_are() -> None:
     ],
 )
 def test_addresses_of_direct_replies(exchange: str, key: str, found: bool) -> None:
-    assert is_reply_address(short(exchange) + short(key)) is found
+    assert is_reply_address(encode_short_string(exchange) + encode_short_string(key)) is found

@@ -5,7 +5,7 @@ from pamqp import commands
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
-from amqbroker.releases import SINCE
+from amqbroker.releases import FIRST_RELEASE_BY_FEATURE
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import channel, queue
 
@@ -16,7 +16,7 @@ OLD = "node 'node-b' runs the older version 0.2.0"
 @pytest.fixture(autouse=True)
 def new_argument(monkeypatch):
     """As if release 0.3 were the first to know this argument, and this setting of policies."""
-    monkeypatch.setitem(SINCE, "max-length", 3)
+    monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "max-length", 3)
 
 
 def run_version(cluster, node, version, away_s=1.0):
@@ -57,7 +57,7 @@ def test_an_old_node_is_not_let_in_while_a_queue_needs_a_newer_one(away_s):
     ch.declare_queue("q", durable=True, arguments=ARGUMENTS)
     run_version(cluster, "b", "0.2.0", away_s)
     assert set(cluster.register.members) == set("ac")
-    refusal = cluster.nodes["b"].node.cluster.refusal
+    refusal = cluster.nodes["b"].node.cluster.refusal_reason
     assert "0.2.0, which does not support all settings of queue 'q' in vhost '/'" in refusal
     ch.declare_queue("others go on", durable=True)
     ch.delete_queue("q")

@@ -52,11 +52,11 @@ def test_what_is_out_leaves_memory(
     assert memory.bytes > COUNT * 1000
     press(house)
     assert memory.bytes == memory.writing_bytes == 0
-    assert memory.unloaded == COUNT
+    assert memory.evicted_unacked_count == COUNT
     assert house.node.memory_usage().unacked > COUNT * ENTRY_OVERHEAD_BYTES
     assert house.queue("q").unacked_count == COUNT
     ch.close()
-    assert memory.unloaded == 0
+    assert memory.evicted_unacked_count == 0
     assert house.queue("q").ready_count() == COUNT
     again = house.channel()
     message = again.must_get("q")
@@ -72,7 +72,7 @@ def test_what_is_out_with_gaps_is_written_once(house: House, ch: Channel, persis
     house.advance(0.1)
     press(house)
     memory = core(house.node).memory
-    assert (memory.bytes, memory.unloaded) == (0, COUNT // 2)
+    assert (memory.bytes, memory.evicted_unacked_count) == (0, COUNT // 2)
     assert list(house._disk.segments) == ["queues/1-1.seg"]
 
 
@@ -88,7 +88,7 @@ def test_what_is_settled_needs_no_memory_and_leaves_no_file(
         ch.ack(tag)
     ch.reject(tags[1], requeue=False)
     ch.ack(tags[-1], multiple=True)
-    assert core(house.node).memory.unloaded == 0
+    assert core(house.node).memory.evicted_unacked_count == 0
     house.advance(0.1)
     house.advance(0.1)
     assert house._disk.segments == {}
@@ -102,7 +102,7 @@ def test_a_message_that_is_on_disk_already_is_not_written_again(house: House, ch
     written = sum(map(len, house._disk.segments.values()))
     deliver(ch)
     press(house)
-    assert memory.unloaded == COUNT
+    assert memory.evicted_unacked_count == COUNT
     assert sum(map(len, house._disk.segments.values())) == written
 
 
@@ -122,27 +122,27 @@ def test_what_a_full_disk_refused_leaves_memory_once(house: House, ch: Channel) 
     tag = other.expect_delivery(b"m").tag
     house.node.journal_refused("no space left on device", house.now)
     house.advance(1)
-    assert memory.unloaded == COUNT
+    assert memory.evicted_unacked_count == COUNT
     house.disk_is_slow = False
     house.advance(10)
-    assert memory.unloaded == COUNT
+    assert memory.evicted_unacked_count == COUNT
     other.ack(tag)
     assert memory.bytes == memory.writing_bytes == 0
     ch.close()
-    assert memory.unloaded == 0
+    assert memory.evicted_unacked_count == 0
 
 
 @pytest.mark.parametrize("at_once", [COUNT, 235])
 def test_a_crash_brings_all_of_it_back_in_order(house: House, ch: Channel, at_once: int) -> None:
     memory = core(house.node).memory
     memory.unacked_scan_max = at_once
-    memory.segment_count_min = 100
+    memory.segment_messages_min = 100
     bodies = publish(ch)
     tags = deliver(ch)
     for tag in tags[10:400:3]:
         ch.ack(tag)
     press(house)
-    assert memory.unloaded == COUNT - 130
+    assert memory.evicted_unacked_count == COUNT - 130
     left = [body for place, body in enumerate(bodies) if place not in range(10, 400, 3)]
     house.advance(0.1)
     house.restart(clean=False)
@@ -188,12 +188,12 @@ def test_a_transaction_that_is_rolled_back_has_it_out_again(house: House, ch: Ch
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     ch.ack(tags[299], multiple=True)
     press(house)
-    assert core(house.node).memory.unloaded == COUNT
+    assert core(house.node).memory.evicted_unacked_count == COUNT
     ch.call(commands.Tx.Rollback(), commands.Tx.RollbackOk)
     ch.nack(tags[-1], multiple=True)
     ch.call(commands.Tx.Commit(), commands.Tx.CommitOk)
     assert ch.get_bodies("q") == bodies
-    assert core(house.node).memory.unloaded == 0
+    assert core(house.node).memory.evicted_unacked_count == 0
 
 
 @pytest.mark.parametrize("persistent", [True, False])
@@ -211,7 +211,7 @@ def test_a_purge_leaves_what_is_out_and_a_deleted_queue_does_not(
     ch.nack(tags[13])
     ch.ack(tags[-1], multiple=True)
     house.advance(0.1)
-    assert core(house.node).memory.unloaded == 0
+    assert core(house.node).memory.evicted_unacked_count == 0
     assert house._disk.segments == {}
 
 
@@ -222,7 +222,7 @@ def test_a_delivery_count_outlives_the_way_to_disk(house: House, ch: Channel) ->
     for count in (1, 3):
         tags = [ch.must_get("q").tag for _ in range(COUNT)]
         press(house)
-        assert core(house.node).memory.unloaded == COUNT
+        assert core(house.node).memory.evicted_unacked_count == COUNT
         ch.nack(tags[-1], multiple=True)
         message = ch.must_get("q")
         assert message.headers["x-delivery-count"] == count
@@ -237,7 +237,7 @@ def test_a_disk_that_refuses_it_leaves_it_in_memory(house: House, ch: Channel) -
     house.paused = True
     house.queue("q").wake()
     house.settle()
-    assert memory.unloading
+    assert memory.is_evicting_unacked
     assert house.node.take_batch(house.now) is not None
     assert memory.writing_bytes > 0
     house.node.journal_failed("it is broken")
@@ -262,7 +262,7 @@ def test_what_a_transaction_holds_is_written_once_or_not_at_all(
         house._turn()
     # It has come to rest.
     assert not house._turn()
-    assert not memory.unloading
+    assert not memory.is_evicting_unacked
     ch.call(commands.Tx.Rollback(), commands.Tx.RollbackOk)
     ch.nack(tags[-1], multiple=True)
     ch.call(commands.Tx.Commit(), commands.Tx.CommitOk)

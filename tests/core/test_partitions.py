@@ -9,7 +9,7 @@ from pamqp.commands import Basic, Exchange, Queue
 from pamqp.common import FieldTable
 
 from amqbroker.config import Config, Permission, User
-from amqbroker.core.partitions import PARTITION_OF, check_partitions
+from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, check_partitions
 from amqbroker.errors import ChannelException
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.consistent_hash import ConsistentHashExchange
@@ -86,7 +86,10 @@ def test_one_declare_makes_queues_and_bindings(house: House, ch: Channel) -> Non
     for name in NAMES:
         queue = house.queue(name)
         assert queue.durable
-        assert queue.arguments == {"x-single-active-consumer": True, PARTITION_OF: "orders"}
+        assert queue.arguments == {
+            "x-single-active-consumer": True,
+            PARTITION_OF_ARGUMENT: "orders",
+        }
     bindings = house.vhost().exchanges["orders"].bindings()
     assert [(binding.destination.name, binding.key) for binding in bindings] == [
         (name, "1") for name in NAMES

@@ -16,7 +16,7 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.errors import DiskError
-from amqbroker.queues.memory import EAGER_BYTES, ReadRequest
+from amqbroker.queues.memory import EAGER_SPILL_BYTES, ReadRequest
 from amqbroker.store.compaction_policy import SPARSE_DIVISOR
 from amqbroker.store.directory import JournalFiles, open_directory
 from amqbroker.store.journal import Batch, Journal
@@ -84,9 +84,9 @@ class CutHouse(House):
         memory.bytes_max = self._draws.choice([0, 0, 3_000, 20_000])
         memory.read_bytes = self._draws.choice([1, 300])
         memory.outbox.messages_max = self._draws.choice([2, 5, 40])
-        memory.eager_bytes = self._draws.choice([0, 1_000, EAGER_BYTES])
+        memory.eager_spill_bytes = self._draws.choice([0, 1_000, EAGER_SPILL_BYTES])
         memory.head_eviction_min_bytes = 1
-        memory.segment_count_min = self._draws.choice([1, 2, 4])
+        memory.segment_messages_min = self._draws.choice([1, 2, 4])
 
     def _read(self, request: ReadRequest) -> None:
         """The power fails with the disk: nobody hears of the error."""

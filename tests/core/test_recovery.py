@@ -142,7 +142,9 @@ def test_messages_of_queues_that_were_deleted_are_not() -> None:
     # The snapshot would have number 9; 10 has a priority, and was found to be deleted.
     recovered.snapshot_queue_id = 10
     gone = Queue(make_broker().turn, 10, "q", True, False, 0, {"x-max-priority": 1})
-    recovered.superseded.append((definitions.queue_key("/", "q"), definitions.queue_value(gone)))
+    recovered.superseded_definitions.append(
+        (definitions.queue_key("/", "q"), definitions.queue_value(gone))
+    )
     broker = make_broker(Journal(recovered, 2))
     restore(broker, recovered)
     assert list(broker.vhosts["lost+found"].queues) == ["queue-12"]
@@ -231,8 +233,8 @@ def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(house: Hous
     house.restart(clean=True)
     broker = core(house.node)
     restored = broker.users.users["ann"]
-    assert restored.may(CONFIGURE, QUEUE, "a", "/")
-    assert not restored.may(WRITE, QUEUE, "a", "/")
+    assert restored.has_permission(CONFIGURE, QUEUE, "a", "/")
+    assert not restored.has_permission(WRITE, QUEUE, "a", "/")
     assert not restored.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")
     assert broker.vhosts["/"].policies.for_queue("a", CLASSIC_TYPE) is None
     house.run()

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from pamqp.commands import Basic
 
 from amqbroker.core import vhost as vhost_module
-from amqbroker.core.definitions import short
+from amqbroker.core.definitions import encode_short_string
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import ChannelException
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
@@ -24,7 +24,7 @@ ADDRESSES = [(exchange, key) for exchange in ["", *EXCHANGES] for key in KEYS]
 
 
 def _address(exchange: str, key: str) -> bytes:
-    return short(exchange) + short(key)
+    return encode_short_string(exchange) + encode_short_string(key)
 
 
 def _binding(binding: NaiveBinding) -> Binding:
@@ -122,11 +122,11 @@ class Pair:
             return
         wanted = self.model.route(exchange, key)
         version, route = self.kept.get(address, (-1, None))
-        if route is None or version != vhost.version:
+        if route is None or version != vhost.routing_version:
             route = vhost.route(address)
-            self.kept[address] = (vhost.version, route)
+            self.kept[address] = (vhost.routing_version, route)
         queues = route.queues
-        if route.by_headers:
+        if route.needs_per_message_routing:
             queues = list(vhost.find_queues(route.exchange, [key], {}).queues.values())
         assert sorted(queue.name for queue in queues) == sorted(wanted), (exchange, key)
         assert all(queue is vhost.queues[queue.name] for queue in queues)
@@ -295,7 +295,7 @@ def test_hashing_the_routing_key_leaves_the_route_cached() -> None:
         vhost.add_queue(queue)
         vhost.bind(exchange, Binding(Destination(QUEUE, queue.name), "1", {}))
     route = vhost.route(_address("x", "key"))
-    assert not route.by_headers
+    assert not route.needs_per_message_routing
     assert vhost.route(_address("x", "key")) is route
     (owner,) = route.queues
     vhost.remove_queue(owner)

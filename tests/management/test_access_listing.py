@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.management import parameters, policies, users, vhosts
-from amqbroker.management.access_listing import ACCESS_KINDS
+from amqbroker.management.access_listing import ACCESS_LISTINGS
 from amqbroker.management.errors import ManagementError
 from tests.core.house import House, core
 
-KINDS = {kind.name: kind for kind in ACCESS_KINDS}
+KINDS = {kind.name: kind for kind in ACCESS_LISTINGS}
 
 
 def rows(house: House, name: str, *columns: str, vhost: str = "/") -> list[list[object]]:

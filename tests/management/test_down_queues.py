@@ -1,13 +1,24 @@
 """The explanation shown for queues whose leader is down."""
 
-from amqbroker.management.down_queues import LEADER_ONLY, reason
+from amqbroker.management.down_queues import LEADER_ONLY_COLUMNS, down_queues_notice
 
 
 def test_statistics_are_hidden_and_the_definition_is_shown() -> None:
-    assert {"messages", "consumers", "ready_samples"} <= LEADER_ONLY
-    assert not LEADER_ONLY & {"name", "vhost", "type", "durable", "arguments", "state", "leader"}
+    assert {"messages", "consumers", "ready_samples"} <= LEADER_ONLY_COLUMNS
+    assert not LEADER_ONLY_COLUMNS & {
+        "name",
+        "vhost",
+        "type",
+        "durable",
+        "arguments",
+        "state",
+        "leader",
+    }
 
 
 def test_the_reason_names_the_node() -> None:
-    assert reason(1, "b") == "1 queue is down: the messages are on node b, which is not running"
-    assert reason(2, "b").startswith("2 queues are down")
+    assert (
+        down_queues_notice(1, "b")
+        == "1 queue is down: the messages are on node b, which is not running"
+    )
+    assert down_queues_notice(2, "b").startswith("2 queues are down")

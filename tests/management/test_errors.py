@@ -7,7 +7,7 @@ import json
 import anyio
 import pytest
 
-from amqbroker.admin.control import error_response
+from amqbroker.admin.control import encode_error_response
 from amqbroker.admin.registry import CommandError, Commands, On, Result
 from amqbroker.errors import precondition_failed
 from amqbroker.management.errors import NOT_FOUND, ManagementError, refused_error
@@ -28,8 +28,8 @@ def test_a_refusal_is_the_answer_to_the_command() -> None:
 
 def test_plain_words_go_with_those_of_rabbitmq() -> None:
     told = refused_error(precondition_failed("{max_value_exceeded,300}", "300 is too large"))
-    error = CommandError(told.code, told.text, told.plain)
-    assert json.loads(error_response(1, error))["error"] == {
+    error = CommandError(told.code, told.text, told.plain_text)
+    assert json.loads(encode_error_response(1, error))["error"] == {
         "code": "refused",
         "text": "{max_value_exceeded,300}",
         "plain": "300 is too large",

@@ -1,12 +1,12 @@
 """Queues that need attention."""
 
-from amqbroker.management.findings import COLUMNS, LISTED_MAX, Findings
+from amqbroker.management.findings import COLUMNS, LISTED_QUEUES_MAX, Findings
 from amqbroker.management.queue_settings import pause_queue
-from amqbroker.traffic import SAMPLE_S
+from amqbroker.traffic import SAMPLE_INTERVAL_S
 from tests.core.house import core
 from tests.sessions.test_sampling import sample
 
-MINUTE = 60 // SAMPLE_S
+MINUTE = 60 // SAMPLE_INTERVAL_S
 
 
 def findings(house):
@@ -20,14 +20,14 @@ def findings(house):
 
 
 def test_messages_that_nobody_consumes(house, ch):
-    for number in range(LISTED_MAX + 2):
+    for number in range(LISTED_QUEUES_MAX + 2):
         ch.declare_queue(f"q{number}")
         ch.fill(f"q{number}", *[b"m"] * (number + 1))
     ch.declare_queue("empty")
     queues, counts = findings(house)
-    assert counts == {"unconsumed": LISTED_MAX + 2}
+    assert counts == {"unconsumed": LISTED_QUEUES_MAX + 2}
     assert [name for _, name in queues][:2] == ["q11", "q10"]
-    assert len(queues) == LISTED_MAX
+    assert len(queues) == LISTED_QUEUES_MAX
 
 
 def test_a_consumer_that_takes_nothing_although_messages_wait(house, ch):
@@ -56,7 +56,7 @@ def test_a_queue_that_grows_in_spite_of_its_consumer(house, ch):
     consumer.consume("q", "c")
     for _ in range(MINUTE):
         sample(house)
-        for _ in range(2 * SAMPLE_S):
+        for _ in range(2 * SAMPLE_INTERVAL_S):
             ch.publish(b"m", key="q")
         consumer.ack(consumer.expect_delivery().tag)
     sample(house)
@@ -75,7 +75,7 @@ def test_dead_letters_of_the_last_hour(house, ch):
     sample(house)
     queues, _ = findings(house)
     assert queues["dying", "q"]["count"] == 2
-    assert core(house.node).turn.deaths == [0, 0, 2, 0]
+    assert core(house.node).turn.dead_letter_counts == [0, 0, 2, 0]
     house.advance(3600.0)
     sample(house)
     assert findings(house) == ({}, {})

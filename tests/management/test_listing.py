@@ -15,7 +15,7 @@ from amqbroker.management.listing import (
     CONSUMERS,
     EXCHANGES,
     QUEUES,
-    Kind,
+    ListingSpec,
 )
 from tests.core.house import PERSISTENT, House, core
 from tests.queues.test_paging import fill
@@ -76,7 +76,7 @@ def test_only_what_has_a_name() -> None:
     house.connect("stranger", "other").open_channel().declare_queue("q")
     broker = core(house.node)
 
-    def named(kind: Kind[Any], name: str, vhost: str = "") -> list[list[object]]:
+    def named(kind: ListingSpec[Any], name: str, vhost: str = "") -> list[list[object]]:
         return list(kind.rows(broker, ["name", "vhost"], vhost, [name]))
 
     assert named(QUEUES, "q") == [["q", "/"], ["q", "other"]]

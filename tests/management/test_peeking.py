@@ -48,14 +48,14 @@ def test_messages_on_disk_and_around_them() -> None:
     ch = house.channel()
     fill(ch, *[b"%d" % number for number in range(40)])
     ready = house.queue("q").line.ready
-    assert ready.on_disk > 30
+    assert ready.on_disk_count > 30
     ch.nack(ch.must_get("q").tag, requeue=True)
-    before = (ready.count, ready.on_disk, house.queue("q").unacked_count)
+    before = (ready.count, ready.on_disk_count, house.queue("q").unacked_count)
     seen = look(house).messages()
     assert [each.message.body for each in seen] == [b"%d" % number for number in range(40)]
     assert [each.redelivered for each in seen] == [True] + [False] * 39
     assert bodies(look(house, 7)) == [b"%d" % number for number in range(7)]
-    assert (ready.count, ready.on_disk, house.queue("q").unacked_count) == before
+    assert (ready.count, ready.on_disk_count, house.queue("q").unacked_count) == before
     assert ch.get_bodies("q") == [b"%d" % number for number in range(40)]
 
 
@@ -96,14 +96,14 @@ def test_what_is_being_written_is_waited_for() -> None:
     queue = house.queue("q")
     house.disk_is_slow = False
     house.run()
-    assert queue.line.ready.on_disk == 1
+    assert queue.line.ready.on_disk_count == 1
     house.disk_is_slow = True
     ch.publish(b"2", key="q", properties=PERSISTENT)
     house.run()
     peek = Peek(queue, 10)
     while (piece := peek.next_piece()) is not None:
         peek.piece_read(house._disk.read_at(piece.name, piece.offset, piece.length))
-    if peek.is_in_flight():
+    if peek.is_waiting_for_write():
         house.disk_is_slow = False
         house.run()
         while (piece := peek.next_piece()) is not None:
@@ -145,5 +145,5 @@ def test_a_message_that_went_back_to_disk_is_shown_with_its_returns(durable: boo
         tags = [ch.must_get("q").tag for _ in range(4)]
         ch.nack(tags[-1], multiple=True)
         house.advance(0.1)
-        assert house.queue("q").line.ready.on_disk > 2
+        assert house.queue("q").line.ready.on_disk_count > 2
         assert [each.deliveries for each in look(house).messages()] == [returns] * 4 + [0, 0]

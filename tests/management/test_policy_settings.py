@@ -133,7 +133,7 @@ def test_what_is_refused(definition: dict[str, object], text: str) -> None:
 def test_plain_words_for_a_refusal(definition: dict[str, object], plain: str) -> None:
     error = definition_error(definition, False)
     assert error is not None
-    assert error.plain == plain
+    assert error.plain_text == plain
 
 
 def test_operator_policies_set_limits_only() -> None:

@@ -7,7 +7,9 @@ from amqbroker.management.queue_columns import QUEUE_COLUMNS
 
 def test_names_are_unique() -> None:
     assert len(QUEUES.columns) == len(QUEUE_COLUMNS)
-    assert len({each.name for each in metric_table.QUEUES}) == len(metric_table.QUEUES)
+    assert len({each.name for each in metric_table.QUEUE_METRIC_SPECS}) == len(
+        metric_table.QUEUE_METRIC_SPECS
+    )
 
 
 def test_a_column_with_a_gauge_is_hidden_while_the_leader_is_down() -> None:

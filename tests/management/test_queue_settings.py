@@ -6,7 +6,7 @@ import re
 import pytest
 from pamqp import commands
 
-from amqbroker.management.definitions.export import items
+from amqbroker.management.definitions.export import export_items
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
@@ -87,7 +87,7 @@ def test_only_administrators_take_messages_of_a_paused_queue(bench):
     node = next(each for each in nodes(bench) if queue_on(each).role != REMOTE_LEADER)
     session = Session(node.node.broker, node.node.broker.vhosts["/"])
     session.get("q")
-    assert [entry.message.body for entry in session.fetched()] == [b"1"]
+    assert [entry.message.body for entry in session.fetched_entries()] == [b"1"]
     session.close(ack=True)
     assert ch.purge("q") == 1
 
@@ -221,7 +221,7 @@ def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench
     assert accepted() == [10, 20, 30, 40]
     bench.broker.restart(clean=False)
     assert accepted() == [10, 20, 30, 40]
-    exported = [item for section, item in items(bench.administered) if section == "queues"]
+    exported = [item for section, item in export_items(bench.administered) if section == "queues"]
     assert len(exported[0]["amqbroker_earlier_arguments"]) == 3
     bench.channel().delete_queue("q")
     work = DefinitionsImport(bench.administered, json.loads(json.dumps({"queues": exported})))

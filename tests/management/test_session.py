@@ -73,7 +73,7 @@ def test_get_takes_for_good_or_puts_back() -> None:
     session = session_of(house)
     for _ in range(4):
         session.get("q")
-    assert [entry.index for entry in session.fetched()] == [0, 1, 2]
+    assert [entry.index for entry in session.fetched_entries()] == [0, 1, 2]
     session.close(ack=False)
     assert house.queue("q").ready_count() == 3
     assert ch.must_get("q").redelivered
@@ -89,10 +89,10 @@ def test_get_waits_for_the_disk() -> None:
     fill(house.channel(), b"1", b"2")
     session = session_of(house)
     session.get("q")
-    assert session.is_waiting()
+    assert session.is_waiting_for_page_in()
     house.run()
-    assert not session.is_waiting()
-    assert [entry.message.body for entry in session.fetched()] == [b"1"]
+    assert not session.is_waiting_for_page_in()
+    assert [entry.message.body for entry in session.fetched_entries()] == [b"1"]
     session.get("q")
     session.close(ack=True)  # while the second is under way
     house.run()

@@ -147,7 +147,7 @@ def test_on_a_cluster_the_leader_answers_unless_it_is_older():
     management = {**MANAGEMENT, "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
         other = nodes._nodes[1]
-        port = other.wait().http[0]["port"]
+        port = other.wait().http_listeners[0]["port"]
         api = Api(SimpleNamespace(management_url=f"http://127.0.0.1:{port}"))
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
             fill(connection.channel())

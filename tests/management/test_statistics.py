@@ -2,14 +2,14 @@
 
 from amqbroker.management.statistics import (
     CHANNEL_COUNTERS,
-    READY,
-    UNACKED,
+    READY_COUNT_INDEX,
+    UNACKED_COUNT_INDEX,
     exchange_stats,
     length_rate,
     message_stats,
     samples,
 )
-from amqbroker.traffic import SAMPLE_S, History, Traffic
+from amqbroker.traffic import SAMPLE_INTERVAL_S, History, Traffic
 
 
 def test_nothing_is_said_of_what_nobody_uses():
@@ -25,15 +25,15 @@ def test_counts_have_their_rates_beside_them():
     traffic.history.add(2, traffic.counters(), 10)
     stats = message_stats(traffic, 2, CHANNEL_COUNTERS)
     assert stats["publish"] == 10
-    assert stats["publish_details"] == {"rate": 10 / SAMPLE_S}
+    assert stats["publish_details"] == {"rate": 10 / SAMPLE_INTERVAL_S}
     assert stats["deliver_get"] == 10
-    assert stats["deliver_get_details"] == {"rate": 10 / SAMPLE_S}
+    assert stats["deliver_get_details"] == {"rate": 10 / SAMPLE_INTERVAL_S}
     assert stats["confirm"] == 0
     assert exchange_stats(traffic, 2) == {
         "publish_in": 10,
-        "publish_in_details": {"rate": 10 / SAMPLE_S},
+        "publish_in_details": {"rate": 10 / SAMPLE_INTERVAL_S},
         "publish_out": 20,
-        "publish_out_details": {"rate": 20 / SAMPLE_S},
+        "publish_out_details": {"rate": 20 / SAMPLE_INTERVAL_S},
     }
 
 
@@ -41,5 +41,5 @@ def test_lengths_have_rates_and_samples():
     history = History()
     for moment, ready, unacked in ((1, 0, 0), (2, 10, 5)):
         history.add(moment, [*Traffic().counters(), ready, unacked], 10)
-    assert length_rate(history, 2, "messages") == {"rate": 15 / SAMPLE_S}
-    assert samples(history, 2, (READY, UNACKED), 3) == [15, 0, 0]
+    assert length_rate(history, 2, "messages") == {"rate": 15 / SAMPLE_INTERVAL_S}
+    assert samples(history, 2, (READY_COUNT_INDEX, UNACKED_COUNT_INDEX), 3) == [15, 0, 0]

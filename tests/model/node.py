@@ -14,7 +14,7 @@ from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
 from amqbroker.api.http import Request, encode_json
 from amqbroker.api.metrics import Metrics
-from amqbroker.server.runner import until_durable
+from amqbroker.server.runner import wait_until_durable
 from tests.core.house import House
 from tests.model.rules import TICK_MS
 from tests.queues.test_paging_model import LateHouse
@@ -147,7 +147,7 @@ class Node:
         self.between_turns()
 
     async def wait_durable(self, position):
-        await until_durable(self.node, self.wait_turn, position)
+        await wait_until_durable(self.node, self.wait_turn, position)
 
     async def read_at(self, name, offset, length):
         return self.house._disk.read_at(name, offset, length)

@@ -176,8 +176,8 @@ class Run:
         segments = sum(len(line.backlog.segments) for line in lines if line.backlog)
         assert len(self.node.house._disk.segments) == segments + len(memory.outbox.unlinks)
         for line in lines:
-            assert line.ready.on_disk == (line.backlog.unread if line.backlog else 0)
-            assert line.ready.paged or not line.ready.on_disk
+            assert line.ready.on_disk_count == (line.backlog.unread if line.backlog else 0)
+            assert line.ready.is_paged or not line.ready.on_disk_count
         entries = [entry for line in lines for entry in line.ready.entries()]
         entries += broker.dead_letters.entries()
         for queue in broker.all_queues():
@@ -190,4 +190,6 @@ class Run:
         costs = {id(entry.message): entry.message.cost for entry in loaded}
         expected = sum(costs.values()) + len(loaded) * ENTRY_OVERHEAD_BYTES
         assert broker.memory_bytes == expected, f"{broker.memory_bytes} bytes, not {expected}"
-        assert memory.unloaded == len(entries) - len(loaded), f"{memory.unloaded} are unloaded"
+        assert memory.evicted_unacked_count == len(entries) - len(loaded), (
+            f"{memory.evicted_unacked_count} are unloaded"
+        )

@@ -3,13 +3,13 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.queues.arrivals import CHECKPOINTS_MAX, Arrivals
+from amqbroker.queues.arrivals import CHECKPOINTS_MAX, ArrivalTimes
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
 def test_the_age_is_exact_while_all_moments_are_remembered(steps):
     """Each step adds some messages, and takes some."""
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     first = last = 0
     came = []
     for now, (more, fewer) in enumerate(steps):
@@ -21,7 +21,7 @@ def test_the_age_is_exact_while_all_moments_are_remembered(steps):
 
 
 def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     arrivals.record(10.0, 0, 3)
     arrivals.record(20.0, 0, 3)
     arrivals.record(30.0, 0, 8)
@@ -31,21 +31,21 @@ def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
 
 
 def test_an_empty_line_has_no_age():
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     arrivals.record(10.0, 0, 3)
     arrivals.record(20.0, 3, 3)
     assert arrivals.age(30.0, 3) == 0.0
 
 
 def test_while_nothing_comes_no_age_is_forgotten():
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     for moment in range(1, 2000):
         arrivals.record(float(moment), 0, min(moment, 5))
     assert [arrivals.age(2000.0, index) for index in range(6)] == [1999, 1998, 1997, 1996, 1995, 0]
 
 
 def test_few_moments_are_remembered_and_the_first_one_always():
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     for moment in range(1, 1000):
         arrivals.record(float(moment), 0, moment)
     assert len(arrivals._times) <= CHECKPOINTS_MAX
@@ -57,7 +57,7 @@ def test_few_moments_are_remembered_and_the_first_one_always():
 
 def test_an_old_message_in_another_state_does_not_blur_the_age_of_ready_ones() -> None:
     """One message comes each second and waits for 30; message 20 stays unacknowledged."""
-    arrivals = Arrivals()
+    arrivals = ArrivalTimes()
     for now in range(5000):
         first = max(now - 30, 0)
         arrivals.record_all_states(float(now), min(first, 20), first, now + 1)

@@ -195,7 +195,7 @@ def test_single_active_one_consumer_stays_until_it_goes(
             if action == "remove" and chosen is active:
                 # max gives the first of equals.
                 active = max(line.there, key=lambda c: c.priority, default=None)
-        assert line.consumers.active is active
+        assert line.consumers.active_consumer is active
 
 
 def test_two_consumers_alternate_across_the_limit_of_a_turn(house: House, ch: Channel) -> None:
@@ -221,7 +221,7 @@ class Guest(Consumer):
     def can_take(self) -> bool:
         return self.unacked < self.prefetch
 
-    def must_wait(self, publisher: object) -> bool:
+    def must_defer_delivery(self, publisher: object) -> bool:
         return False
 
     def send(self, entry: QueueEntry) -> None:

@@ -64,7 +64,7 @@ def test_a_message_that_comes_again_is_confirmed_and_dropped(ch: Channel, house:
     publish(ch, "a")
     ch.expect_confirms(6, first=6)
     assert ch.get("q") is None
-    assert ids_of(house).dropped == 2
+    assert ids_of(house).dropped_count == 2
 
 
 def test_the_confirm_waits_for_the_first_copy(ch: Channel, house: House) -> None:
@@ -369,7 +369,7 @@ class Ids:
     def publish(self, name: str) -> None:
         """Publish some in one turn: those that the queue knows are dropped."""
         queue, known = self.house.queue(name), self.known[name]
-        dropped, index = self.seen(name).dropped, int(queue.line.next_index)
+        dropped, index = self.seen(name).dropped_count, int(queue.line.next_index)
         wall_ms = queue.turn.wall_ms()
         self.house.paused = True
         for _ in range(self.chance.randint(1, 5)):
@@ -381,7 +381,7 @@ class Ids:
                 known[value] = (wall_ms + 10_000, index, mode == 2)
                 index += 1
         self.house.hand_over()
-        assert (self.seen(name).dropped, queue.line.next_index) == (dropped, index)
+        assert (self.seen(name).dropped_count, queue.line.next_index) == (dropped, index)
 
     def forget(self, name: str) -> None:
         """No node has the newest messages, or nothing is to be forgotten."""
@@ -476,7 +476,7 @@ def test_a_withdrawn_dead_letter_leaves_the_id_of_its_first_arrival(
     house.advance(1)
     assert ids_of(house).remove_ranges(0, [(1, 1)]) == [1]
     publish(ch, 1)
-    assert ids_of(house).dropped == 1
+    assert ids_of(house).dropped_count == 1
 
 
 def test_a_mirror_learns_the_later_deadline_of_an_id_that_came_twice(
@@ -522,7 +522,7 @@ def test_the_account_and_the_alarm_name_the_ids(ch: Channel, house: House) -> No
     remember(house, 10_000)
     publish(ch, 1, key="few")
     ch.purge("few")
-    parts = house.node.memory_usage().parts()
+    parts = house.node.memory_usage().by_category()
     assert parts["messages"] == 0
     assert 140 * 10_000 < parts["deduplication_ids"] < 240 * 10_000
     house.node.limit_memory(10**6, 10**9)
@@ -542,7 +542,7 @@ def test_a_smaller_cache_frees_the_memory_without_a_publish(ch: Channel, house: 
     for _ in range(5):
         house.advance(0.1)
     assert known(house) == 100
-    assert ids_of(house).index_bytes() < 100 * 400
+    assert ids_of(house).lookup_table_bytes() < 100 * 400
     ch.delete_queue("q")
     house.advance(1)
     assert core(house.node).timers.next_deadline() is None

@@ -78,7 +78,7 @@ def test_many_wait_on_disk() -> None:
         ch.publish(body, exchange="x", properties=_delayed(20_000))
     assert _ready(ch) == 0
     (queue,) = house.node.broker.vhosts["/"].delay_queues.values()
-    assert queue.line.ready.on_disk > 100
+    assert queue.line.ready.on_disk_count > 100
     house.restart(clean=True)
     ch = house.channel()
     house.advance(21)

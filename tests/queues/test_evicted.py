@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.queues.evicted import EvictedMessages
+from amqbroker.queues.evicted import EvictedMessageReader
 from amqbroker.queues.state_names import BLOCKED
 from amqbroker.queues.states import entries_in
 from tests.core.house import House, core
@@ -20,7 +20,7 @@ def blocked_on_disk(size, count):
             ch.publish((b"%d" % number).ljust(size), key="q", headers={"customer": "a"})
     ch.sync("q")
     memory = core(house.node).memory
-    memory.bytes_max, memory.segment_count_min = 0, 2
+    memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
     house.advance(1)
     entries = entries_in(house.queue("q"), BLOCKED)
@@ -43,7 +43,7 @@ def read(house, absent, entry, change=lambda data: data):
 @pytest.mark.parametrize(("size", "count", "reads_max"), [(1000, 300, 20), (100_000, 3, 6)])
 def test_messages_in_order_cost_one_pass(size, count, reads_max):
     house, entries = blocked_on_disk(size, count)
-    absent = EvictedMessages()
+    absent = EvictedMessageReader()
     found = [read(house, absent, entry) for entry in entries]
     assert [int(message.body) for message, _ in found] == list(range(1, count + 1))
     assert sum(reads for _, reads in found) <= reads_max
@@ -53,12 +53,12 @@ def test_messages_in_order_cost_one_pass(size, count, reads_max):
 @pytest.mark.parametrize("change", [lambda data: b"", lambda data: bytes(len(data))])
 def test_the_search_ends_in_a_damaged_file(change):
     house, entries = blocked_on_disk(1000, 10)
-    assert read(house, EvictedMessages(), entries[3], change)[0] is None
+    assert read(house, EvictedMessageReader(), entries[3], change)[0] is None
 
 
 def test_damage_is_reported_with_its_file_and_offset():
     house, entries = blocked_on_disk(1000, 10)
-    absent = EvictedMessages()
+    absent = EvictedMessageReader()
     read(house, absent, entries[3], lambda data: bytes(len(data)))
     (name,) = house._disk.segments
     assert absent.problems[0].startswith(f"{name}, offset ")
@@ -66,7 +66,7 @@ def test_damage_is_reported_with_its_file_and_offset():
 
 def test_a_failed_search_does_not_end_the_next_one():
     house, entries = blocked_on_disk(1000, 10)
-    absent = EvictedMessages()
+    absent = EvictedMessageReader()
     assert read(house, absent, entries[3], lambda data: b"")[0] is None
     # A caller may ask for a piece twice, for example after a failed read.
     assert absent.next_piece(entries[4].line, entries[4].index) is not None

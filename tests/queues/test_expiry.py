@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, DISCARDED_MAX
+from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX
 from amqbroker.queues.pruner import DROPS_PER_TURN
 from amqbroker.queues.rules import Rules
 from tests.core.house import PERSISTENT, House, core, items
@@ -106,7 +106,7 @@ def test_no_more_is_dropped_than_is_dead_lettered(house: House, ch: Channel) -> 
     for queue in ("q", "alive"):
         ch.declare_queue(queue, arguments=dead)  # type: ignore[arg-type]
     ch.declare_queue("dead")
-    count = 2 * DISCARDED_MAX
+    count = 2 * NODE_UNROUTED_MAX
     ch.fill("q", *[b"m"] * count, properties=lives(100))
     ch.fill("alive", b"m", properties=lives(60_000))
     house.now += 1.0
@@ -115,14 +115,14 @@ def test_no_more_is_dropped_than_is_dead_lettered(house: House, ch: Channel) -> 
     most = 0
     while house.queue("q").ready_count() > 0:
         house.node.end_turn(house.now)
-        most = max(most, turn.discarded)
+        most = max(most, turn.discarded_count)
         turns += 1
-        if turn.discarded >= DISCARDED_MAX - DEAD_LETTERS_PER_TURN:
+        if turn.discarded_count >= NODE_UNROUTED_MAX - DEAD_LETTERS_PER_TURN:
             assert house.queue("alive").catch_up()
-    assert most <= DISCARDED_MAX
+    assert most <= NODE_UNROUTED_MAX
     assert turns >= count // DROPS_PER_TURN
     house.run()
-    assert turn.discarded == 0
+    assert turn.discarded_count == 0
     assert ready(ch, "dead") == count
 
 
@@ -168,7 +168,7 @@ def on_disk(*lifetimes: int) -> tuple[SmallHouse, Channel]:
     for number, lifetime in enumerate(lifetimes):
         properties = lives(lifetime) if lifetime else LIVES_FOREVER
         ch.fill("q", b"%d" % number, properties=properties)
-    assert house.queue("q").line.ready.on_disk == len(lifetimes)
+    assert house.queue("q").line.ready.on_disk_count == len(lifetimes)
     return house, ch
 
 
@@ -296,7 +296,7 @@ def test_a_get_uncovers_what_has_expired(house: House, ch: Channel) -> None:
 
 def has_rules(house: House) -> bool:
     """Whether the queue looks for messages that have expired."""
-    return house.queue("q").has_rules
+    return house.queue("q").needs_message_checks
 
 
 def test_a_queue_looks_for_expiry_only_while_something_may_expire(

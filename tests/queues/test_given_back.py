@@ -21,7 +21,7 @@ def fill(house: House, ch: Channel, name: str, *, durable: bool = True) -> list[
     memory = core(house.node).memory
     memory.spill(house.queue(name).line, 0)
     house.advance(0.1)
-    assert house.queue(name).line.ready.on_disk == COUNT
+    assert house.queue(name).line.ready.on_disk_count == COUNT
     assert memory.bytes == 0
     return bodies
 
@@ -49,7 +49,7 @@ def test_busy_consumers_have_small_windows(house: House, ch: Channel) -> None:
     ch.qos(1)
     ch.consume("q")
     assert 0 < core(house.node).memory.bytes < 8 * SMALL_READ_BYTES
-    assert house.queue("q").line.ready.on_disk > COUNT // 2
+    assert house.queue("q").line.ready.on_disk_count > COUNT // 2
 
 
 def test_windows_of_busy_consumers_are_given_back(house: House, ch: Channel) -> None:
@@ -122,7 +122,7 @@ def test_what_is_out_lies_in_no_segment(house: House, ch: Channel) -> None:
     assert ch.expect_delivery().body == bodies[0]
     press(house)
     # That one, and the one that was never given back.
-    assert house.queue("q").line.ready.on_disk == 2 * COUNT - 2
+    assert house.queue("q").line.ready.on_disk_count == 2 * COUNT - 2
     assert len(house._disk.segments) == 2
     house.restart(clean=False)
     assert house.channel().get_bodies("q") == bodies
@@ -134,7 +134,7 @@ def test_what_is_out_by_basic_get_is_in_no_segment_of_others(house: House, ch: C
         if place != COUNT:
             ch.nack(tag)
     press(house)
-    assert house.queue("q").line.ready.on_disk == 2 * COUNT
+    assert house.queue("q").line.ready.on_disk_count == 2 * COUNT
     house.restart(clean=False)
     assert house.channel().get_bodies("q") == bodies
 
@@ -156,7 +156,7 @@ def test_what_was_settled_in_between_a_moment_ago_does_no_harm(house: House, ch:
     house.paused = False
     house.run()
     house.advance(1)
-    assert house.queue("q").line.ready.on_disk == COUNT * 4 // 3
+    assert house.queue("q").line.ready.on_disk_count == COUNT * 4 // 3
     left = [body for place, body in enumerate(bodies) if place % 3 != 1]
     house.restart(clean=False)
     again = house.channel()
@@ -189,7 +189,7 @@ def test_what_was_settled_just_now_is_no_message_of_a_segment(house: House, ch: 
             ch.nack(tag)
     house.paused = False
     house.advance(0.1)
-    assert house.queue("q").line.ready.on_disk == 2 * COUNT - 1
+    assert house.queue("q").line.ready.on_disk_count == 2 * COUNT - 1
     del bodies[COUNT]
     for body in bodies[:-1]:
         message = ch.must_get("q")
@@ -209,7 +209,7 @@ def test_what_is_dying_lies_in_no_segment(house: House, ch: Channel) -> None:
     for place, tag in enumerate(tags):
         ch.nack(tag, requeue=place != COUNT)
     press(house)
-    assert house.queue("q").line.ready.on_disk == 2 * COUNT - 1
+    assert house.queue("q").line.ready.on_disk_count == 2 * COUNT - 1
     house.restart(clean=False)
     assert house.channel().get_bodies("q") == bodies
 
@@ -224,9 +224,9 @@ def test_a_count_of_deliveries_goes_along(house: House, ch: Channel) -> None:
     ch.nack(tags[COUNT])
     house.advance(0.1)
     house.restart(clean=False)
-    assert house.queue("q").line.ready.on_disk == COUNT
+    assert house.queue("q").line.ready.on_disk_count == COUNT
     press(house)
-    assert house.queue("q").line.ready.on_disk == 3 * COUNT
+    assert house.queue("q").line.ready.on_disk_count == 3 * COUNT
     house.restart(clean=False)
     assert house.channel().get_bodies("q") == bodies
 
@@ -238,7 +238,7 @@ def test_a_count_of_deliveries_that_no_journal_has_goes_along(house: House, ch: 
     for left in (COUNT, 0):
         tags = [ch.must_get("q").tag for _ in range(COUNT)]
         press(house)
-        assert core(house.node).memory.unloaded > 0
+        assert core(house.node).memory.evicted_unacked_count > 0
         ch.nack(tags[-1], multiple=True)
         press(house)
         assert house.queue("q").ready_count() == left

@@ -212,7 +212,7 @@ def test_parked_messages_leave_memory():
     ch.consume("q")
     publish(ch, *[b"a%d" % number for number in range(60)])
     house.advance(0.5)
-    assert core(house.node).memory.unloaded > 50
+    assert core(house.node).memory.evicted_unacked_count > 50
     for number in range(60):
         ch.ack(ch.expect_delivery(b"a%d" % number).tag)
 
@@ -377,7 +377,7 @@ def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(house
     session = Session(core(house.node), house.vhost())
     for _ in range(3):
         session.get("q")
-    assert [entry.message.body for entry in session.fetched()] == [b"a2", b"a3"]
+    assert [entry.message.body for entry in session.fetched_entries()] == [b"a2", b"a3"]
     ch.ack(found[b"a1"])
     ch.expect_nothing()
     session.close(ack=False)
@@ -415,7 +415,7 @@ def test_administrators_get_messages_though_none_is_parked_any_more(house, ch):
     publish(ch, b"b1")
     session = Session(core(house.node), house.vhost())
     session.get("q")
-    assert [entry.message.body for entry in session.fetched()] == [b"b1"]
+    assert [entry.message.body for entry in session.fetched_entries()] == [b"b1"]
     session.close(ack=True)
 
 
@@ -545,7 +545,7 @@ def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_d
     ch.publish(b"1", key="q", properties=Basic.Properties(delivery_mode=2))
     tag = ch.must_get("q").tag
     house.advance(0.1)
-    assert core(house.node).memory.unloaded == 1
+    assert core(house.node).memory.evicted_unacked_count == 1
     ch.reject(tag)
     assert ch.get("q") is None
     house.advance(0.6)

@@ -37,7 +37,7 @@ def set_rules(house: House, rules: Rules) -> None:
 def test_the_bytes_of_a_queue_are_those_of_its_bodies_wherever_they_are() -> None:
     house, ch = on_disk(10, size=4)
     queue = house.queue("q")
-    assert queue.line.ready.on_disk > 0
+    assert queue.line.ready.on_disk_count > 0
     assert queue.ready_bytes() == 40
     out = [ch.must_get("q").tag for _ in range(3)]
     assert queue.ready_bytes() == 28
@@ -132,7 +132,7 @@ def outrun() -> tuple[House, Channel, list[int]]:
         ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
     tags = [ch.expect_delivery(b"%d" % number).tag for number in range(4)]
     house.advance(0.1)
-    assert (core(house.node).memory.unloaded, ready(ch)) == (4, 5)
+    assert (core(house.node).memory.evicted_unacked_count, ready(ch)) == (4, 5)
     return house, ch, tags
 
 
@@ -166,7 +166,7 @@ def test_what_comes_while_it_is_read_does_not_add_to_it() -> None:
 def test_what_comes_while_the_head_is_read_is_offered_to_who_has_room() -> None:
     """A time to live of 0 is "now or never", and there is room now."""
     house, ch = on_disk(3)
-    assert house.queue("q").line.ready.on_disk == 3
+    assert house.queue("q").line.ready.on_disk_count == 3
     house.paused = True
     ch.send(Basic.Consume(queue="q", consumer_tag="c"))
     ch.publish(b"n", key="q", properties=lives(0))
@@ -312,9 +312,9 @@ def test_an_overflow_while_the_queue_is_served_is_not_its_own_cause(
     """Somebody who looks at a queue that is at it is told to come back."""
     ch.declare_queue("q", arguments={"x-max-length": 1})
     queue = house.queue("q")
-    queue.serving = True
+    queue.is_delivering = True
     assert not queue.catch_up()
-    queue.serving = False
+    queue.is_delivering = False
     assert queue.catch_up()
 
 

@@ -73,6 +73,6 @@ def test_the_first_message_of_a_line_on_disk_is_the_oldest_that_waits() -> None:
     for _ in range(5):
         line.append(make_message(), 0)
     line.settle(line.ready.take())
-    line.spill_down_to = 0
+    line.spill_target_bytes = 0
     line.spill(1 << 20, 100)
-    assert (line.ready.on_disk, line.first_index(), line.next_index) == (4, 1, 5)
+    assert (line.ready.on_disk_count, line.first_index(), line.next_index) == (4, 1, 5)

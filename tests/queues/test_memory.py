@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from amqbroker.queues.line import KEPT_FOR_CONSUMERS
+from amqbroker.queues.line import HEAD_MESSAGES_KEPT
 from amqbroker.queues.memory import (
-    EAGER_BYTES,
+    EAGER_SPILL_BYTES,
     LARGE_TAIL_BYTES_MAX,
     READ_BYTES,
     SMALL_READ_BYTES,
@@ -35,7 +35,7 @@ def filled(turn: Turn, queue_id: int, count: int, body_bytes: int = 100) -> Queu
 
 def write_all(memory: Memory) -> None:
     """All that is to go to disk is there."""
-    while memory.spilling:
+    while memory.spilling_lines:
         memory.write_spills()
         take(memory)
         memory.batch_finished(True)
@@ -66,7 +66,7 @@ def test_a_short_tail_stays() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 1000)
     turn.memory.check_tail(queue.line)
-    assert turn.memory.spilling == []
+    assert turn.memory.spilling_lines == []
 
 
 def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
@@ -79,8 +79,8 @@ def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
         queue.enqueue(message)
     memory.check_tail(queue.line)
     memory.check_tail(queue.line)
-    assert memory.spilling == [queue.line]
-    while memory.spilling:
+    assert memory.spilling_lines == [queue.line]
+    while memory.spilling_lines:
         memory.write_spills()
     assert queue.line.ready.count == SEGMENT_MESSAGES_MAX + 1
     assert queue.line.ready.tail_cost() <= SEGMENT_SIZE_MAX // 2
@@ -101,7 +101,7 @@ def test_under_pressure_the_longest_tails_go_until_there_is_room() -> None:
     queues = [filled(turn, number, count) for number, count in enumerate([100, 900, 300, 10])]
     assert memory.needs_paging()
     memory.spill_longest_tails([queue.line for queue in queues])
-    assert memory.spilling == [queues[1].line]
+    assert memory.spilling_lines == [queues[1].line]
     assert not memory.needs_paging()
     write_all(memory)
     assert memory.bytes < 375_000
@@ -125,7 +125,7 @@ def test_one_batch_takes_so_much_and_no_more() -> None:
     turn.memory.spill(queue.line, 0)
     turn.memory.write_spills()
     assert 4_000_000 < sum(len(c) for w in turn.memory.outbox.writes for c in w.chunks) < 5_000_000
-    assert turn.memory.spilling == [queue.line]
+    assert turn.memory.spilling_lines == [queue.line]
 
 
 def test_a_deleted_queue_does_not_go_to_disk() -> None:
@@ -134,7 +134,7 @@ def test_a_deleted_queue_does_not_go_to_disk() -> None:
     turn.memory.spill(queue.line, 0)
     queue.delete()
     turn.memory.write_spills()
-    assert turn.memory.spilling == []
+    assert turn.memory.spilling_lines == []
     assert not turn.memory.outbox.has_work()
     assert turn.memory.bytes == 0
 
@@ -143,7 +143,7 @@ def test_the_head_stays_for_consumers(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.qos(1)
     ch.consume("q")
-    count = KEPT_FOR_CONSUMERS + 10
+    count = HEAD_MESSAGES_KEPT + 10
     house.paused = True
     for _ in range(count + 1):
         ch.publish(b"", key="q")
@@ -153,19 +153,19 @@ def test_the_head_stays_for_consumers(house: House, ch: Channel) -> None:
     house.disk_is_slow = True
     memory.spill(house.queue("q").line, 0)
     house.run()
-    assert house.queue("q").line.ready.on_disk == 10
+    assert house.queue("q").line.ready.on_disk_count == 10
     house.disk_is_slow = False
     house.run()
     memory.spill(house.queue("q").line, 0)
     house.run()
-    assert memory.spilling == []
+    assert memory.spilling_lines == []
 
 
 def test_without_memory_to_spare_reads_are_small() -> None:
     memory = make_memory(1)
     assert memory.read_length() == READ_BYTES
     memory.hold(make_message())
-    assert (memory.read_length(), memory.read_ahead()) == (SMALL_READ_BYTES, 0)
+    assert (memory.read_length(), memory.read_ahead_bytes()) == (SMALL_READ_BYTES, 0)
 
 
 def test_a_growing_backlog_is_written_once(house: House, ch: Channel) -> None:
@@ -174,7 +174,7 @@ def test_a_growing_backlog_is_written_once(house: House, ch: Channel) -> None:
     for _ in range(SEGMENT_SIZE_MAX // len(body) + 20):
         ch.publish(body, key="q", properties=PERSISTENT)
     line = house.queue("q").line
-    assert line.ready.on_disk > 0
+    assert line.ready.on_disk_count > 0
     before = sum(map(len, house._disk.files.values()))
     house.paused = True
     for _ in range(100):
@@ -208,7 +208,7 @@ def test_a_tail_stays_for_now_if_the_disk_has_little_room() -> None:
     memory.set_free_space(8_000_000)
     memory.check_tail(queue.line)
     memory.write_backlogged_tails(True)
-    assert memory.spilling == [queue.line]
+    assert memory.spilling_lines == [queue.line]
     memory.set_free_space(1 << 40)
     memory.check_tail(queue.line)
     memory.write_backlogged_tails(False)
@@ -227,7 +227,7 @@ def test_a_tail_that_was_not_written_at_once_goes_in_pieces() -> None:
     for _ in range(60):
         queue.enqueue(make_message(bytes(10_000)))
     memory.check_tail(queue.line)
-    assert memory.spilling == []
+    assert memory.spilling_lines == []
     memory.write_backlogged_tails(False)
     write_all(memory)
     assert queue.line.ready.tail_count() == 0
@@ -247,12 +247,12 @@ def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
     memory = core(house.node).memory
     house.disk_is_slow = True
     # The first one is in the batch that is being written, the others wait for the next one.
-    for _ in range(1 + EAGER_BYTES // len(body) * 3):
+    for _ in range(1 + EAGER_SPILL_BYTES // len(body) * 3):
         ch.publish(body, key="q", properties=PERSISTENT)
-    assert memory.spilling == []
-    assert line.ready.tail_cost() <= EAGER_BYTES
-    assert len(journal.appended) * len(body) <= EAGER_BYTES
-    assert memory.next_batch_bytes > 2 * EAGER_BYTES
+    assert memory.spilling_lines == []
+    assert line.ready.tail_cost() <= EAGER_SPILL_BYTES
+    assert len(journal.appended) * len(body) <= EAGER_SPILL_BYTES
+    assert memory.next_batch_bytes > 2 * EAGER_SPILL_BYTES
     if is_broken:
         house.break_disk()
     house.disk_is_slow = False
@@ -319,7 +319,7 @@ def test_what_the_disk_refuses_is_delivered_from_memory(house: House, ch: Channe
     house.paused = False
     house.run()
     line = house.queue("q").line
-    assert line.ready.on_disk == 9
+    assert line.ready.on_disk_count == 9
     assert memory.writing_bytes > 0
     house.break_disk()
     house.disk_is_slow = False

@@ -7,7 +7,7 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.message import Message
-from amqbroker.queues.message_ids import NUMBER_TYPES, other_widths
+from amqbroker.queues.message_ids import NUMBER_TYPES, encode_in_other_widths
 from amqbroker.wire.properties import with_first_entries
 from tests.core.conftest import ch, house
 from tests.queues.test_deduplication import HEADER, declare, ids_of, publish
@@ -78,8 +78,8 @@ def test_floating_point_numbers_are_equal_only_if_they_are_exactly(ch, house):
     singles = [b"f" + struct.pack(">f", each) for each in (0.5, 0.1)]
     doubles = [b"d" + struct.pack(">d", each) for each in (0.5, 0.1, 1e300)]
     assert accepted(house, *singles, *doubles) == 4
-    assert other_widths(b"b\7", b"fd") == []
-    assert other_widths(b"b\7", NUMBER_TYPES) == SEVENS[1:]
+    assert encode_in_other_widths(b"b\7", b"fd") == []
+    assert encode_in_other_widths(b"b\7", NUMBER_TYPES) == SEVENS[1:]
 
 
 @pytest.mark.parametrize("value", [b"s\0\7", b"S\0\0\0\1a", array(b"s\0\7")])
@@ -99,7 +99,7 @@ def test_asking_about_a_message_changes_nothing(ch, house):
     assert not seen.is_duplicate(with_id(SEVENS[0]))
     assert accepted(house, SEVENS[0]) == 1
     assert seen.is_duplicate(with_id(SEVENS[1]))
-    assert seen.dropped == 0
+    assert seen.dropped_count == 0
     assert len({seen.id_of(with_id(each)) for each in SEVENS}) == 1
     assert seen.id_of(with_id(b"b\1")) != seen.id_of(with_id(b"b\2"))
     assert seen.id_of(with_id(b"V")) == b""

@@ -8,7 +8,7 @@ from pamqp.common import FieldTable
 
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.memory import SMALL_READ_BYTES
-from amqbroker.queues.paging import READ_ATTEMPTS_MAX, RETRY_S
+from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
 from tests.core.house import PERSISTENT, House, core
 from tests.core.test_page_out import press
 from tests.semantics.peer import Channel
@@ -26,7 +26,7 @@ def rejected(house: House, ch: Channel, arguments: FieldTable | None = None) -> 
         ch.publish(b"%d " % number + bytes(1000), key="q", properties=PERSISTENT)
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     press(house)
-    assert core(house.node).memory.unloaded == COUNT
+    assert core(house.node).memory.evicted_unacked_count == COUNT
     return tags
 
 
@@ -58,7 +58,7 @@ def test_transient_messages_leave_no_file_when_they_are_sent_on(house: House, ch
     for number in range(60):
         ch.publish(b"%d " % number + bytes(1000), key="q")
     tags = [ch.must_get("q").tag for _ in range(60)]
-    core(house.node).memory.segment_count_min = 2
+    core(house.node).memory.segment_messages_min = 2
     press(house)
     assert house._disk.segments
     ch.nack(tags[-1], multiple=True, requeue=False)
@@ -112,7 +112,7 @@ def reject_all_and_delete(house: House, ch: Channel, tags: list[int]) -> None:
 def assert_nothing_is_left(house: House) -> None:
     house.advance(1.0)
     memory = core(house.node).memory
-    assert (memory.unloaded, memory.bytes, house._disk.segments) == (0, 0, {})
+    assert (memory.evicted_unacked_count, memory.bytes, house._disk.segments) == (0, 0, {})
 
 
 def test_a_deleted_queue_still_sends_its_dead_letters(house: House, ch: Channel) -> None:
@@ -127,7 +127,7 @@ def delete_while_the_target_is_full(house: House, ch: Channel) -> None:
     change_queue(core(house.node), "/", "dead", limit)
     core(house.node).dead_letters.blocked_max = 10
     reject_all_and_delete(house, ch, tags)
-    assert core(house.node).memory.unloaded > 0
+    assert core(house.node).memory.evicted_unacked_count > 0
 
 
 def test_a_deleted_queue_keeps_its_segments_while_the_target_is_full(
@@ -188,7 +188,7 @@ def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(house: House, ch: Chan
     for _ in range(READ_ATTEMPTS_MAX):
         (request,) = node.take_reads()
         node.messages_read(request, None, "Input/output error", house.now)
-        house.advance(RETRY_S)
+        house.advance(READ_RETRY_DELAY_S)
     house.disk_is_slow = False
     house.advance(0.1)
     assert numbers(ch) == list(range(1, COUNT + 1))
@@ -205,12 +205,12 @@ def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(house: House, ch
     tag = ch.must_get("q").tag
     memory = core(house.node).memory
     memory.bytes_max = 0
-    memory.segment_count_min = 1
+    memory.segment_messages_min = 1
     house.disk_is_slow = True
     press(house)
     house.break_disk()
     house.disk_is_slow = False
-    assert memory.unloaded == 1
+    assert memory.evicted_unacked_count == 1
     house.paused = True
     ch.reject(tag, requeue=False)
     house.settle()

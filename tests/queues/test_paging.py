@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pamqp.commands import Basic, Queue
 
-from amqbroker.queues.paging import DAMAGED_ATTEMPTS_MAX, READ_ATTEMPTS_MAX, RETRY_S
+from amqbroker.queues.paging import DAMAGED_ATTEMPTS_MAX, READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
 from amqbroker.store.records import FILE_HEADER_BYTES
 from tests.core.house import PERSISTENT, House, core, items
 from tests.queues.test_paging_model import SmallHouse
@@ -37,7 +37,7 @@ def test_a_get_waits_for_the_disk_and_what_came_after_it_waits_for_the_get() -> 
     house = SmallHouse()
     ch = house.channel()
     fill(ch, b"1", b"2")
-    assert house.queue("q").line.ready.on_disk == 2
+    assert house.queue("q").line.ready.on_disk_count == 2
     house.disk_is_slow = True
     ch.send(Basic.Get(queue="q"))
     ch.send(Queue.Declare(queue="q", passive=True))
@@ -155,7 +155,7 @@ def test_queues_that_are_not_durable_page_too_and_leave_nothing() -> None:
     ch = house.channel()
     bodies = [b"%d" % number for number in range(10)]
     fill(ch, *bodies, durable=False)
-    assert house.queue("q").line.ready.on_disk == 10
+    assert house.queue("q").line.ready.on_disk_count == 10
     assert ch.get_bodies("q") == bodies
     house.run()
     assert house._disk.segments == {}
@@ -193,7 +193,7 @@ def test_a_read_that_fails_is_tried_again_and_then_stepped_over() -> None:
         assert request.attempts == attempt + 1
         node.messages_read(request, None, "Input/output error", house.now)
         house.run()
-        house.advance(RETRY_S)
+        house.advance(READ_RETRY_DELAY_S)
     name = segment_of(house)
     first = (
         f"queue 'q' cannot read {name} at offset 32: Input/output error. Deliveries are suspended "
@@ -222,7 +222,7 @@ def test_the_rest_of_a_segment_that_cannot_be_read_is_given_up_sooner() -> None:
         attempts.append(requests[0].attempts)
         node.messages_read(requests[0], None, "Input/output error", house.now)
         house.run()
-        house.advance(RETRY_S)
+        house.advance(READ_RETRY_DELAY_S)
     assert attempts[:READ_ATTEMPTS_MAX] == list(range(1, READ_ATTEMPTS_MAX + 1))
     assert set(attempts[READ_ATTEMPTS_MAX:]) == set(range(1, DAMAGED_ATTEMPTS_MAX + 1))
     assert core(house.node).turn.messages_lost == 3
@@ -237,7 +237,7 @@ def test_a_read_that_fails_once_costs_nothing() -> None:
     (request,) = house.node.take_reads()
     house.node.messages_read(request, None, "Too many open files", house.now)
     house.disk_is_slow = False
-    house.advance(RETRY_S)
+    house.advance(READ_RETRY_DELAY_S)
     (message,) = items(ch)
     assert isinstance(message, Message)
     assert message.body == b"1"
@@ -253,7 +253,7 @@ def test_priorities_come_back_from_disk_in_their_order() -> None:
         properties = Basic.Properties(delivery_mode=2, priority=number % 4)
         ch.publish(b"%d" % number, key="q", properties=properties)
     ch.sync("q")
-    assert [line.ready.on_disk for line in house.queue("q").lines()] == [5, 5, 5, 5]
+    assert [line.ready.on_disk_count for line in house.queue("q").lines()] == [5, 5, 5, 5]
     house.restart(clean=False)
     expected = [b"%d" % number for number in sorted(range(20), key=lambda each: -(each % 4))]
     assert house.channel().get_bodies("q") == expected

@@ -19,9 +19,9 @@ class SmallHouse(House):
         memory.bytes_max = 0
         memory.read_bytes = 1
         memory.outbox.messages_max = 3
-        memory.eager_bytes = 0
+        memory.eager_spill_bytes = 0
         memory.head_eviction_min_bytes = 1
-        memory.segment_count_min = 2
+        memory.segment_messages_min = 2
 
 
 class LateHouse(SmallHouse):
@@ -40,5 +40,5 @@ def test_even_a_short_queue_goes_to_disk(kind: type[House]) -> None:
     ch = house.channel()
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3", b"4")
-    assert house.queue("q").line.ready.on_disk > 0
+    assert house.queue("q").line.ready.on_disk_count > 0
     assert ch.get_bodies("q") == [b"1", b"2", b"3", b"4"]

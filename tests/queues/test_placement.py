@@ -19,15 +19,15 @@ def fields(placement: Placement | None) -> list[object]:
 
 def test_it_is_in_the_definition_of_its_queue() -> None:
     placement = Placement(3, 2, "a", 7, ["a", "b"], ["a", "b", "c"], 3)
-    assert fields(read_placement("a", placement.table())) == fields(placement)
+    assert fields(read_placement("a", placement.to_table())) == fields(placement)
     assert read_placement("a", None) is None
 
 
 def test_only_a_new_leader_begins_a_term() -> None:
     first = Placement(3, 2, "a", 7, ["a", "b", "c"], ["a", "b", "c"])
-    second = first.next(["a", "b"], ["a", "b", "c"])
+    second = first.next_version(["a", "b"], ["a", "b", "c"])
     assert fields(second) == fields(Placement(4, 2, "a", 7, ["a", "b"], ["a", "b", "c"], 3))
-    third = second.next(["b"], ["b", "c"], "b", 5)
+    third = second.next_version(["b"], ["b", "c"], "b", 5)
     assert fields(third) == fields(Placement(5, 3, "b", 5, ["b"], ["b", "c"], 3))
 
 

@@ -109,9 +109,9 @@ def test_a_policy_of_the_same_name_replaces() -> None:
 def test_whether_any_policy_names_an_alternate_exchange() -> None:
     policies = Policies()
     policies.put(make())
-    assert not policies.sets_alternates()
+    assert not policies.sets_alternate_exchange()
     policies.put(make("other", definition={"alternate-exchange": "e"}))
-    assert policies.sets_alternates()
+    assert policies.sets_alternate_exchange()
 
 
 def test_an_operator_policy_makes_limits_smaller_never_larger() -> None:

@@ -30,11 +30,11 @@ def test_a_queue_is_looked_at_once_a_turn_however_often_it_was_woken() -> None:
     for _ in range(3):
         queue.enqueue(make_message())
     queue.wake()
-    assert turn.queues == [queue]
-    turn.queues = []
+    assert turn.scheduled_queues == [queue]
+    turn.scheduled_queues = []
     assert not queue.deliver()
     queue.enqueue(make_message())
-    assert turn.queues == [queue]
+    assert turn.scheduled_queues == [queue]
 
 
 def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
@@ -112,7 +112,7 @@ def test_a_queue_that_sent_all_in_one_turn_is_done() -> None:
     """Also when that was just as much as it may."""
     queue = make_queue()
     assert not queue.deliver()
-    assert queue.served == 0
+    assert queue.last_served_sequence == 0
 
 
 @pytest.mark.parametrize("global_limit", [True, False])
@@ -172,7 +172,7 @@ def _read(house: House, ch: Channel, everything: bool) -> list[Message]:
 def test_who_delivered_last_is_last_in_the_next_turn() -> None:
     turn = Turn()
     queues = [make_queue(name, queue_id=number, turn=turn) for number, name in enumerate("abc")]
-    queues[0].served, queues[2].served = 9, 4
+    queues[0].last_served_sequence, queues[2].last_served_sequence = 9, 4
     assert [queue.name for queue in sorted(queues, key=last_served)] == ["b", "c", "a"]
 
 
@@ -262,6 +262,6 @@ def test_an_entry_knows_its_queue() -> None:
 def test_rules_that_limit_nothing_cost_nothing() -> None:
     queue = make_queue()
     queue.set_rules(Rules({"x-max-priority": 0}))
-    assert not queue.has_rules
+    assert not queue.needs_message_checks
     queue.set_rules(Rules({"x-max-length": 1}))
-    assert queue.has_rules
+    assert queue.needs_message_checks

@@ -65,7 +65,7 @@ class Pair:
         wanted = [entry for entry in self.model if entry.index == index]
         found = self.ready.take_by_index(index)
         if found is None:
-            assert not wanted or (self.ready.paged and index >= self.ready.disk_next)
+            assert not wanted or (self.ready.is_paged and index >= self.ready.first_disk_index)
             return
         assert [found] == wanted
         self.model.remove(found)
@@ -76,7 +76,7 @@ class Pair:
         if self.ready.tail_count() > keep:
             cut = self.ready.cut_tail(keep, 1 << 40, 1 << 40, order.choice((1, 5, 1 << 40)))
             self.disk += [entry for entry in cut if isinstance(entry, QueueEntry)]
-            self.ready.disk_next = self.disk[0].index
+            self.ready.first_disk_index = self.disk[0].index
 
     def read(self, count: int) -> None:
         """The next ones come from disk."""
@@ -103,7 +103,7 @@ class Pair:
         taken = [entry for entry in self.ready.cut_head() if isinstance(entry, QueueEntry)]
         stay = [entry for entry in taken if order.random() < 0.3]
         self.disk = sorted([*self.disk, *[e for e in taken if e not in stay]], key=_index)
-        self.ready.keep([*stay], self.disk[0].index if self.disk else 0)
+        self.ready.restore_head_entries([*stay], self.disk[0].index if self.disk else 0)
 
     def unload(self, count: int) -> None:
         """Some of what is out went to disk, and comes back without having been read."""
@@ -140,8 +140,8 @@ class Pair:
     def check(self) -> None:
         """The same entries in the same order; what was taken is let go of soon."""
         loaded = self.in_memory()
-        assert (self.ready.count, self.ready.on_disk) == (len(self.model), len(self.disk))
-        assert self.ready.paged or not self.disk
+        assert (self.ready.count, self.ready.on_disk_count) == (len(self.model), len(self.disk))
+        assert self.ready.is_paged or not self.disk
         assert self.ready.entries() == loaded
         assert self.ready.first(3)[:3] == loaded[:3]
         assert self.ready.body_bytes == sum(len(entry.message.body) for entry in loaded)
@@ -197,6 +197,6 @@ def test_no_segment_may_go_around_what_is_back_or_first() -> None:
         ready.append(make_entry(queue, index))
     taken = [ready.take() for _ in range(2)]
     ready.put_back(taken[:1])
-    assert ready.indexes() == [0, 2]
+    assert ready.boundary_indexes() == [0, 2]
     ready.put_back(taken[1:])
-    assert sorted(ready.indexes()) == [0, 1, 2]
+    assert sorted(ready.boundary_indexes()) == [0, 1, 2]

@@ -127,12 +127,12 @@ def test_a_new_leader_has_what_its_copy_was_told(
         else:
             mirror.restart()
         assert mirror.memory.bytes - mirror.memory.writing_bytes == mirror.copied_bytes()
-        assert mirror.copy.cost == mirror.copied_bytes()
+        assert mirror.copy.journal_bytes == mirror.copied_bytes()
         assert mirror.indexes() == sorted(mirror.expected)
     # Two nodes may name the same ones.
     known = sorted(set(held) & set(mirror.expected))
     assert mirror.lead(held + held, done=2) == known
-    assert mirror.memory.unloaded == 0
+    assert mirror.memory.evicted_unacked_count == 0
     new = [b"new %d" % number for number in range(len(held))]
     mirror.house.channel().fill("q", *new, properties=PERSISTENT)
     expected = [mirror.expected[each] for each in sorted(mirror.expected)]
@@ -195,7 +195,7 @@ def test_messages_of_two_terms_go_to_disk_together() -> None:
     for body in (b"new 1", b"new 2"):
         mirror.house.queue("q").publish(make_message(body), 0)
     mirror.house.advance(0.1)
-    assert mirror.house.queue("q").line.ready.on_disk == 4
+    assert mirror.house.queue("q").line.ready.on_disk_count == 4
     assert mirror.messages() == [(b"0", 0), (b"1", 0), (b"new 1", 0), (b"new 2", 0)]
 
 
@@ -215,8 +215,8 @@ def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> N
     assert len(held) == 5
     queue.step_down()
     mirror.copy.step_down(held)
-    assert (mirror.memory.bytes, mirror.memory.unloaded) == (mirror.copied_bytes(), 0)
-    assert mirror.copy.cost == mirror.copied_bytes()
+    assert (mirror.memory.bytes, mirror.memory.evicted_unacked_count) == (mirror.copied_bytes(), 0)
+    assert mirror.copy.journal_bytes == mirror.copied_bytes()
     assert mirror.indexes() == list(range(20))
 
 
@@ -226,7 +226,7 @@ def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
     ch = mirror.house.channel()
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
     tag = ch.must_get("q").tag
-    held = mirror.house.core_channel(ch).held()
+    held = mirror.house.core_channel(ch).held_entries()
     copy = Replica(mirror.line)
     assert mirror.line.log is not None
     mirror.line.log.observer = copy
@@ -255,7 +255,7 @@ def test_a_message_that_comes_again_stays_in_the_journal() -> None:
     mirror = Mirror()
     for index in range(10):
         mirror.put(index)
-        assert mirror.copy.cost == mirror.copied_bytes()
+        assert mirror.copy.journal_bytes == mirror.copied_bytes()
     mirror.copy.move_to_segments(0)
     mirror.house.advance(0.1)
     mirror.drop(1, 1)
@@ -264,6 +264,6 @@ def test_a_message_that_comes_again_stays_in_the_journal() -> None:
     mirror.copy.move_to_segments(0)
     mirror.house.advance(0.1)
     assert sorted(mirror.copy.entries) == [1]
-    assert mirror.copy.cost == mirror.copied_bytes()
+    assert mirror.copy.journal_bytes == mirror.copied_bytes()
     mirror.lead([])
     assert mirror.messages() == [mirror.expected[each] for each in range(10)]

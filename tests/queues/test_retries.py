@@ -147,7 +147,7 @@ def test_they_leave_memory_and_come_back():
     fail(house, ch, 60)
     house.advance(0.5)
     memory = core(house.node).memory
-    assert memory.unloaded > 0
+    assert memory.evicted_unacked_count > 0
     house.advance(0.6)
     found = []
     while (message := ch.get("q")) is not None:
@@ -155,7 +155,7 @@ def test_they_leave_memory_and_come_back():
         found.append(message.body)
         ch.ack(message.tag)
     assert found == [b"%d" % number for number in range(60)]
-    assert memory.unloaded == 0
+    assert memory.evicted_unacked_count == 0
 
 
 @pytest.mark.parametrize(

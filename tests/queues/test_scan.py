@@ -54,9 +54,9 @@ def test_messages_of_all_states_move_in_their_order(make_house):
     house = make_house()
     ch = fail_first_of_each_group(house)
     move = begin(house, "q", "other")
-    assert move.remaining == 5
+    assert move.remaining_count == 5
     finish(house, move)
-    assert (move.moved, move.remaining, counts(house)) == (5, 0, [0, 0, 0])
+    assert (move.moved_count, move.remaining_count, counts(house)) == (5, 0, [0, 0, 0])
     assert ch.get_bodies("other") == [b"a1", b"b1", b"a2", b"b2", b"c1"]
 
 
@@ -76,7 +76,7 @@ def test_a_refused_message_keeps_its_delay_and_is_tried_again(house):
     ch = fail_first_of_each_group(house, **{"x-max-length": 1, "x-overflow": "reject-publish"})
     move = begin(house, "q", "other")
     assert carry_out(house, move) == 4
-    assert (move.remaining, counts(house)[2]) == (4, 1)
+    assert (move.remaining_count, counts(house)[2]) == (4, 1)
     assert ch.get_bodies("other") == [b"a1"]
     assert carry_out(house, move) == 3
     assert ch.get_bodies("other") == [b"b1"]
@@ -128,7 +128,7 @@ def test_a_message_that_cannot_be_read_stays_and_is_reported():
     for name, data in list(house._disk.segments.items()):
         house._disk.segments[name] = type(data)(len(data))
     move = begin(house, "q", "other", headers={"customer": "b"})
-    while move.scan.unreadable < 2:
+    while move.scan.unreadable_count < 2:
         move.send_batch(1, 1)
         house.run()
     assert "2 messages are unreadable" in move.warning()
@@ -155,7 +155,7 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
     out, done = {}, []
     for _ in range(5000):
         out |= bodies(worker)
-        if len(done) + move.moved == len(sent):
+        if len(done) + move.moved_count == len(sent):
             break
         if chance.random() < 0.5:
             move.send_batch(chance.randint(1, 2), chance.randint(1, 20))

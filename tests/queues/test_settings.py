@@ -3,13 +3,13 @@
 import pytest
 
 from amqbroker.queues.settings import HISTORY_MAX, Settings, read_settings
-from amqbroker.releases import SINCE
+from amqbroker.releases import FIRST_RELEASE_BY_FEATURE
 
 
 @pytest.fixture(autouse=True)
 def new_argument(monkeypatch):
     """An argument that release 0.3 was the first to know."""
-    monkeypatch.setitem(SINCE, "novelty", 3)
+    monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "novelty", 3)
 
 
 @pytest.mark.parametrize(
@@ -34,8 +34,8 @@ def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
     settings = read_settings(stored)
     assert settings.arguments == {"x-max-length": 2}
     # The application may go on to declare it, and earlier releases can take the queue over.
-    assert settings.declared == stored["arguments"]
-    assert settings.table() == stored
+    assert settings.declared_arguments == stored["arguments"]
+    assert settings.to_table() == stored
 
 
 @pytest.mark.parametrize(
@@ -59,4 +59,4 @@ def test_the_history_keeps_the_first_arguments_and_the_latest_ones():
         *range(2, HISTORY_MAX + 1),
         -1,
     ]
-    assert read_settings(settings.table()).is_same(settings)
+    assert read_settings(settings.to_table()).is_same(settings)

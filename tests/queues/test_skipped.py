@@ -24,7 +24,7 @@ def skip_most(house, arguments=None, properties=None):
     ch.declare_queue("other")
     ch.fill("q", *ALL, properties=properties)
     move = begin(house, "q", "other", routing_key="none")
-    while move.remaining > 2:
+    while move.remaining_count > 2:
         move.send_batch(1, 1)
         house.run()
     house.advance(0.1)

@@ -15,7 +15,7 @@ from amqbroker.queues.state_names import (
     STATES,
     UNACKNOWLEDGED,
 )
-from amqbroker.sessions.sampling import Sampling
+from amqbroker.sessions.sampling import SamplingPass
 from tests.core.house import House, core
 from tests.queues.test_groups import declare, publish
 from tests.queues.test_paging_model import SmallHouse
@@ -79,8 +79,8 @@ class Scene:
     def move(self):
         move = begin(self.house, "q", "other")
         finish(self.house, move)
-        assert self.ch.get_bodies("other") == [BODY] * move.moved
-        return move.moved
+        assert self.ch.get_bodies("other") == [BODY] * move.moved_count
+        return move.moved_count
 
     def move_others(self):
         finish(self.house, begin(self.house, "q", "other", routing_key="none"))
@@ -89,7 +89,7 @@ class Scene:
         session = Session(core(self.house.node), self.house.vhost())
         session.get("q")
         self.house.run()
-        count = len(session.fetched())
+        count = len(session.fetched_entries())
         session.close(ack=True)
         return count
 
@@ -119,7 +119,7 @@ EFFECTS = {
 def on_disk():
     """A node that keeps no message in memory."""
     house = SmallHouse()
-    core(house.node).memory.segment_count_min = 1
+    core(house.node).memory.segment_messages_min = 1
     return house
 
 
@@ -176,7 +176,7 @@ def test_peek_shows_the_message_in_its_state_only(state, make_house):
 def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
     scene = Scene(House(), state)
     for _ in range(3):
-        sampling = Sampling(core(scene.house.node))
+        sampling = SamplingPass(core(scene.house.node))
         while sampling.step():
             pass
         scene.house.advance(20)

@@ -11,7 +11,12 @@ from tests.semantics.peer import Channel
 
 def test_a_new_turn_has_nothing_to_do() -> None:
     turn = Turn()
-    assert (turn.queues, turn.discards, turn.log_lines, turn.served) == ([], [], [], 0)
+    assert (turn.scheduled_queues, turn.discards, turn.log_lines, turn.delivery_sequence) == (
+        [],
+        [],
+        [],
+        0,
+    )
 
 
 def test_whoever_has_something_to_do_is_listed_once(house: House, ch: Channel) -> None:
@@ -23,9 +28,13 @@ def test_whoever_has_something_to_do_is_listed_once(house: House, ch: Channel) -
         ch.send(Basic.Qos(prefetch_count=1))
     house.hand_over()
     broker = core(house.node)
-    assert [queue.name for queue in broker.turn.queues] == ["q"]
+    assert [queue.name for queue in broker.turn.scheduled_queues] == ["q"]
     assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
-    assert broker.outputs == [house.core_client(ch.peer)]
+    assert broker.clients_with_output == [house.core_client(ch.peer)]
     house.paused = False
     house.run()
-    assert (broker.turn.queues, broker.channels_to_confirm, broker.outputs) == ([], [], [])
+    assert (
+        broker.turn.scheduled_queues,
+        broker.channels_to_confirm,
+        broker.clients_with_output,
+    ) == ([], [], [])

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from amqbroker.message import evicted_message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.unacked import COMPACT_MIN, Unacked
+from amqbroker.queues.unacked import COMPACT_MIN, UnackedDeliveries
 from tests.core.house import make_entry, make_queue
 
 # A step: how many are added first, what is done, and a number that picks a tag.
@@ -31,7 +31,7 @@ class Pair:
     """Unacked, and a dict of what must be in it."""
 
     def __init__(self) -> None:
-        self.unacked = Unacked()
+        self.unacked = UnackedDeliveries()
         self.model: dict[int, QueueEntry] = {}
         self.taken: list[QueueEntry] = []
         self.queue = make_queue()
@@ -113,7 +113,7 @@ class Pair:
         assert self.unacked.first_tag() == min(self.model, default=0)
         assert self.unacked.last_tag() == max(self.model, default=0)
         loaded = [entry for entry in entries if not entry.message.is_evicted()]
-        assert self.unacked.loaded() == loaded
+        assert self.unacked.loaded_entries() == loaded
         assert self.unacked.count == len(self.model)
         assert all(entry.outstanding for entry in self.model.values())
         assert not any(entry.outstanding for entry in self.taken)
@@ -138,7 +138,7 @@ def test_it_agrees_with_a_dict(steps: list[tuple[int, str, float]]) -> None:
 
 def test_one_delivery_that_is_never_settled_holds_back_no_other() -> None:
     """Its successors come and go, and the list stays short."""
-    unacked, queue = Unacked(), make_queue()
+    unacked, queue = UnackedDeliveries(), make_queue()
     unacked.add(make_entry(queue, 0, tag=1))
     for tag in range(2, 10_000):
         unacked.add(make_entry(queue, tag, tag=tag))
@@ -149,7 +149,7 @@ def test_one_delivery_that_is_never_settled_holds_back_no_other() -> None:
 
 def test_oldest_first_leaves_nothing_behind() -> None:
     """The usual way to settle: memory stays within twice of what is outstanding."""
-    unacked, queue = Unacked(), make_queue()
+    unacked, queue = UnackedDeliveries(), make_queue()
     for tag in range(1, 5_000):
         unacked.add(make_entry(queue, tag, tag=tag))
         if tag > 100:

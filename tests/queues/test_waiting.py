@@ -4,7 +4,12 @@ from pamqp.commands import Basic
 
 from amqbroker.queues.state_names import BLOCKED, DELAYED
 from amqbroker.queues.states import count_in
-from amqbroker.queues.waiting import SMALL_BACKLOG_MAX, WAITING_BYTES, WATERMARK_DIVISOR, Quota
+from amqbroker.queues.waiting import (
+    SMALL_BACKLOG_MAX,
+    WAITING_ENTRY_BYTES,
+    WATERMARK_DIVISOR,
+    Quota,
+)
 from tests.core.house import core, make_queue
 from tests.queues.test_groups import GROUPS, bodies
 from tests.queues.test_retries import WAITING
@@ -12,7 +17,7 @@ from tests.queues.test_retries import WAITING
 
 def allow(house, count):
     """Set the memory watermark so that so many messages may be blocked, and so many delayed."""
-    house.node.limit_memory(count * WAITING_BYTES * WATERMARK_DIVISOR, 1 << 27)
+    house.node.limit_memory(count * WAITING_ENTRY_BYTES * WATERMARK_DIVISOR, 1 << 27)
     core(house.node).alarms.memory_watermark = 1 << 40
 
 
@@ -86,7 +91,7 @@ def test_a_stopped_queue_is_woken_only_once():
     quota.limit_to(0)
     assert not quota.allows(queue, 0)
     quota.limit_to(1 << 20)
-    assert queue.turn.queues == [queue]
-    queue.turn.queues.pop().deliver()
+    assert queue.turn.scheduled_queues == [queue]
+    queue.turn.scheduled_queues.pop().deliver()
     quota.limit_to(1 << 21)
-    assert queue.turn.queues == []
+    assert queue.turn.scheduled_queues == []

@@ -213,6 +213,6 @@ def test_a_thousand_failed_logins_and_another_client(house: House, host: str) ->
     assert house.take_output(ch.peer) > 0
     (second,) = node.take_password_checks(1)
     assert second.password == b"alice-pw"
-    node.password_checked(second, verify(second.stored, second.password), house.now)
+    node.password_checked(second, verify(second.stored_hash, second.password), house.now)
     node.end_turn(house.now)
     assert core(node).clients[second.connection_id].user.name == "alice"

@@ -104,7 +104,7 @@ def test_a_message_over_the_limit_is_counted_and_not_kept(house: House, ch: Chan
         ch.peer.send_raw(piece)
         sent += FRAME_MAX - 8
     assembly = client.parser._assemblies[1]
-    assert (assembly.remaining, assembly.parts) == (limit + 1 - sent, [])
+    assert (assembly.remaining_bytes, assembly.parts) == (limit + 1 - sent, [])
     left = limit + 1 - sent
     while left:
         size = min(left, FRAME_MAX - 8)

@@ -188,7 +188,7 @@ class MemoryDisk:
         self.files[batch.file_number] += b"".join(batch.chunks)
         if batch.snapshot is not None:
             self.snapshot = batch.snapshot
-        for old in batch.deletable:
+        for old in batch.deletable_files:
             del self.files[old]
         for name in batch.unlinks:
             # The segment may already be missing if its queue was deleted before a crash.
@@ -287,7 +287,7 @@ class NodeBroker(Broker):
         node, busy = self.node, self.hear_clients()
         node.end_turn(self.now)
         for check in node.take_password_checks(PASSWORD_CHECKS):
-            node.password_checked(check, verify(check.stored, check.password), self.now)
+            node.password_checked(check, verify(check.stored_hash, check.password), self.now)
             busy = True
         busy = self._write_journal() or busy
         if not self.disk_is_slow:

@@ -95,27 +95,27 @@ def test_a_limit_beyond_the_machine_is_none(tmp_path: Path) -> None:
 
 def test_the_defaults_are_rabbitmqs() -> None:
     limits = ResourceLimits(Config(), 10 * GIB)
-    assert limits.memory == 4 * GIB
-    assert limits.disk_free == 50_000_000
-    assert limits.queues == 128 * 1024**2
+    assert limits.memory_bytes_max == 4 * GIB
+    assert limits.disk_free_bytes_min == 50_000_000
+    assert limits.queue_bytes_max == 128 * 1024**2
 
 
 def test_the_disk_limit_may_be_relative_to_memory() -> None:
     config = Config(disk=Disk(free_limit=Amount(share=1.5)))
-    assert ResourceLimits(config, 10 * GIB).disk_free == 15 * GIB
+    assert ResourceLimits(config, 10 * GIB).disk_free_bytes_min == 15 * GIB
 
 
 def test_queues_go_to_disk_long_before_the_watermark(caplog: pytest.LogCaptureFixture) -> None:
     config = Config(memory=Memory(high_watermark=Amount(100 * 1024**2)))
     with caplog.at_level(logging.WARNING):
-        assert ResourceLimits(config, GIB).queues == 50 * 1024**2
+        assert ResourceLimits(config, GIB).queue_bytes_max == 50 * 1024**2
     assert "memory.queue_bytes_max is 134217728 bytes, too close" in caplog.text
 
 
 def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCaptureFixture) -> None:
     config = Config(memory=Memory(high_watermark=Amount(GIB)))
     with caplog.at_level(logging.WARNING):
-        assert ResourceLimits(config, GIB // 2).memory == GIB // 2
+        assert ResourceLimits(config, GIB // 2).memory_bytes_max == GIB // 2
     assert (
         "memory.high_watermark is 1073741824 bytes, but the machine has only 536870912"
         in caplog.text

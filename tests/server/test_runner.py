@@ -116,14 +116,14 @@ def test_a_turn_that_a_thread_asked_for_starts_tasks(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where sniffio is installed, anyio marks the contexts of its threads."""
-    received = runner.Runner.received
+    received = runner.Runner.on_data_received
 
     def received_in_a_thread(self: runner.Runner, connection_id: int, data: bytes) -> None:
         context = copy_context()
         context.run(sniffio.current_async_library_cvar.set, None)
         context.run(received, self, connection_id, data)
 
-    monkeypatch.setattr(runner.Runner, "received", received_in_a_thread)
+    monkeypatch.setattr(runner.Runner, "on_data_received", received_in_a_thread)
     peer = peers.raw()
     peer.greet()
     peer.log_in("guest", "wrong")
@@ -197,12 +197,12 @@ def test_a_read_that_needs_another_one_gets_it_at_once() -> None:
     ch.declare_queue("q", arguments=dies)
     memory = house.node.broker.memory
     memory.bytes_max = 0
-    memory.segment_count_min = 1
+    memory.segment_messages_min = 1
     ch.publish(bytes(100_000), key="q")
     tag = ch.must_get("q").tag
     house.queue("q").wake()
     house.run()
-    assert memory.unloaded == 1
+    assert memory.evicted_unacked_count == 1
     house.paused = True
     ch.reject(tag, requeue=False)
     house.hand_over()

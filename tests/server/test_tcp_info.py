@@ -44,7 +44,7 @@ def test_a_client_is_heard_though_it_is_not_read() -> None:
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("unread", [100, tcp_info.UNREAD_MAX])
+@pytest.mark.parametrize("unread", [100, tcp_info.UNREAD_BYTES_THRESHOLD])
 def test_a_client_that_may_be_unable_to_send_is_heard_by_its_system(unread: int) -> None:
     async def run() -> None:
         transport, client = await connect()
@@ -65,15 +65,15 @@ def test_what_a_client_accepts_is_counted() -> None:
         with client:
             transport.write(b"hello")
             client.recv(5)
-            assert not tcp_info.has_unsent(transport)
+            assert not tcp_info.has_unsent_output(transport)
             transport.write(bytes(20_000_000))
-            assert tcp_info.has_unsent(transport)
+            assert tcp_info.has_unsent_output(transport)
             taken = tcp_info.bytes_acknowledged(transport)
             while tcp_info.bytes_acknowledged(transport) < 20_000_000:
                 client.recv(1_000_000)
                 await asyncio.sleep(0)
             assert taken < 20_000_000
-            assert not tcp_info.has_unsent(transport)
+            assert not tcp_info.has_unsent_output(transport)
         transport.abort()
 
     asyncio.run(run())

@@ -62,7 +62,7 @@ def test_who_still_waits_after_the_alarm_is_blocked_until_the_answer_comes(house
     assert not ch.peer.waiting()
     # It is read again.
     ch.publish(key="nowhere")
-    assert house.core_client(ch.peer).pending.commands == []
+    assert house.core_client(ch.peer).pending_commands.commands == []
     house.disk_is_slow = False
     house.advance(2)
     ch.peer.expect(Connection.Unblocked)

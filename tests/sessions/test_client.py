@@ -235,7 +235,7 @@ def test_a_connection_error_takes_all_with_it_at_once(house: House, ch: Channel)
 def test_a_closing_connection_waits_so_long_for_close_ok(house: House, ch: Channel) -> None:
     ch.send(ChannelMethods.Open())
     ch.peer.expect(Connection.Close)
-    house.advance(client_module.CLOSE_OK_S_MAX - 0.1)
+    house.advance(client_module.CLOSE_OK_TIMEOUT_S - 0.1)
     ch.send(Basic.Qos())
     assert ch.peer.waiting() == []
     house.advance(0.2)
@@ -258,7 +258,9 @@ def test_a_close_behind_a_mistake_is_answered_once(ch: Channel) -> None:
     assert ch.peer.waiting() == []
 
 
-@pytest.mark.parametrize(("heartbeat", "patience_s"), [(0, client_module.CLOSE_OK_S_MAX), (5, 5)])
+@pytest.mark.parametrize(
+    ("heartbeat", "patience_s"), [(0, client_module.CLOSE_OK_TIMEOUT_S), (5, 5)]
+)
 def test_a_client_that_does_not_end_its_connection_is_not_waited_for_for_ever(
     house: House, heartbeat: int, patience_s: float
 ) -> None:

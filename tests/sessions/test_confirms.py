@@ -127,7 +127,7 @@ class Client:
         assert self.answers == due
         assert self.confirms.pending_count() == len(self.positions) - len(due)
         assert self.confirms.has_pending() == (len(due) < len(self.positions))
-        assert self.confirms.first_nacked == min(self.refused & due.keys(), default=0)
+        assert self.confirms.first_nacked_seq == min(self.refused & due.keys(), default=0)
 
 
 WAYS = ["publish", "taken", "refused", "synced"]
@@ -197,7 +197,7 @@ def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
     confirms.add(5)
     assert confirms.flush(out, 7, 4)
     assert _written(out) == [("Basic.Nack", 1, False)]
-    assert (confirms.first_nacked, confirms.pending_count()) == (1, 1)
+    assert (confirms.first_nacked_seq, confirms.pending_count()) == (1, 1)
     confirms.add(5)
     assert confirms.flush(out, 7, 5)
     assert _written(out) == [("Basic.Ack", 3, True)]
@@ -210,7 +210,7 @@ def test_the_first_publish_that_a_failed_disk_refuses_is_known() -> None:
     confirms.add(5)
     confirms.flush(Outbox([]), 7, 4)
     confirms.nack_pending(Outbox([]), 7)
-    assert confirms.first_nacked == 2
+    assert confirms.first_nacked_seq == 2
 
 
 def test_a_million_publishes_of_one_batch_are_one_run() -> None:

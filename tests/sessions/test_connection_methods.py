@@ -251,6 +251,6 @@ def test_who_may_not_come_from_there_learns_nothing_of_the_password(
         peer.log_in(user, password)
         house.hand_over()
         (check,) = house.node.take_password_checks(1)
-        house.node.password_checked(check, verify(check.stored, check.password), house.now)
+        house.node.password_checked(check, verify(check.stored_hash, check.password), house.now)
         house.paused = False
         assert peer.expect(Connection.Close).reply_code == 403

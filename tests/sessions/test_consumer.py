@@ -12,13 +12,13 @@ def test_the_limits_of_a_consumer_and_of_its_channel_both_apply() -> None:
     consumer = ChannelConsumer(channel, queue, "t", False, False, 0, 2, {})
     greedy = ChannelConsumer(channel, queue, "u", True, False, 0, 2, {})
     channel.prefetch_global = 3
-    channel.unacked_global = 2
+    channel.global_prefetch_used = 2
     assert (consumer.available_credit(), greedy.available_credit()) == (1, 1), (
         "what the channel's limit leaves"
     )
     assert consumer.can_take()
     consumer.send(make_entry(queue, 0))
-    assert (consumer.unacked, channel.unacked_global, queue.unacked_count) == (1, 3, 1)
+    assert (consumer.unacked, channel.global_prefetch_used, queue.unacked_count) == (1, 3, 1)
     assert not consumer.can_take(), "the channel's limit"
     channel.prefetch_global = 0
     assert (consumer.available_credit(), greedy.available_credit()) == (1, UNLIMITED)

@@ -72,10 +72,10 @@ def test_a_channel_limit_of_nothing_is_no_limit(house: House, ch: Channel) -> No
     ch.qos(0, global_=True)
     assert [ch.expect_delivery().body for _ in range(4)] == [b"1", b"2", b"3", b"4"]
     channel = house.core_channel(ch)
-    assert (channel.unacked_global, channel.prefetch_global) == (0, 0)
+    assert (channel.global_prefetch_used, channel.prefetch_global) == (0, 0)
     ch.ack(0, multiple=True)
     ch.sync("q")
-    assert channel.unacked_global == 0
+    assert channel.global_prefetch_used == 0
 
 
 def test_a_limit_that_is_lowered_waits_until_enough_is_settled(ch: Channel) -> None:

@@ -66,13 +66,13 @@ def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
     leading = broker(cluster, "b")
     administrator = Session(leading, leading.vhosts["/"])
     administrator.get("q")
-    assert administrator.is_waiting()
+    assert administrator.is_waiting_for_page_in()
     move(cluster, "q", "a")
     cluster.advance(1.0)
     assert int(ch._message(Basic.GetOk).body) == count
     ch.expect(Basic.QosOk)
     # Administrators ask the next leader themselves.
-    assert (administrator.is_waiting(), administrator.fetched()) == (False, [])
+    assert (administrator.is_waiting_for_page_in(), administrator.fetched_entries()) == (False, [])
     administrator.close(ack=False)
     assert queue(cluster, "a").ready_count() == 300 - count - 1
 
@@ -114,7 +114,7 @@ def test_dead_letters_that_are_being_read_are_lost_with_no_leader() -> None:
     cluster.nodes["b"].start()
     cluster.advance(3.0)
     leader = cluster.nodes[queue(cluster, "c").leader]
-    assert leader.node.broker.memory.unloaded > 0
+    assert leader.node.broker.memory.evicted_unacked_count > 0
     leader._read = lambda request: None  # this disk does not answer
     ch.nack(tags[-1], multiple=True, requeue=False)
     cluster.advance(0.2)

@@ -84,12 +84,12 @@ def test_a_turn_serves_as_many_queues_as_it_has_time_for(house: House, ch: Chann
     house.paused = True
     ch.publish(exchange="x")
     house.hand_over()
-    assert len(turn.queues) == QUEUES
+    assert len(turn.scheduled_queues) == QUEUES
     house.node.end_turn(house.now)
-    assert 0 < len(turn.queues) < QUEUES
+    assert 0 < len(turn.scheduled_queues) < QUEUES
     house.paused = False
     house.run()
-    assert not turn.queues
+    assert not turn.scheduled_queues
 
 
 def test_who_waits_for_turns_cannot_send_heartbeats(house: House, ch: Channel) -> None:
@@ -105,7 +105,7 @@ def test_who_waits_for_turns_cannot_send_heartbeats(house: House, ch: Channel) -
         house.now += 1
         house.node.fire_timers(house.now)
         house.node.end_turn(house.now)
-    assert client.pending.commands
+    assert client.pending_commands.commands
     assert not client.is_closing()
     house.paused = False
 

@@ -209,7 +209,7 @@ def test_hidden_keys_outlive_a_restart_and_stay_hidden(on_disk: bool) -> None:
     house.restart(clean=False)
     ch = house.channel()
     ch.declare_queue("dead")
-    assert house.queue("q").line.is_loaded() is not on_disk
+    assert house.queue("q").line.is_head_loaded() is not on_disk
     consumer = house.channel()
     consumer.qos(1)
     consumer.consume("q")

@@ -185,7 +185,7 @@ def test_a_client_that_closes_only_its_own_side_gets_its_answers():
     set_vhost_limits(core(house.node), "/", {"max-publish-rate": 10})
     burst(ch, 5)
     ch.peer.send(0, Connection.Close(200, "", 0, 0))
-    assert house.node.client_ended(ch.peer.transport._id, house.now)
+    assert house.node.client_input_ended(ch.peer.transport._id, house.now)
     house.advance(1)
     ch.expect_confirms(4)
     ch.peer.expect(Connection.CloseOk)

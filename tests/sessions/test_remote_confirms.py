@@ -76,7 +76,7 @@ def test_each_publish_is_answered_once_and_as_its_queues_say(operations):
     publisher.flush(9)
     assert len(publisher.answers) == len(publisher.positions)
     nacked = [number for number, kind in publisher.answers.items() if kind == "Basic.Nack"]
-    assert publisher.confirms.first_nacked == min(nacked, default=0)
+    assert publisher.confirms.first_nacked_seq == min(nacked, default=0)
 
 
 def test_a_broken_journal_nacks_also_what_is_answered_by_itself():

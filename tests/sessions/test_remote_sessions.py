@@ -7,7 +7,7 @@ from pamqp.commands import Basic, Channel, Exchange, Queue
 
 from amqbroker.errors import precondition_failed
 from amqbroker.sessions.proxies import WINDOW_BYTES, grant_credit, open_proxy, take_output
-from amqbroker.sessions.remote_sessions import retry_waiting
+from amqbroker.sessions.remote_sessions import retry_waiting_commands
 from amqbroker.wire import methods as m
 from amqbroker.wire.replies import read_replies
 from tests.cluster.nodes import STEP_S, MemoryCluster
@@ -64,9 +64,9 @@ def test_an_answer_that_nobody_waits_for_any_more_returns_its_message() -> None:
     waiting = client.channels[ch.number]
     # As if `b` had sent it back. It is retried though no definition changes.
     waiting.remote_command.is_in_flight = False
-    core.awaiting_retry.append(waiting)
+    core.channels_awaiting_retry.append(waiting)
     cluster.advance(0.2)
-    assert core.awaiting_retry == []
+    assert core.channels_awaiting_retry == []
     cluster.late = set()
     cluster.run()
     found = [item.body for item in items(ch) if isinstance(item, Message)]
@@ -84,8 +84,8 @@ def test_a_node_that_has_a_command_does_not_get_it_again() -> None:
     core = broker(cluster, "c")
     (client,) = core.clients.values()
     # It waited in two lists, and was retried from one of them.
-    core.awaiting_remote.append(client.channels[ch.number])
-    retry_waiting(core)
+    core.channels_awaiting_remote.append(client.channels[ch.number])
+    retry_waiting_commands(core)
     cluster.late = set()
     cluster.run()
     ch.expect(Basic.ConsumeOk)

@@ -3,21 +3,21 @@
 from pamqp.commands import Basic
 
 from amqbroker.management.listing import CHANNELS, CONNECTIONS, EXCHANGES, QUEUES
-from amqbroker.management.statistics import READY, UNACKED, rate
+from amqbroker.management.statistics import READY_COUNT_INDEX, UNACKED_COUNT_INDEX, rate
 from amqbroker.sessions.sampling import (
     OBJECTS_PER_STEP,
     SAMPLES_PER_MINUTE,
-    Sampling,
+    SamplingPass,
     samples_per_object,
 )
-from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, TRAFFIC_COUNTERS
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS
 from tests.core.house import core
 
 
 def sample(house):
     """All figures of this moment."""
-    house.advance(float(SAMPLE_S))
-    found = Sampling(core(house.node))
+    house.advance(float(SAMPLE_INTERVAL_S))
+    found = SamplingPass(core(house.node))
     while found.step():
         pass
 
@@ -83,15 +83,17 @@ def test_rates_are_those_between_two_moments(house, ch):
     sample(house)
     ch.fill("q", *[b"m"] * 10)
     sample(house)
-    assert column(house, QUEUES, "publish_rate") == 10 / SAMPLE_S
-    assert column(house, QUEUES, "messages_details") == {"rate": 10 / SAMPLE_S}
-    assert column(house, CHANNELS, "message_stats")["publish_details"] == {"rate": 10 / SAMPLE_S}
+    assert column(house, QUEUES, "publish_rate") == 10 / SAMPLE_INTERVAL_S
+    assert column(house, QUEUES, "messages_details") == {"rate": 10 / SAMPLE_INTERVAL_S}
+    assert column(house, CHANNELS, "message_stats")["publish_details"] == {
+        "rate": 10 / SAMPLE_INTERVAL_S
+    }
     assert column(house, EXCHANGES, "message_stats")["publish_in"] == 10
-    assert column(house, CONNECTIONS, "recv_oct_details")["rate"] > 10 / SAMPLE_S
+    assert column(house, CONNECTIONS, "recv_oct_details")["rate"] > 10 / SAMPLE_INTERVAL_S
     broker = core(house.node)
     places = (TRAFFIC_COUNTERS.index("publish"),)
     for history in (house.vhost().traffic.history, broker.history):
-        assert rate(history, int(broker.turn.sample_number), places) == 10 / SAMPLE_S
+        assert rate(history, int(broker.turn.sample_number), places) == 10 / SAMPLE_INTERVAL_S
     sample(house)
     assert column(house, QUEUES, "message_stats")["publish_details"] == {"rate": 0.0}
     assert column(house, QUEUES, "message_stats")["publish"] == 10
@@ -102,15 +104,15 @@ def test_the_age_of_the_oldest_message_and_how_long_messages_waited(house, ch):
     ch.fill("q", b"1")
     for _ in range(3):
         sample(house)
-    assert column(house, QUEUES, "oldest_message_s") == 2 * SAMPLE_S
+    assert column(house, QUEUES, "oldest_message_s") == 2 * SAMPLE_INTERVAL_S
     ch.must_get("q", no_ack=True)
     waits = core(house.node).turn.queueing_latency
-    assert waits.seconds == 3 * SAMPLE_S
+    assert waits.seconds == 3 * SAMPLE_INTERVAL_S
     ch.fill("q", b"2")
     house.advance(4.0)
     ch.consume("q", "c", no_ack=True)
     assert ch.expect_delivery().body == b"2"
-    assert waits.seconds == 3 * SAMPLE_S + 4
+    assert waits.seconds == 3 * SAMPLE_INTERVAL_S + 4
     house.channel().publish(b"3", key="q")
     assert ch.expect_delivery().body == b"3"
     assert sum(waits.counts) == 3
@@ -123,7 +125,7 @@ def test_the_age_of_the_oldest_delivery(house, ch):
     for _ in range(3):
         sample(house)
     ages = house.core_channel(ch).delivery_times
-    assert ages.age(house.now, first.tag) == 2 * SAMPLE_S
+    assert ages.age(house.now, first.tag) == 2 * SAMPLE_INTERVAL_S
     ch.ack(first.tag)
     sample(house)
     assert house.core_channel(ch).delivery_times is None
@@ -138,7 +140,9 @@ def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(house, ch
         sample(house)
         if not known or known[-1][0] != turn.sample_number // SAMPLES_PER_MINUTE:
             known.append((turn.sample_number // SAMPLES_PER_MINUTE, house.queue("q").ready_count()))
-    assert [(minute, turn.minute_history.at(minute, READY)) for minute, _ in known] == known
+    assert [
+        (minute, turn.minute_history.value_at(minute, READY_COUNT_INDEX)) for minute, _ in known
+    ] == known
     assert turn.minute == known[-1][0]
 
 
@@ -151,7 +155,7 @@ def test_how_much_of_the_time_consumers_had_room(house, ch):
     ch.fill("q", *[b"m"] * 4)
     sample(house)
     assert capacity() == 0.0  # nobody consumes
-    house.advance(SAMPLE_S * 1.0)
+    house.advance(SAMPLE_INTERVAL_S * 1.0)
     consumer = house.channel()
     consumer.qos(1)
     consumer.consume("q", "c")
@@ -162,7 +166,7 @@ def test_how_much_of_the_time_consumers_had_room(house, ch):
     for _ in range(3):
         consumer.ack(consumer.expect_delivery().tag)
     last = consumer.expect_delivery()
-    house.advance(SAMPLE_S * 1.0)
+    house.advance(SAMPLE_INTERVAL_S * 1.0)
     house.channel().publish(b"m", key="q")
     sample(house)
     assert capacity() == 0.5  # no message waited for the first half
@@ -179,7 +183,7 @@ def test_more_samples_are_kept_of_few_things():
 def test_many_things_are_looked_at_in_steps(house, ch):
     for number in range(OBJECTS_PER_STEP + 1):
         ch.declare_queue(f"q{number}")
-    found = Sampling(core(house.node))
+    found = SamplingPass(core(house.node))
     assert found.step()
     ch.delete_queue("q0")
     assert not found.step()
@@ -201,11 +205,13 @@ def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(house, ch):
     places = [
         TRAFFIC_COUNTERS.index("publish"),
         TRAFFIC_COUNTERS.index("publish_out"),
-        READY,
-        UNACKED,
+        READY_COUNT_INDEX,
+        UNACKED_COUNT_INDEX,
     ]
     for history in (house.vhost().traffic.history, core(house.node).history):
-        assert [history.at(moment, place) for place in places] == [7, 7, 4, 2]
+        assert [history.value_at(moment, place) for place in places] == [7, 7, 4, 2]
     churn = core(house.node).churn.counters()
-    assert [history.at(moment, UNACKED + 1 + place) for place in range(len(churn))] == churn
+    assert [
+        history.value_at(moment, UNACKED_COUNT_INDEX + 1 + place) for place in range(len(churn))
+    ] == churn
     assert churn[CHURN_COUNTERS.index("queue_created")] == 2

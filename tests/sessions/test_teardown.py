@@ -89,13 +89,13 @@ def test_what_a_connection_had_goes_back_in_several_turns(
     broker = core(house.node)
     queue = house.queue("q")
     assert 0 < queue.unacked_count < COUNT
-    held = [entry for holder in broker.holders() for entry in holder.held()]
+    held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     assert len(held) == queue.unacked_count
     house.paused = False
     house.run()
     assert (queue.unacked_count, queue.ready_count()) == (0, COUNT)
     assert not broker.closing_channels
-    assert broker.memory.unloaded == 0
+    assert broker.memory.evicted_unacked_count == 0
 
 
 def test_a_clean_stop_waits_for_it(house: House) -> None:

@@ -15,7 +15,7 @@ from pamqp.commands import Basic
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import CommandError, Commands
-from amqbroker.server.runner import until_durable
+from amqbroker.server.runner import wait_until_durable
 from tests.semantics.peer import Message, Peer
 from tests.sim.parts import Part, log_in
 
@@ -51,7 +51,7 @@ class Hand:
         await turn()
 
     async def wait_durable(self, position):
-        await until_durable(self.node, self.wait_turn, position)
+        await wait_until_durable(self.node, self.wait_turn, position)
 
 
 def commands_of(node):
@@ -94,7 +94,7 @@ class Administrator:
         if must_move:
             self.body = b""
             arguments = {"name": f"in-{source}", "destination": f"out-{destination}"}
-            self.running = known.run_here("move_messages", {"vhost": "/", **arguments})
+            self.running = known.run_locally("move_messages", {"vhost": "/", **arguments})
         else:
             self.count += 1
             self.body = f"{self.name} {self.count}.".encode()
@@ -108,7 +108,7 @@ class Administrator:
                 "confirm": True,
             }
             self.part.published[self.body] = queue
-            self.running = known.run_here("publish", arguments)
+            self.running = known.run_locally("publish", arguments)
         self.go_on()
 
     def go_on(self):

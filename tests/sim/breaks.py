@@ -44,7 +44,7 @@ def _controller_twice(patch):
     read = election.Election.on_register_read
 
     def go_on(self, register, now):
-        if register.controller == self.me.id:
+        if register.controller == self.own_member.id:
             self.incarnation = register.incarnation
         read(self, register, now)
 
@@ -195,14 +195,18 @@ def _terms_again(patch):
 
     def count_on(self, epoch):
         begin_epoch(self, epoch)
-        self.was_forced = False
+        self.was_takeover_forced = False
 
     patch(log.DefinitionLog, "begin_epoch", count_on)
 
 
 def _any_answer(patch):
     def look(self, controller, own_position):
-        while self._requests and controller and self._requests[0].sent_at <= controller.peer_done:
+        while (
+            self._requests
+            and controller
+            and self._requests[0].sent_at <= controller.peer_done_position
+        ):
             self._requests.popleft()
 
     patch(deletions.Deletions, "drop_completed", look)

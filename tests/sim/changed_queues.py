@@ -52,11 +52,13 @@ class ChangedQueues(Part):
         if is_pause:
             is_paused = not self.paused[queue]
             self.told, self.wanted, self.paused[queue] = self.paused, is_paused, None
-            self.running = known.run_here("pause_queue" if is_paused else "resume_queue", place)
+            self.running = known.run_locally("pause_queue" if is_paused else "resume_queue", place)
         else:
             timeout = self.random.randrange(LONG_MS, 2 * LONG_MS)
             self.told, self.wanted, self.timeouts[queue] = self.timeouts, timeout, None
-            self.running = known.run_here("change_queue", place | {"arguments": {TIMEOUT: timeout}})
+            self.running = known.run_locally(
+                "change_queue", place | {"arguments": {TIMEOUT: timeout}}
+            )
         self.go_on()
 
     def go_on(self):

@@ -33,7 +33,7 @@ class Dictionary(Definitions):
     def replace(self, changes):
         self.values = {change.key: change.value for change in changes}
 
-    def all(self):
+    def snapshot(self):
         return [Change(key, value, False) for key, value in self.values.items()]
 
     def write_local_record(self, name, value, can_wait=False):
@@ -89,7 +89,7 @@ class Around(ClusterHost):
     def link_established(self, member_id):
         pass
 
-    def retry_waiting(self):
+    def retry_waiting_commands(self):
         pass
 
     def definitions_applied(self):
@@ -243,9 +243,9 @@ class World:
         election = node.cluster.election
         if self.register_is_away:
             return
-        if election.wants_read(self.now) or election.proposal is not None:
+        if election.is_register_read_due(self.now) or election.proposal is not None:
             if self.register is not None:
-                node.cluster.register_read(self.register, self.now)
+                node.cluster.on_register_read(self.register, self.now)
             elif not election.cluster_id and node.name == "a":
                 election.propose_new_cluster("c1")
             else:
@@ -254,7 +254,7 @@ class World:
             self.writes.append(election.proposal)
         while self.writes and self.random.random() >= self.lateness:
             self.write(self.writes.pop(self.random.randrange(len(self.writes))))
-            election.request_read()
+            election.request_register_read()
 
     def write(self, wish):
         """Write the register with compare-and-set semantics."""
@@ -268,7 +268,7 @@ class World:
         known = [(election.register or election.saved_register, election) for election in elections]
         newest = max((register for register, _ in known if register), key=lambda each: each.count)
         for _, election in known:
-            if election.me.id == max(newest.members):
+            if election.own_member.id == max(newest.members):
                 election.on_register_read(newest, self.now)
                 election.restore(self.now)
 

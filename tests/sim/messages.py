@@ -81,8 +81,12 @@ class SlowCluster(MemoryCluster):
             node.start()
         if self.has_little_memory:
             memory = node.node.broker.memory
-            memory.replica_journal_bytes_max, memory.bytes_max, memory.eager_bytes = 3000, 5000, 500
-            memory.head_eviction_min_bytes, memory.segment_count_min = 100, 2
+            memory.replica_journal_bytes_max, memory.bytes_max, memory.eager_spill_bytes = (
+                3000,
+                5000,
+                500,
+            )
+            memory.head_eviction_min_bytes, memory.segment_messages_min = 100, 2
             memory.outbox.size_max, memory.outbox.messages_max = 2000, 10
 
     def turn(self):
@@ -131,17 +135,17 @@ class SlowCluster(MemoryCluster):
             if self.register is None:
                 election.on_register_missing(self.now)
             else:
-                cluster.register_read(self.register, self.now)
+                cluster.on_register_read(self.register, self.now)
         if election.proposal is not None:
             self.writes.append(election.proposal)
         while self.writes and self.random.random() >= self.lateness:
             wish = self.writes.pop(self.random.randrange(len(self.writes)))
             if wish.version == (self.register.version + 1 if self.register else 1):
                 self.register = wish
-                election.request_read()
-        if election.wants_read(self.now):
+                election.request_register_read()
+        if election.is_register_read_due(self.now):
             if self.register is not None:
-                cluster.register_read(self.register, self.now)
+                cluster.on_register_read(self.register, self.now)
             elif not election.cluster_id and cluster.own_id == "a":
                 election.propose_new_cluster("c1")
 
@@ -561,9 +565,9 @@ def check_loads(broker):
     leaders = [queue.leader for queue in broker.queues_by_id.values()]
     known = broker.cluster.leader_counts.of(list(broker.cluster.nodes.members()))
     assert known == {node: leaders.count(node) for node in known}
-    led = broker.cluster.led
+    led = broker.cluster.queue_leaders
     lacking = [number for number, each in led.queues.items() if not each.is_fully_replicated()]
-    assert sorted(led.under_replicated) == sorted(lacking)
+    assert sorted(led.under_replicated_queues) == sorted(lacking)
 
 
 def hand_over(seed):

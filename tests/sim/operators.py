@@ -238,14 +238,14 @@ class Operators(Part):
             if node.node.cluster.nodes.is_controller:
                 placements = node.node.broker.cluster.placements
                 for each in self.cluster.up():
-                    placements.force_lead_all(each.name)
+                    placements.force_lead_leaderless_queues(each.name)
 
     def forget(self):
         """Nodes whose disks are lost and have no backup; with them go the queues that only they
         had."""
         broker = self.cluster.administered
         for node in list(self.cluster.register.absent):
-            for queue in broker.cluster.placements.queues_lost_with(node):
+            for queue in broker.cluster.placements.queues_only_in_sync_on(node):
                 broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
                 for owner in self.owners:
                     if owner.name == queue.name:
@@ -264,9 +264,9 @@ class Operators(Part):
             # They do return.
             self.alone = None
         elif node.node.cluster.nodes.is_controller and self.taken:
-            node.node.broker.cluster.placements.force_lead_all(node.name)
+            node.node.broker.cluster.placements.force_lead_leaderless_queues(node.name)
             self.alone = None
-        elif not node.node.cluster.commits.has_stored_all():
+        elif not node.node.cluster.commits.has_stored_all_definitions():
             return
         elif election.register is not None and election.proposal is None:
             self.lose()
@@ -288,12 +288,12 @@ class Operators(Part):
             key=lambda each: (each.commits.log.newest.epoch, each.commits.log.newest.number),
         )
         # As the command does.
-        if newest.commits.has_stored_all():
+        if newest.commits.has_stored_all_definitions():
             newest.election.restore(cluster.now)
 
     def check(self, channel):
         for owner in self.owners:
             owner.check(channel)
         for node in self.cluster.up():
-            lacking = len(node.node.broker.cluster.led.under_replicated)
+            lacking = len(node.node.broker.cluster.queue_leaders.under_replicated_queues)
             assert lacking == 0, f"{lacking} queues of {node.name} lack copies"

@@ -32,7 +32,9 @@ def a_leader_begins_between_two_publishes(_seed=0):
     ch.confirm()
     cluster.nodes["b"].stop()
     cluster.until(
-        lambda: queue(cluster, "c").id in broker(cluster, "c").cluster.mirrored._pending_terms
+        lambda: (
+            queue(cluster, "c").id in broker(cluster, "c").cluster.mirrored_queues._pending_terms
+        )
     )
     cluster.late = {("a", "c"), ("c", "d")}
     cluster.until(lambda: queue(cluster, "d").leader == "c")
@@ -72,7 +74,7 @@ def a_leader_dies_before_it_knows_who_is_in_sync(_seed=0):
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", "ha-params": names})
     ch = channel(cluster, "d")
     ch.confirm()
-    led = broker(cluster, "b").cluster.led.queues
+    led = broker(cluster, "b").cluster.queue_leaders.queues
     cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
     cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending)
     cluster.late = {("a", "b"), ("b", "c")}
@@ -95,7 +97,7 @@ def a_leader_dies_while_its_mirror_catches_up(_seed=0):
     publish(ch, b"1")
     ch.expect_confirms(1)
     cluster.nodes["c"].start()
-    led = broker(cluster, "b").cluster.led.queues
+    led = broker(cluster, "b").cluster.queue_leaders.queues
     cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
     cluster.late = {("b", "c")}
     cluster.advance(1.0)

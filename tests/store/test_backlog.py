@@ -68,7 +68,7 @@ class SegmentStore(Store):
             flags = self.backlog.wanted_flags
             while (message := reader.next_record()) is not None:
                 if reader.flags & flags == flags and (
-                    not self.backlog.is_partial_block or self.backlog.wants(reader.index)
+                    not self.backlog.is_partial_block or self.backlog.is_unread(reader.index)
                 ):
                     entry = Entry(message, 1, reader.index)
                     entry.state = WRITTEN if reader.flags & FLAG_DURABLE else VOLATILE
@@ -157,7 +157,7 @@ def test_what_a_broken_disk_did_not_take_is_read_from_memory() -> None:
     store.journal.failed("it is broken")
     outbox = store.journal.segments
     size = store.backlog.segments[0].size
-    data = outbox.read_refused(segment_name(1, 1), 0, size)
+    data = outbox.read_unwritten(segment_name(1, 1), 0, size)
     assert data is not None
     store.disk.create(segment_name(1, 1)).write([data])
     assert bodies_of(store.read_all()) == [1, 2]
@@ -354,7 +354,7 @@ def test_segments_of_a_queue_that_nobody_claims_go() -> None:
     store.commit()
     disk.crash()
     again = Store(disk, queue_ids=(2,))
-    assert again.journal.drop_unclaimed() == 2
+    assert again.journal.drop_unopened_queues() == 2
     again.commit()
     assert [name for name in disk.names() if name.startswith("queues/")] == []
     # Nobody misses them, though the journal file that named them is still there.
@@ -605,7 +605,7 @@ def test_the_next_segment_can_be_dropped_without_reading_it() -> None:
     store.move(store.put(1, 2, 3))
     store.move(store.put(4, 5, 6))
     store.commit()
-    assert store.backlog.drop_next() == 3
+    assert store.backlog.drop_next_segment() == 3
     assert (store.backlog.unread, store.backlog.unread_bytes) == (3, 3)
     store.commit()
     assert len(store.segments()) == 1
@@ -626,7 +626,7 @@ def test_of_a_segment_that_was_read_in_part_the_rest_can_be_dropped() -> None:
     assert bodies_of(found) == [1, 2]
     piece = store.backlog.next_read(100)
     assert piece is not None
-    assert store.backlog.drop_next() == 2
+    assert store.backlog.drop_next_segment() == 2
     assert piece.generation != store.backlog.generation
     store.commit()
     assert bodies_of(SegmentStore(store.disk).read_all()) == [1, 2, 5]

@@ -110,7 +110,7 @@ def test_what_is_sealed_is_linked_and_what_grows_is_copied(folder: Folder, tmp_p
         if (copy / name).exists() and (copy / name).samefile(folder.path / name)
     }
     assert linked == {*journals[:-1], segment_name(1, 1)}
-    assert result.linked == len(linked)
+    assert result.linked_files == len(linked)
     # The broker goes on; the copy does not change.
     before = {name: (copy / name).read_bytes() for name in (*journals, segment_name(1, 2))}
     folder.page_out(folder.publish(b"after"))
@@ -130,7 +130,7 @@ def test_without_links_all_is_copied(
 ) -> None:
     monkeypatch.setattr(os, "link", fail_with(number))
     monkeypatch.setattr(backup_module, "STEP_BYTES", 700)
-    assert folder.back_up(tmp_path / "copy").linked == 0
+    assert folder.back_up(tmp_path / "copy").linked_files == 0
     assert numbers(tmp_path / "copy") == EXPECTED
 
 
@@ -269,7 +269,7 @@ def test_a_segment_that_goes_afterwards_is_whole_in_the_copy(tmp_path: Path) -> 
     folder.page_out(folder.publish(b"0" + bytes(9 << 20), b"1" + bytes(9 << 20)))
     folder.log.backlog.seal()
     folder.publish(b"l")
-    assert folder.back_up(tmp_path / "copy").linked == 1
+    assert folder.back_up(tmp_path / "copy").linked_files == 1
     folder.log.close()
     while folder.data.journal.due(1):
         anyio.run(folder.write)

@@ -28,7 +28,7 @@ def test_a_client_cannot_plant_blocks() -> None:
     data[FILE_HEADER_BYTES] ^= 1
     reader = BlockReader(bytes(data), header_crc(HEADER))
     assert not reader.next()
-    assert reader.tail == FILE_HEADER_BYTES
+    assert reader.tail_offset == FILE_HEADER_BYTES
 
 
 def test_an_older_block_is_not_taken_for_the_next_one() -> None:
@@ -42,7 +42,7 @@ def test_an_older_block_is_not_taken_for_the_next_one() -> None:
     assert reader.next()
     assert reader.next()
     assert not reader.next()
-    assert reader.tail == FILE_HEADER_BYTES + 2 * len(old)
+    assert reader.tail_offset == FILE_HEADER_BYTES + 2 * len(old)
 
 
 def test_the_crc_of_a_damaged_header_is_guessed_from_the_first_block() -> None:

@@ -15,32 +15,32 @@ def files(*live: int) -> list[JournalFile]:
     found = []
     for number, count in enumerate(live, 1):
         file = JournalFile(number)
-        file.live = count
+        file.live_count = count
         found.append(file)
     return found
 
 
 def test_the_oldest_of_too_many_is_named_once() -> None:
     old = CompactionPolicy()
-    assert old.select_excess(files(*[9] * FILES_MAX), FILE_BYTES, 0) == 0
+    assert old.select_excess_file(files(*[9] * FILES_MAX), FILE_BYTES, 0) == 0
     crowd = files(*[9] * (FILES_MAX + 1))
-    assert old.select_excess(crowd, FILE_BYTES, FILE_BYTES // 2) == 0
-    assert old.select_excess(crowd, FILE_BYTES, 0) == 1
-    assert old.select_excess(crowd, FILE_BYTES, 0) == 0
-    assert old.select_excess([*crowd[1:], *files(9)], FILE_BYTES, 0) == 2
+    assert old.select_excess_file(crowd, FILE_BYTES, FILE_BYTES // 2) == 0
+    assert old.select_excess_file(crowd, FILE_BYTES, 0) == 1
+    assert old.select_excess_file(crowd, FILE_BYTES, 0) == 0
+    assert old.select_excess_file([*crowd[1:], *files(9)], FILE_BYTES, 0) == 2
 
 
 def test_a_sparse_file_is_named_once_the_next_one_has_begun() -> None:
     old = CompactionPolicy()
-    assert old.select_sparse(files(FEW), FILE_BYTES) == 0
-    assert old.select_sparse(files(FEW + 1, 9), FILE_BYTES) == 0
-    assert old.select_sparse(files(0, 9), FILE_BYTES) == 0
-    assert old.select_sparse(files(FEW, 9), FILE_BYTES) == 1
-    assert old.select_sparse(files(FEW, 9), FILE_BYTES) == 0
+    assert old.select_sparse_file(files(FEW), FILE_BYTES) == 0
+    assert old.select_sparse_file(files(FEW + 1, 9), FILE_BYTES) == 0
+    assert old.select_sparse_file(files(0, 9), FILE_BYTES) == 0
+    assert old.select_sparse_file(files(FEW, 9), FILE_BYTES) == 1
+    assert old.select_sparse_file(files(FEW, 9), FILE_BYTES) == 0
 
 
 def test_a_sparse_file_with_large_messages_can_be_one_of_too_many_later() -> None:
     old = CompactionPolicy()
     crowd = files(*[1] * (FILES_MAX + 1))
-    assert old.select_sparse(crowd, FILE_BYTES) == 1
-    assert old.select_excess(crowd, FILE_BYTES, 0) == 1
+    assert old.select_sparse_file(crowd, FILE_BYTES) == 1
+    assert old.select_excess_file(crowd, FILE_BYTES, 0) == 1

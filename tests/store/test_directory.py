@@ -60,7 +60,7 @@ def test_files_go_oldest_first_whatever_a_crash_keeps(kept_changes: int) -> None
     again = Store(disk)
     again.journal.define(b"key", b"value")
     batch = take(again.journal)
-    assert batch.deletable == [1, 2]
+    assert batch.deletable_files == [1, 2]
     again.files.write(batch)
     disk.crash(kept_changes=kept_changes)
     recovered = Store(disk).recovered

@@ -127,7 +127,7 @@ def test_same_is_what_is_drawn() -> None:
     writer.begin(0)
     writer.message(entry())
     alone = len(writer._records)
-    writer.same(entry())
+    writer.same_message(entry())
     data = b"".join(writer.take())[records.BLOCK_HEADER_BYTES + alone :]
     assert read(fields(JOURNAL, "SAME"), data) == PLACE
 

@@ -44,7 +44,7 @@ def test_what_a_batch_took() -> None:
     )
     entry = Entry(make_message(), 1, 0)
     assert (RewrittenEntry(entry, 2).entry, RewrittenEntry(entry, 2).file) == (entry, 2)
-    assert JournalFile(5).live == 0
+    assert JournalFile(5).live_count == 0
 
 
 def test_a_refused_batch_is_written_when_there_is_room() -> None:
@@ -100,7 +100,7 @@ def test_what_makes_room_is_written_first() -> None:
     assert store.journal.due(1.0) or store.journal.due(2.0)
     batch = take(store.journal)
     assert batch.position == RELIEF_POSITION
-    assert batch.deletable
+    assert batch.deletable_files
     synced = store.journal.synced_position
     store.files.write(batch)
     store.journal.synced(RELIEF_POSITION)

@@ -86,7 +86,7 @@ def test_a_sound_folder_is_counted() -> None:
     assert by_id[1].messages() == 6 * 6 + 1
     assert (by_id[1].in_segments, by_id[1].in_journal) == (36, 1)
     assert (by_id[2].messages(), by_id[3].messages()) == (3, 3)
-    assert sum(segment.readable for segment in report.segments) == 36
+    assert sum(segment.readable_count for segment in report.segments) == 36
     assert report.segments[0].settled == [(1, 2), (9, 10), (17, 18), (25, 26)]
     snapshot, *journal = report.files
     assert journal[0].first_sequence > 1, "a file is gone, so the snapshot counts"

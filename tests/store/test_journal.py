@@ -286,7 +286,7 @@ def test_a_full_file_is_followed_by_the_next() -> None:
     assert batch.file_number == 2
     assert batch.chunks[0] == file_header(JOURNAL_MAGIC, 2, bytes(8))
     assert [record[5] for record in records_of(batch)] == [b"next"]
-    assert batch.deletable == []
+    assert batch.deletable_files == []
     assert batch.snapshot is None
 
 
@@ -310,10 +310,10 @@ def test_files_go_oldest_first_when_nothing_in_them_lives() -> None:
         entries.append(append(log, bytes(100)))
         write(journal)
     log.settle(entries[1])
-    assert write(journal).deletable == []  # file 1 lives, and file 2 waits for it
+    assert write(journal).deletable_files == []  # file 1 lives, and file 2 waits for it
     log.settle(entries[0])
     batch = write(journal)
-    assert batch.deletable == [1, 2]
+    assert batch.deletable_files == [1, 2]
     assert batch.snapshot is not None
 
 
@@ -324,7 +324,7 @@ def test_the_file_that_is_written_stays() -> None:
     entry = append(log)
     write(journal)
     log.settle(entry)
-    assert write(journal).deletable == []
+    assert write(journal).deletable_files == []
 
 
 def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
@@ -337,7 +337,7 @@ def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
     write(journal)
     log.settle(entry)
     batch = write(journal)
-    assert batch.deletable == [1]
+    assert batch.deletable_files == [1]
     assert batch.sync  # the snapshot says that it covers this batch
     recovered = recover_from_bytes(batch.snapshot, [])
     assert recovered.definitions == {b"kept": b"1"}
@@ -380,12 +380,12 @@ def test_a_snapshot_is_made_only_for_files_that_none_covers() -> None:
     write(journal)  # file 2
     log.settle(stays)
     batch = write(journal)  # file 3
-    assert (batch.deletable, batch.snapshot is None) == ([1], False)
+    assert (batch.deletable_files, batch.snapshot is None) == ([1], False)
     assert batch.sync
     assert batch.starts_file
     log.settle(goes)
     batch = write(journal)
-    assert (batch.deletable, batch.snapshot is None) == ([2], True)
+    assert (batch.deletable_files, batch.snapshot is None) == ([2], True)
 
 
 def test_a_deleted_queue_lets_its_files_go() -> None:
@@ -401,7 +401,7 @@ def test_a_deleted_queue_lets_its_files_go() -> None:
     journal.undefine(b"queue 1")
     log.settle(waiting)
     batch = write(journal)
-    assert batch.deletable == [1, 2]
+    assert batch.deletable_files == [1, 2]
     assert journal.take_batch() is None
 
 
@@ -423,7 +423,7 @@ def test_entries_of_a_queue_deleted_before_their_batch_hold_no_file() -> None:
     log.close()
     write(journal)
     journal.define(b"a", b"1")
-    assert write(journal).deletable == [1]
+    assert write(journal).deletable_files == [1]
 
 
 def test_a_recovered_queue_goes_on() -> None:
@@ -439,7 +439,7 @@ def test_a_recovered_queue_goes_on() -> None:
     again.settle(*again.recovered.messages[1])
     batch = again.commit()
     assert batch is not None
-    assert batch.deletable == [1]
+    assert batch.deletable_files == [1]
     assert bodies(Store(disk).recovered) == {}
 
 
@@ -453,12 +453,12 @@ def test_what_no_queue_claims_is_dropped() -> None:
     store.publish(b"claimed", 1)
     store.commit()
     recovered = Store(disk, queue_ids=(1, 2, 3))
-    assert recovered.journal.drop_unclaimed() == 2
-    assert recovered.journal.drop_unclaimed() == 0
+    assert recovered.journal.drop_unopened_queues() == 2
+    assert recovered.journal.drop_unopened_queues() == 0
     recovered.settle(*recovered.recovered.messages[1])
     batch = recovered.commit()
     assert batch is not None
-    assert batch.deletable == [1]
+    assert batch.deletable_files == [1]
 
 
 def test_a_clean_stop_is_the_last_batch() -> None:
@@ -499,7 +499,7 @@ def test_an_index_is_not_given_twice_after_all_files_of_a_queue_went() -> None:
     store.publish(bytes(100), 2)
     batch = store.commit()
     assert batch is not None
-    assert batch.deletable == [1]
+    assert batch.deletable_files == [1]
     assert Store(disk).logs[1].next_index == 2
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
-from amqbroker.store.batch import SMALL_BYTES
+from amqbroker.store.batch import SMALL_BATCH_BYTES
 from amqbroker.store.journal_appender import BATCHES_BEFORE_PADDING, PADDING_BYTES
 from amqbroker.store.records import journal_name
 from tests.store.fake_disk import FakeDisk
@@ -30,7 +30,7 @@ def test_small_batches_replace_zeros() -> None:
     store.publish(b"small", 1)
     store.commit()
     assert len(disk.content(NAME)) == size
-    store.publish(bytes(SMALL_BYTES), 1)
+    store.publish(bytes(SMALL_BATCH_BYTES), 1)
     store.commit()
     assert len(disk.content(NAME)) < size
     assert disk.content(NAME)[-1:] == b"\0"

@@ -71,7 +71,7 @@ class JournalModel(RuleBasedStateMachine):
             written = [index for queue, index in found if queue == queue_id]
             assert log.next_index > max(written, default=-1)
         total = sum(map(len, recovered.messages.values()))
-        assert self.store.journal.drop_unclaimed() == total - len(found)
+        assert self.store.journal.drop_unopened_queues() == total - len(found)
 
     @rule(places=st.sets(st.integers(0, 2), min_size=1), size=st.integers(0, 300))
     def publish(self, places: set[int], size: int) -> None:

@@ -15,13 +15,13 @@ def test_a_mark_reads_as_it_was_written() -> None:
     assert len(DATA) == 2 * FILE_HEADER_BYTES
     found = read_mark(DATA)
     assert found is not None
-    assert (found.number, found.sequence, found.oldest) == (7, 1 << 40, 5)
+    assert (found.number, found.sequence, found.oldest_file) == (7, 1 << 40, 5)
 
 
 def test_a_mark_as_it_was_at_first_knows_no_oldest_file() -> None:
     found = read_mark(DATA[:FILE_HEADER_BYTES])
     assert found is not None
-    assert (found.number, found.sequence, found.oldest) == (7, 1 << 40, 0)
+    assert (found.number, found.sequence, found.oldest_file) == (7, 1 << 40, 0)
 
 
 @pytest.mark.parametrize("bit", range(16 * FILE_HEADER_BYTES))

@@ -138,7 +138,7 @@ def write(writer: BlockWriter, record: object) -> list[tuple[object, ...]]:
             entries = [Entry(message, queue_id, index) for queue_id, index in places]
             writer.message(entries[0])
             for entry in entries[1:]:
-                writer.same(entry)
+                writer.same_message(entry)
             return [("message", *place, address, header, body) for place in places]
         case ("settled", int(queue_id), list(ranges)):
             writer.ranges(SETTLED_RANGES, queue_id, ranges)
@@ -187,7 +187,7 @@ def read(data: bytes) -> tuple[list[tuple[object, ...]], list[int]]:
         sequences.append(reader.sequence)
         read_records(data, reader.start, reader.end, collector)
     assert reader.damage == []
-    assert reader.tail == -1
+    assert reader.tail_offset == -1
     return collector.seen, sequences
 
 
@@ -233,7 +233,7 @@ def test_a_fanout_stays_in_the_block_of_its_message() -> None:
     message = make_message(bytes(BLOCK_BYTES))
     writer.message(Entry(message, 1, 0))
     for queue_id in range(2, 1000):
-        writer.same(Entry(message, queue_id, 0))
+        writer.same_message(Entry(message, queue_id, 0))
     data = HEADER + b"".join(writer.take())
     assert len(data) < BLOCK_BYTES + 1000 * 27 + 200
     seen, sequences = read(data)

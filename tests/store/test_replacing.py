@@ -94,7 +94,7 @@ def test_an_old_one_does_not_keep_the_files_behind_it() -> None:
     leave_room(disk, PLENTY)
     store.journal.retry(tries_all=True)
     store.commit()
-    assert store.journal.files_by_number[old.file].live == 1  # the new one
+    assert store.journal.files_by_number[old.file].live_count == 1  # the new one
     disk.crash()
     assert list(bodies(Store(disk).recovered)) == [3]
 
@@ -132,7 +132,7 @@ def test_one_in_a_file_that_is_being_emptied_stays() -> None:
     assert batch.starts_file
     store.journal.on_disk_full("no room")
     assert old.file == first
-    assert store.journal.files_by_number[first].live == 2
+    assert store.journal.files_by_number[first].live_count == 2
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
@@ -152,7 +152,7 @@ def test_a_queue_that_is_deleted_meanwhile(is_deleted: bool) -> None:
         store.logs[2].close()
         store.files.write(batch)
         store.journal.synced(batch.position)
-    assert all(file.live <= 1 for file in store.journal.files_by_number.values())
+    assert all(file.live_count <= 1 for file in store.journal.files_by_number.values())
 
 
 def test_a_segment_stays_until_the_new_one_is_there() -> None:
@@ -164,14 +164,14 @@ def test_a_segment_stays_until_the_new_one_is_there() -> None:
     assert old.file == IN_SEGMENT
     store.publish(b"new", 2)
     replace(store, old)
-    assert store.journal.replaced_in(1) == [(0, 0)]
-    assert store.journal.replaced_in(2) == []
+    assert store.journal.replaced_ranges(1) == [(0, 0)]
+    assert store.journal.replaced_ranges(2) == []
     refuse(store)
     assert len(store.logs[1].backlog.segments) == 1
     leave_room(disk, PLENTY)
     store.journal.retry(tries_all=True)
     store.commit()
-    assert store.journal.replaced_in(1) == []
+    assert store.journal.replaced_ranges(1) == []
     assert store.logs[1].backlog.segments == []
     disk.crash()
     assert bodies(Store(disk).recovered) == {2: [b"new"]}

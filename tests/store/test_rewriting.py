@@ -29,7 +29,7 @@ def test_what_is_elsewhere_by_now_is_left_out() -> None:
     ]
     rewriting.encode(writer, entries, 2, taken)
     assert entries == []
-    assert [(each.entry.index, each.file, each.entry.file) for each in taken.rewritten] == [
+    assert [(each.entry.index, each.file, each.entry.file) for each in taken.rewritten_entries] == [
         (0, 1, 2)
     ]
 
@@ -39,7 +39,7 @@ def test_one_batch_writes_a_few_mebibytes() -> None:
     writer.begin(0)
     entries = [entry(index, 1, size=1024 * 1024) for index in range(6)]
     rewriting.encode(writer, entries, 2, taken)
-    assert len(taken.rewritten) == 4
+    assert len(taken.rewritten_entries) == 4
     assert [each.index for each in entries] == [4, 5]
 
 

@@ -108,8 +108,8 @@ def test_what_is_given_back_and_dropped_is_to_be_settled() -> None:
     store.backlog.evict([entries[1], entries[2], entries[4]])
     store.backlog.drop_unread()
     assert store.backlog.unread == 0
-    assert store.backlog.dropped == [(1, 2), (4, 4)]
-    store.log.settle_ranges(store.backlog.dropped)
+    assert store.backlog.dropped_ranges == [(1, 2), (4, 4)]
+    store.log.settle_ranges(store.backlog.dropped_ranges)
     store.commit()
     store.commit()
     store.disk.crash(kept_bytes=1 << 20)
@@ -207,8 +207,8 @@ def test_messages_of_both_kinds_go_back_to_one_segment() -> None:
     store.commit()
     assert store.backlog.evict(taken) == []
     store.backlog.drop_unread()
-    assert store.backlog.dropped == [(0, 0), (2, 2)]
-    store.log.settle_ranges(store.backlog.dropped)
+    assert store.backlog.dropped_ranges == [(0, 0), (2, 2)]
+    store.log.settle_ranges(store.backlog.dropped_ranges)
     store.commit()
     store.commit()
     assert store.segments() == []

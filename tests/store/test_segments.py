@@ -67,7 +67,11 @@ def read(data: bytes, step: int) -> tuple[list[Found], list[tuple[int, str]]]:
             assert count == reader.count
         problems += reader.problems
         assert reader.offset > offset or reader.needed_bytes > len(piece)
-        offset, wanted, searching = reader.offset, reader.needed_bytes, reader.searching
+        offset, wanted, searching = (
+            reader.offset,
+            reader.needed_bytes,
+            reader.is_searching_for_block,
+        )
     assert offset == len(data)
     return found, problems
 

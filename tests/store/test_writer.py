@@ -9,7 +9,7 @@ import anyio.lowlevel
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.store.batch import SMALL_BYTES, Batch
+from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.writer import TRIAL_WRITES, JournalWriter
 from tests.store.helpers import write
 
@@ -69,7 +69,7 @@ async def test_a_quick_disk_needs_no_thread() -> None:
     assert set(disk.threads) == {"journal"}
     await write(writer, small(100))
     assert disk.threads[-1] == "MainThread"
-    large = Batch(1, [bytes(SMALL_BYTES + 1)], False, None, [])
+    large = Batch(1, [bytes(SMALL_BATCH_BYTES + 1)], False, None, [])
     await write(writer, large)
     new_file = Batch(2, [b"x"], True, None, [])
     await write(writer, new_file)

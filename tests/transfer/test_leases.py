@@ -48,7 +48,7 @@ def lender(house: House) -> Lender:
 
 
 def bodies(lease: Lease) -> list[bytes]:
-    return [lent.message.body for lent in lease.taken]
+    return [lent.message.body for lent in lease.received_messages]
 
 
 def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) -> None:
@@ -64,7 +64,10 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) 
     assert not lender.settle("a", 0, ACK)
     again = lender.open("b")
     again.start_expiry(60)
-    assert (again.taken[0].redelivered, house.queue("q").traffic.redelivered) == (True, 1)
+    assert (again.received_messages[0].redelivered, house.queue("q").traffic.redelivered) == (
+        True,
+        1,
+    )
     assert lender.settle("b", 0, REQUEUE)
     assert lender.open("b", 1).start_expiry(60)
     assert lender.open("c").start_expiry(60) == []
@@ -81,7 +84,7 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) 
 def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q")
     lender.open().end(REQUEUE)
-    assert (lender.heard, lender.leases.waiting) == (1, 0)
+    assert (lender.heard, lender.leases.waiting_count) == (1, 0)
     ch.publish(b"1", key="q")
     assert ch.get_bodies("q") == [b"1"]
 
@@ -91,7 +94,7 @@ def test_one_who_waits_hears_once_of_all_that_a_turn_has(
 ) -> None:
     ch.declare_queue("q")
     lease = lender.open()
-    assert (lender.heard, lender.leases.waiting) == (0, 1)
+    assert (lender.heard, lender.leases.waiting_count) == (0, 1)
     house.paused = True
     ch.publish(b"1", key="q")
     ch.publish(b"2", key="q")
@@ -101,7 +104,7 @@ def test_one_who_waits_hears_once_of_all_that_a_turn_has(
     lease.start_expiry(60)
     ch.publish(b"3", key="q")
     assert bodies(lease) == [b"1", b"2"]
-    assert lender.leases.waiting == 0
+    assert lender.leases.waiting_count == 0
 
 
 def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
@@ -171,7 +174,7 @@ def test_consumers_and_waiting_leases_take_turns(ch: Channel, lender: Lender, ho
         b"2",
         b"3",
     ]
-    assert len(first.taken) == len(second.taken) == 1
+    assert len(first.received_messages) == len(second.received_messages) == 1
 
 
 def test_what_is_not_settled_in_time_goes_back_to_its_place(
@@ -246,7 +249,7 @@ def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, house: Hou
     assert (lender.heard, waiting.is_waiting) == (2, False)
     assert waiting.start_expiry(10) == []
     house.advance(11)
-    assert (lender.leases.leased_count, lender.leases.held()) == (0, [])
+    assert (lender.leases.leased_count, lender.leases.held_entries()) == (0, [])
 
 
 def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, house: House) -> None:
@@ -254,7 +257,7 @@ def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, house: 
     ch.declare_queue("q")
     large = bytes(LEASE_BYTES_MAX // 2)
     ch.fill("q", large, large, large)
-    assert len(lender.open().taken) == 2
+    assert len(lender.open().received_messages) == 2
 
 
 def test_only_the_leader_of_a_queue_lends_its_messages() -> None:
@@ -274,7 +277,7 @@ def test_who_may_not_consume_gets_nothing(ch: Channel, lender: Lender) -> None:
     ch.consume("q", exclusive=True)
     with pytest.raises(AmqpError, match="exclusive use"):
         lender.open()
-    assert lender.leases.waiting == 0
+    assert lender.leases.waiting_count == 0
 
 
 def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, house: House) -> None:
@@ -299,7 +302,7 @@ def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, house: House) -
     ch.fill("q", b"1")
     lender.open().start_expiry(10)
     assert lender.leases in core(house.node).holders()
-    assert [entry.message.body for entry in lender.leases.held()] == [b"1"]
+    assert [entry.message.body for entry in lender.leases.held_entries()] == [b"1"]
 
 
 def test_a_queue_that_another_node_leads_ends_its_leases(
@@ -319,7 +322,7 @@ def test_a_queue_that_another_node_leads_ends_its_leases(
     assert lender.heard == heard + 1
     assert lease.start_expiry(10) == []
     assert not lender.settle("a", 1, ACK)
-    assert (lender.leases.leased_count, lender.leases.waiting) == (0, 0)
+    assert (lender.leases.leased_count, lender.leases.waiting_count) == (0, 0)
     assert not lender.leases.exists("a")
     assert core(house.node).timers.next_deadline() is None
 
@@ -332,7 +335,7 @@ def test_messages_that_are_out_go_to_disk_if_memory_is_short(
     lender.open().start_expiry(10)
     memory = core(house.node).memory
     assert memory.bytes > 5000
-    memory.bytes_max, memory.segment_count_min = 0, 2
+    memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
     house.advance(1)
     assert memory.bytes == 0

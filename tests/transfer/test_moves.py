@@ -49,7 +49,7 @@ def test_messages_keep_their_order(ch: Channel, house: House) -> None:
     carry_out(house, move, 2)
     carry_out(house, move)
     move.end()
-    assert (move.moved, core(house.node).external_holders) == (3, [])
+    assert (move.moved_count, core(house.node).external_holders) == (3, [])
     assert ch.get_bodies("other") == [b"1", b"2", b"3"]
     assert ch.get_bodies("q") == []
 
@@ -95,7 +95,7 @@ def test_messages_move_from_disk() -> None:
         assert not move.is_waiting
         move.settle()
     move.end()
-    assert (move.is_done, move.moved, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
+    assert (move.is_done, move.moved_count, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
 
 
 def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, house: House) -> None:
@@ -104,7 +104,7 @@ def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, house: Ho
     move = begin(house, "q")
     carry_out(house, move)
     move.end()
-    assert (move.moved, move.skipped, ch.get_bodies("q")) == (0, 1, [b"1"])
+    assert (move.moved_count, move.skipped_count, ch.get_bodies("q")) == (0, 1, [b"1"])
 
 
 def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
@@ -117,7 +117,7 @@ def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
     move.send_batch(100, 1000)
     assert core(house.node).turn.work >= before + 5
     memory = core(house.node).memory
-    memory.bytes_max, memory.segment_count_min = 0, 2
+    memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
     house.advance(1)
     assert memory.bytes == 0
@@ -157,7 +157,7 @@ def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, house: House)
     ch.delete_queue("q")
     move = begin(house, "dead")
     carry_out(house, move)
-    assert (move.moved, move.skipped) == (0, 2)
+    assert (move.moved_count, move.skipped_count) == (0, 2)
     move.end()
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
@@ -207,7 +207,7 @@ def test_messages_stay_if_their_target_is_deleted(ch: Channel, house: House) -> 
     ch.delete_queue("other")
     assert carry_out(house, move) == 2
     move.end()
-    assert (move.moved, house.queue("q").ready_count()) == (0, 2)
+    assert (move.moved_count, house.queue("q").ready_count()) == (0, 2)
 
 
 def test_a_message_leaves_when_the_disk_has_it(ch: Channel, house: House) -> None:
@@ -223,7 +223,7 @@ def test_a_message_leaves_when_the_disk_has_it(ch: Channel, house: House) -> Non
     house.run()
     assert move.is_batch_resolved()
     move.end()
-    assert (move.moved, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
+    assert (move.moved_count, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
 
 
 def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, house: House) -> None:
@@ -296,7 +296,7 @@ def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, ke
     queue = house.queue("q")
     (entry,) = release_queue(core(house.node), queue)
     assert (entry.message.body, entry.outstanding, queue.unacked_count) == (b"1", False, 0)
-    assert (move.is_aborted(), move.held()) == (True, [])
+    assert (move.is_aborted(), move.held_entries()) == (True, [])
     move.end()
     queue.make_ready([entry])
     assert ch.get_bodies("q") == [b"1", b"2"]
@@ -344,7 +344,7 @@ def test_a_move_says_when_its_target_drops_messages(
     move = begin(house, "q", "other")
     carry_out(house, move)
     move.end()
-    assert (move.moved, move.targets.dropped()) == (3, dropped)
+    assert (move.moved_count, move.targets.dropped_count()) == (3, dropped)
     assert move.warning().startswith(warning)
     assert bool(move.warning()) == bool(warning)
 
@@ -360,5 +360,5 @@ def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
     move.send_batch(3, 3)
     # Until the messages are on disk, they push out no others.
     move.targets.update_drop_counts()
-    assert move.targets.dropped() == 2
+    assert move.targets.dropped_count() == 2
     move.end()

@@ -33,7 +33,7 @@ def test_everything_comes_out_once_and_in_order(
             if large:
                 outbox.write_large(octets)
             else:
-                outbox.small.write(octets)
+                outbox.frame_buffer.write(octets)
         expected = b"".join(octets for _, octets in written)
         assert outbox.size() == len(expected)
         pieces = outbox.take()

@@ -260,7 +260,7 @@ def test_only_the_close_handshake_is_read_after_an_error(cut: int) -> None:
     parser.receive(stream[cut:])
     assert parser.error is not None
     assert parser.error.code == UNEXPECTED_FRAME
-    close, close_ok = parser.after_error
+    close, close_ok = parser.commands_after_error
     assert isinstance(close, Method)
     assert isinstance(close.frame, methods.ConnectionClose)
     assert isinstance(close_ok, Method)
@@ -277,7 +277,7 @@ def test_nothing_is_read_after_a_stream_is_lost(rubbish: bytes) -> None:
     parser.receive(publish() + publish() + rubbish + CLOSE)
     parser.receive(CLOSE)
     assert parser.framing_lost
-    assert parser.after_error == []
+    assert parser.commands_after_error == []
     assert parser.error is not None
     assert parser.error.code == UNEXPECTED_FRAME
 

@@ -89,9 +89,9 @@ def test_a_header_that_is_cut_short_is_refused(
     made: commands.Basic.Properties, data: st.DataObject
 ) -> None:
     octets = header_of(made)
-    if len(octets) == subject.PROPERTIES_AT:
+    if len(octets) == subject.PROPERTIES_OFFSET:
         return
-    cut = data.draw(st.integers(subject.PROPERTIES_AT, len(octets) - 1))
+    cut = data.draw(st.integers(subject.PROPERTIES_OFFSET, len(octets) - 1))
     with pytest.raises(ConnectionException) as caught:
         subject.check_properties(octets[:cut])
     assert caught.value.code == SYNTAX_ERROR

@@ -16,7 +16,7 @@ def test_deliveries_answers_and_methods_come_back_in_order():
     empty = Message(1, b"\0\x01q", 0, EMPTY, b"", False)
     write_deliver(outbox, 7, deliver_prefix("täg"), 2**40, True, message, 1 << 20)
     write_deliver(outbox, 65535, deliver_prefix("t"), 1, False, empty, 1 << 20)
-    outbox.small.write(m.encode_method(7, m.QueueDeclareOk("q", 3, 1)))
+    outbox.frame_buffer.write(m.encode_method(7, m.QueueDeclareOk("q", 3, 1)))
     write_get_ok(outbox, 7, 9, False, message, 12, 1 << 20)
     first, second, method, got = read_replies(b"".join(outbox.take()))
     assert isinstance(first, Content)

@@ -14,7 +14,7 @@ from typing import Any, final
 
 import anyio.to_thread
 
-from amqbroker.admin.commands.lists import add_list
+from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     BAD_DATA,
@@ -28,7 +28,7 @@ from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
-from amqbroker.management.access_listing import ACCESS_KINDS, PERMISSIONS, Item
+from amqbroker.management.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
 from amqbroker.server.authentication import authenticate
 from amqbroker.server.runner import Runner
 
@@ -53,8 +53,8 @@ class AccessCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         self._commands = commands
-        for kind in ACCESS_KINDS:
-            add_list(commands, runner, On.NAMED_NODE, kind)
+        for kind in ACCESS_LISTINGS:
+            add_list_command(commands, runner, On.NAMED_NODE, kind)
         commands.add(On.NAMED_NODE, self.list_user_permissions)
         commands.add(On.NAMED_NODE, self.list_user_topic_permissions)
         commands.add(On.NAMED_NODE, self.list_user_limits)
@@ -91,7 +91,7 @@ class AccessCommands:
     async def list_user_permissions(self, name: str) -> Rows:
         """List the permissions of one user in all virtual hosts."""
         found = users.list_user_permissions(self._runner.node.broker, name)
-        return _rows_from_items(("vhost", *PERMISSIONS), found)
+        return _rows_from_items(("vhost", *PERMISSION_COLUMNS), found)
 
     async def list_user_topic_permissions(self, name: str) -> Rows:
         """List the topic permissions of one user in all virtual hosts."""

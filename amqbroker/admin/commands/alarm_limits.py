@@ -48,9 +48,9 @@ class AlarmCommands:
         if resource not in (alarms.MEMORY, alarms.DISK):
             raise CommandError(BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk")
         state = self._runner.node.broker.alarms
-        state.forced = [each for each in state.forced if each != resource]
+        state.forced_alarms = [each for each in state.forced_alarms if each != resource]
         if on:
-            state.forced.append(resource)
+            state.forced_alarms.append(resource)
         logger.warning("the %s alarm was %s by command", resource, "raised" if on else "cleared")
         check_alarms(self._runner)
         return {}

@@ -36,7 +36,7 @@ def commands_while_stopped(application: Application) -> Commands:
     commands = Commands(CommandError(STOPPED, STOPPED_TEXT))
 
     async def ping() -> Result:
-        return {**server_info(commands), "running": False, "failure": application.failure}
+        return {**server_info(commands), "running": False, "failure": application.start_error}
 
     async def environment() -> Result:
         return redacted_settings(application.config)

@@ -20,8 +20,8 @@ from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import (
-    endangered_queues,
     is_unreplicated,
+    queues_depending_on_node,
     queues_needing_peers,
 )
 from amqbroker.core.apply_definitions import apply_definition
@@ -37,7 +37,7 @@ JOINING: Final = "joining"
 DRAINING: Final = "draining"
 CUT_OFF: Final = "cut off"
 # The maximum number of queue names in an error message.
-NAMES_SHOWN: Final = 5
+NAMES_SHOWN_MAX: Final = 5
 # The timeout for each step that `take_over` and `renew_cluster` wait for.
 TAKEOVER_TIMEOUT_S: Final = 10.0
 
@@ -93,7 +93,7 @@ class ClusterCommands:
         register = self._cluster.election.register
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
-            status = self._gateway.statuses.of(member.id)
+            status = self._gateway.statuses.status_of(member.id)
             members.append(
                 {
                     "name": member.name,
@@ -111,7 +111,7 @@ class ClusterCommands:
             )
         return {
             "cluster": self._cluster.election.cluster_id,
-            "node": self._cluster.election.me.name,
+            "node": self._cluster.election.own_member.name,
             "state": self.state(),
             "epoch": self._cluster.election.epoch(),
             "coordinator_answers": self._is_coordinator_available(),
@@ -129,7 +129,7 @@ class ClusterCommands:
         this node's durable queues.
         """
         is_available = self._is_coordinator_available()
-        queues = endangered_queues(
+        queues = queues_depending_on_node(
             self._runner.node.broker, self._gateway.nodes, can_change=is_available
         )
         return {
@@ -183,7 +183,7 @@ class ClusterCommands:
             raise CommandError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
-            lost = self._gateway.placements.queues_lost_with(member)
+            lost = self._gateway.placements.queues_only_in_sync_on(member)
             if lost and not force:
                 text = (
                     f"{len(lost)} queues exist only on node '{node}' and would be deleted with all "
@@ -219,11 +219,13 @@ class ClusterCommands:
 
         The node's definitions are about to become authoritative, so they must survive a crash.
         """
-        if self._cluster.election.cluster_id and self._cluster.commits.log.newest.is_same(NONE):
+        if self._cluster.election.cluster_id and self._cluster.commits.log.newest_version.is_same(
+            NONE
+        ):
             text = "this node never received the cluster's definitions and would delete all queues"
             raise CommandError(REFUSED, f"{text}: use another node")
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
-            while not self._cluster.commits.has_stored_all():
+            while not self._cluster.commits.has_stored_all_definitions():
                 await self._runner.wait_turn()
             return
         raise CommandError(
@@ -243,8 +245,10 @@ class ClusterCommands:
             text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
             raise CommandError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
-        names = [each.name for each in register.members.values() if each.id != election.me.id]
-        warning = refusal_warning(self._runner.node.broker, gateway.node_id)
+        names = [
+            each.name for each in register.members.values() if each.id != election.own_member.id
+        ]
+        warning = refused_publishes_warning(self._runner.node.broker, gateway.node_id)
         if not force:
             text = (
                 f"this node may lack the latest definitions and messages, which are on: "
@@ -268,7 +272,7 @@ class ClusterCommands:
         def lead(_broker: Broker) -> None:
             # Take over the queues whose local replica is known to be in sync, so that the operator
             # need not run `let_lead` for them.
-            gateway.placements.force_lead_all(gateway.node_id)
+            gateway.placements.force_lead_leaderless_queues(gateway.node_id)
 
         self._runner.administer(lead)
         return {"queues": queues, "warning": warning}
@@ -284,7 +288,7 @@ def _is_mirrored_here(queue: Queue, gateway: ClusterGateway) -> bool:
     )
 
 
-def refusal_warning(broker: Broker, node: str) -> str:
+def refused_publishes_warning(broker: Broker, node: str) -> str:
     """Return a warning about queues that refuse publishes until another node is running.
 
     Return "" if there are no such queues.
@@ -318,5 +322,5 @@ def _format_queue_names(queues: list[Queue]) -> str:
 
 
 def _format_names(names: list[str]) -> str:
-    listed = ", ".join(sorted(names)[:NAMES_SHOWN])
-    return f"{listed}, ..." if len(names) > NAMES_SHOWN else listed
+    listed = ", ".join(sorted(names)[:NAMES_SHOWN_MAX])
+    return f"{listed}, ..." if len(names) > NAMES_SHOWN_MAX else listed

@@ -25,7 +25,7 @@ from amqbroker.admin.registry import (
     Result,
     Rows,
 )
-from amqbroker.management.definitions.export import items, version_fields
+from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.runner import Runner
@@ -49,7 +49,7 @@ class DefinitionsCommands:
 
         def rows() -> Iterator[list[object]]:
             yield [HEADER_SECTION, version_fields(broker, __version__)]
-            for section, item in items(broker):
+            for section, item in export_items(broker):
                 yield [section, item]
 
         return Rows(["section", "item"], rows())

@@ -27,7 +27,7 @@ UNACKNOWLEDGED_COLUMNS: Final = (
     "payload_bytes",
 )
 BLOCKED_GROUP_COLUMNS: Final = ("group", "messages_blocked")
-UNREPLICATED_SINCE: Final = 4
+UNREPLICATED_FINDING_RELEASE: Final = 4
 
 
 @final
@@ -62,9 +62,9 @@ class DiagnosticCommands:
         the web UI of an older node cannot display this kind of finding.
         """
         gateway = self._runner.node.broker.cluster
-        if gateway is None or gateway.why_unsupported(UNREPLICATED_SINCE):
+        if gateway is None or gateway.why_unsupported(UNREPLICATED_FINDING_RELEASE):
             return False
-        status = await self._commands.run_here("cluster_status", {})
+        status = await self._commands.run_locally("cluster_status", {})
         assert isinstance(status, dict), status
         members = status["members"]
         return isinstance(members, list) and len(members) > 1

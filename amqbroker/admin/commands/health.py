@@ -20,7 +20,7 @@ STARTING: Final = "the node is starting"
 
 
 @final
-class Health:
+class HealthCommands:
     """The `health` command."""
 
     def __init__(self, node: Node, listeners: Listeners, admin: NodeCommands) -> None:

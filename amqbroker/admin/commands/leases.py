@@ -13,7 +13,7 @@ from typing import Final, final
 
 import anyio
 
-from amqbroker.admin.commands.queues import BODY_BYTES, DISK_TIMEOUT_S
+from amqbroker.admin.commands.queues import DEFAULT_BODY_BYTES_MAX, DISK_TIMEOUT_S
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
@@ -39,9 +39,9 @@ WAIT_S_MAX: Final = 300
 LEASE_DURATION_S_MAX: Final = 86_400
 NAME_LENGTH_MAX: Final = 64
 # The maximum number of `lease_messages` requests that may be waiting on one node.
-WAITING_MAX: Final = 1024
+WAITING_REQUESTS_MAX: Final = 1024
 # The maximum number of unsettled leased messages on one node.
-LEASED_MAX: Final = 100_000
+LEASED_MESSAGES_MAX: Final = 100_000
 
 OUTCOMES: Final = {"ack": ACK, "requeue": REQUEUE, "reject": REJECT}
 # Separates the lease name from the message number in a token.
@@ -66,7 +66,7 @@ class LeaseCommands:
         count: int = 1,
         wait_s: int = 0,
         return_after_s: int,
-        body_bytes_max: int = BODY_BYTES,
+        body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         lease: str = "",
     ) -> Rows:
         """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
@@ -102,12 +102,12 @@ class LeaseCommands:
         return _leased_message_rows(lease, messages, max(0, body_bytes_max))
 
     def _check_limits(self, wait_s: int) -> None:
-        if wait_s and self._leases.waiting >= WAITING_MAX:
+        if wait_s and self._leases.waiting_count >= WAITING_REQUESTS_MAX:
             raise CommandError(
-                REFUSED, f"{WAITING_MAX:,} requests are already waiting for messages"
+                REFUSED, f"{WAITING_REQUESTS_MAX:,} requests are already waiting for messages"
             )
-        if self._leases.leased_count >= LEASED_MAX:
-            text = f"{LEASED_MAX:,} leased messages are not settled yet: settle some first"
+        if self._leases.leased_count >= LEASED_MESSAGES_MAX:
+            text = f"{LEASED_MESSAGES_MAX:,} leased messages are not settled yet: settle some first"
             raise CommandError(REFUSED, text)
 
     def _open_lease(

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import Annotated, Any
 
 from amqbroker.admin.registry import Commands, On, Rows, Since
-from amqbroker.management.listing import Kind
+from amqbroker.management.listing import ListingSpec
 from amqbroker.server.runner import Runner
 
 
-def add_list(commands: Commands, runner: Runner, on: On, kind: Kind[Any]) -> None:
+def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSpec[Any]) -> None:
     """Register the command that lists one kind of object."""
 
     async def list_objects(

@@ -19,7 +19,7 @@ from amqbroker.admin.registry import (
     Result,
 )
 from amqbroker.cluster.gateway import ClusterGateway
-from amqbroker.cluster.replication.critical_queues import endangered_queues
+from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management import actions
 from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
@@ -116,17 +116,17 @@ class MaintenanceCommands:
         nodes = broker.cluster.nodes
         return sum(
             any(nodes.is_up(node) and node not in placement.in_sync for node in placement.replicas)
-            for queue in endangered_queues(broker, nodes, can_change=True)
+            for queue in queues_depending_on_node(broker, nodes, can_change=True)
             if (placement := queue.placement) is not None
         )
 
     async def _hand_over_leadership(self) -> None:
         """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
         gateway = self._runner.node.broker.cluster
-        if not isinstance(gateway, ClusterGateway) or not gateway.led.queues:
+        if not isinstance(gateway, ClusterGateway) or not gateway.queue_leaders.queues:
             return
         with anyio.move_on_after(HANDOVER_TIMEOUT_S):
-            while gateway.led.has_in_sync_mirrors():
+            while gateway.queue_leaders.has_in_sync_mirrors():
                 await self._commands.run("rebalance", {})
                 await anyio.sleep(HANDOVER_POLL_S)
 

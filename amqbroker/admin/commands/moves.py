@@ -11,7 +11,7 @@ from typing import Annotated, Final, NamedTuple, final
 
 import anyio
 
-from amqbroker.admin.confirms import NACKED_TEXT
+from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError, DiskError
@@ -25,7 +25,7 @@ from amqbroker.management.errors import (
     refused_error,
 )
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.session import queue_full_text, why_down
+from amqbroker.management.session import queue_down_reason, queue_full_text
 from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error
 from amqbroker.queues.limits import REFUSED as NOT_TAKEN
@@ -38,7 +38,7 @@ from amqbroker.transfer.selection import Selection
 # The maximum number of messages that a move has in flight.
 BATCH_SIZE: Final = 100
 # The maximum number of messages that a move examines per turn.
-SCANNED_PER_TURN: Final = 1000
+MESSAGES_SCANNED_PER_TURN: Final = 1000
 # The number of batches per second in a rate-limited move.
 BATCHES_PER_SECOND: Final = 10
 # The delay before retrying when the destination refuses messages or an alarm is on.
@@ -72,7 +72,7 @@ class MoveRequest(NamedTuple):
 
 
 @final
-class Progress:
+class MoveProgress:
     """The state of a running or finished move."""
 
     def __init__(self, request: MoveRequest, move: Move) -> None:
@@ -82,14 +82,14 @@ class Progress:
         self.rate = request.rate
         self.move = move
         # The maximum number of messages to move.
-        self.count = request.limit or sys.maxsize
+        self.message_limit = request.limit or sys.maxsize
         self.state = RUNNING
         # The reason why the move is waiting or has failed, or "".
         self.reason = ""
         self.cancel_requested = asyncio.Event()
         self.finished = asyncio.Event()
         # The earliest time for the next batch of a rate-limited move.
-        self.next_at = 0.0
+        self.next_batch_at = 0.0
 
     def key(self) -> tuple[str, str]:
         """Return the virtual host and name of the source queue."""
@@ -99,17 +99,17 @@ class Progress:
         """Return the counters for the response to `move_messages` or `cancel_move`."""
         move = self.move
         return {
-            "messages": move.moved,
-            "skipped": move.skipped,
-            "dropped": move.targets.dropped(),
+            "messages": move.moved_count,
+            "skipped": move.skipped_count,
+            "dropped": move.targets.dropped_count(),
             "warning": move.warning(),
         }
 
     def row(self) -> list[object]:
         """Return this move's row for `list_moves`."""
         move = self.move
-        left = 0 if self.finished.is_set() else max(move.remaining, 0)
-        counters = [move.moved, move.skipped, left, self.rate]
+        left = 0 if self.finished.is_set() else max(move.remaining_count, 0)
+        counters = [move.moved_count, move.skipped_count, left, self.rate]
         reason = "; ".join([text for text in (self.reason, move.warning()) if text])
         return [self.vhost, self.name, self.destination, self.state, *counters, reason]
 
@@ -121,7 +121,7 @@ class MoveCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         # The running and recently finished moves, oldest first, by (virtual host, source queue).
-        self._moves: dict[tuple[str, str], Progress] = {}
+        self._moves: dict[tuple[str, str], MoveProgress] = {}
         commands.add(On.LEADER, self.move_messages)
         commands.add(On.ALL_NODES, self.list_moves)
         commands.add(On.LEADER, self.cancel_move)
@@ -161,7 +161,7 @@ class MoveCommands:
         await progress.finished.wait()
         return progress.result()
 
-    def _register_move(self, broker: Broker, request: MoveRequest) -> Progress:
+    def _register_move(self, broker: Broker, request: MoveRequest) -> MoveProgress:
         """Validate a request and register its move. Raises ManagementError."""
         vhost = find_vhost(broker, request.vhost)
         name, destination = request.name, request.destination
@@ -187,12 +187,12 @@ class MoveCommands:
             raise ManagementError(REFUSED, leader_changed_text(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
-        progress = Progress(request, move)
+        progress = MoveProgress(request, move)
         self._moves.pop(progress.key(), None)
         self._moves[progress.key()] = progress
         return progress
 
-    async def _run_in_background(self, progress: Progress) -> None:
+    async def _run_in_background(self, progress: MoveProgress) -> None:
         """Run a move in the background, and log a warning if the move fails."""
         try:
             await self._run(progress, may_wait=True)
@@ -203,10 +203,10 @@ class MoveCommands:
         if progress.state == FAILED:
             logger.warning(
                 "moving messages out of queue '%s' in vhost '%s' failed after %d messages: %s",
-                *(progress.name, progress.vhost, progress.move.moved, progress.reason),
+                *(progress.name, progress.vhost, progress.move.moved_count, progress.reason),
             )
 
-    async def _run(self, progress: Progress, *, may_wait: bool) -> None:
+    async def _run(self, progress: MoveProgress, *, may_wait: bool) -> None:
         """Run a move to completion. Raises ManagementError or DiskError.
 
         If the destination refuses messages or an alarm is on, retry if `may_wait` is set, and fail
@@ -228,31 +228,31 @@ class MoveCommands:
             for key in ended[:-FINISHED_MOVES_MAX]:
                 del self._moves[key]
 
-    async def _move_batches(self, progress: Progress, *, may_wait: bool) -> None:
+    async def _move_batches(self, progress: MoveProgress, *, may_wait: bool) -> None:
         move, runner = progress.move, self._runner
         while not progress.cancel_requested.is_set() and not runner.is_stopping:
-            if runner.node.broker.alarm:
-                reason = f"publishers are blocked: the broker is {runner.node.broker.alarm}"
+            if runner.node.broker.alarm_reason:
+                reason = f"publishers are blocked: the broker is {runner.node.broker.alarm_reason}"
                 await self._back_off(progress, reason, may_wait=may_wait)
                 continue
-            count = min(BATCH_SIZE, progress.count - move.moved)
+            count = min(BATCH_SIZE, progress.message_limit - move.moved_count)
             if progress.rate:
                 count = min(count, max(1, progress.rate // BATCHES_PER_SECOND))
-                await anyio.sleep(max(0.0, progress.next_at - runner.now))
-            moved = move.moved
+                await anyio.sleep(max(0.0, progress.next_batch_at - runner.now))
+            moved = move.moved_count
             runner.administer(partial(_send_batch, move, count))
             await self._wait_for_confirms(move)
             refused = runner.administer(lambda _: move.settle())
             if progress.rate:
-                begin = max(progress.next_at, runner.now - 1 / BATCHES_PER_SECOND)
-                progress.next_at = begin + (move.moved - moved) / progress.rate
+                begin = max(progress.next_batch_at, runner.now - 1 / BATCHES_PER_SECOND)
+                progress.next_batch_at = begin + (move.moved_count - moved) / progress.rate
             if move.is_aborted():
                 raise ManagementError(REFUSED, _abort_reason(move))
             if refused:
                 reason = _refusal_reason(runner.node.broker, move, refused[0])
                 is_deleted = move.target is not None and move.target.deleted
                 await self._back_off(progress, reason, may_wait=may_wait and not is_deleted)
-            if move.is_done or move.moved >= progress.count:
+            if move.is_done or move.moved_count >= progress.message_limit:
                 return
 
     async def _wait_for_confirms(self, move: Move) -> None:
@@ -264,10 +264,10 @@ class MoveCommands:
                 raise DiskError(failure)
             await self._runner.wait_turn()
 
-    async def _back_off(self, progress: Progress, reason: str, *, may_wait: bool) -> None:
+    async def _back_off(self, progress: MoveProgress, reason: str, *, may_wait: bool) -> None:
         """Pause before the next attempt if `may_wait` is set; otherwise raise ManagementError."""
         if not may_wait:
-            moved = progress.move.moved
+            moved = progress.move.moved_count
             raise ManagementError(REFUSED, f"{reason} (moved so far: {moved})" if moved else reason)
         progress.state, progress.reason = WAITING, reason
         with anyio.move_on_after(RETRY_S):
@@ -276,7 +276,7 @@ class MoveCommands:
 
 
 def _send_batch(move: Move, count: int, _broker: Broker) -> int:
-    return move.send_batch(count, SCANNED_PER_TURN)
+    return move.send_batch(count, MESSAGES_SCANNED_PER_TURN)
 
 
 def _parse_selection(where: dict[str, object]) -> Selection:
@@ -304,5 +304,5 @@ def _refusal_reason(broker: Broker, move: Move, sent: InFlightMessage) -> str:
     target = sent.target
     if target.deleted:
         return f"queue '{target.name}' was deleted"
-    reason = NACKED_TEXT if sent.position != NOT_TAKEN else queue_full_text(broker)
-    return why_down(broker, target, move.vhost) or reason
+    reason = NACK_ERROR_TEXT if sent.position != NOT_TAKEN else queue_full_text(broker)
+    return queue_down_reason(broker, target, move.vhost) or reason

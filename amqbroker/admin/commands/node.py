@@ -117,7 +117,7 @@ class NodeCommands:
             **totals,
             "memory_accounted_bytes": account.total(),
             "memory_resident_bytes": resident_bytes(),
-            "memory": account.parts(),
+            "memory": account.by_category(),
             "memory_limit_bytes": alarms.memory_watermark,
             "disk_free_bytes": alarms.disk_free_bytes,
             "disk_free_limit_bytes": alarms.disk_free_limit,
@@ -162,7 +162,7 @@ class NodeCommands:
             return {
                 "destination": str(backup.destination),
                 "files": backup.files,
-                "linked": backup.linked,
+                "linked": backup.linked_files,
                 "bytes": backup.bytes,
                 "seconds": round(time.monotonic() - started_at, 3),
             }
@@ -175,4 +175,6 @@ class NodeCommands:
         return {"cancelled": self._backup_scope is not None}
 
     def _growing_files(self) -> GrowingFiles:
-        return GrowingFiles(set(self._node.growing_segments()), set(self._node.transient_queues()))
+        return GrowingFiles(
+            set(self._node.growing_segments()), set(self._node.transient_line_ids())
+        )

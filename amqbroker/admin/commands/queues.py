@@ -12,8 +12,8 @@ from typing import Annotated, Final, final
 
 import anyio
 
-from amqbroker.admin.commands.lists import add_list
-from amqbroker.admin.confirms import NACKED_TEXT, wait_for_confirms
+from amqbroker.admin.commands.lists import add_list_command
+from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
@@ -37,7 +37,7 @@ from amqbroker.queues.state_names import STATES
 from amqbroker.server.runner import Runner
 
 # The default length at which returned message bodies are truncated.
-BODY_BYTES: Final = 1024 * 1024
+DEFAULT_BODY_BYTES_MAX: Final = 1024 * 1024
 # The maximum number of messages that one request may ask for.
 MESSAGES_MAX: Final = 10_000
 # The number of connections closed per turn.
@@ -54,12 +54,12 @@ class QueueCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        add_list(commands, runner, On.ALL_NODES, listing.QUEUES)
-        add_list(commands, runner, On.NAMED_NODE, listing.EXCHANGES)
-        add_list(commands, runner, On.NAMED_NODE, listing.BINDINGS)
-        add_list(commands, runner, On.ALL_NODES, listing.CONNECTIONS)
-        add_list(commands, runner, On.ALL_NODES, listing.CHANNELS)
-        add_list(commands, runner, On.ALL_NODES, listing.CONSUMERS)
+        add_list_command(commands, runner, On.ALL_NODES, listing.QUEUES)
+        add_list_command(commands, runner, On.NAMED_NODE, listing.EXCHANGES)
+        add_list_command(commands, runner, On.NAMED_NODE, listing.BINDINGS)
+        add_list_command(commands, runner, On.ALL_NODES, listing.CONNECTIONS)
+        add_list_command(commands, runner, On.ALL_NODES, listing.CHANNELS)
+        add_list_command(commands, runner, On.ALL_NODES, listing.CONSUMERS)
         commands.add(On.LEADER, self.purge_queue)
         commands.add(On.LEADER, self.retry_now, since=4)
         commands.add(On.CONTROLLER, self.pause_queue, since=3)
@@ -207,7 +207,7 @@ class QueueCommands:
         try:
             routed = self._runner.administer(lambda _: session.publish(message))[0]
             if confirm and await wait_for_confirms(self._runner, session) == 0:
-                raise CommandError(REFUSED, session.down_queue_text() or NACKED_TEXT)
+                raise CommandError(REFUSED, session.down_queue_text() or NACK_ERROR_TEXT)
         finally:
             self._runner.administer(lambda _: session.close(ack=True))
         return {"routed": routed, "confirmed": routed and confirm}
@@ -220,7 +220,7 @@ class QueueCommands:
         count: int = 1,
         ack: bool,
         reject: bool = False,
-        body_bytes_max: int = BODY_BYTES,
+        body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
     ) -> Rows:
         """Fetch messages, then acknowledge, reject or requeue them."""
         checked_count(count)
@@ -228,16 +228,16 @@ class QueueCommands:
         is_complete = False
         try:
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while len(session.fetched()) < count:
-                    before = len(session.fetched())
+                while len(session.fetched_entries()) < count:
+                    before = len(session.fetched_entries())
                     self._runner.administer(lambda _broker: session.get(name))
-                    while session.is_waiting():
+                    while session.is_waiting_for_page_in():
                         await self._runner.wait_turn()
-                    if len(session.fetched()) == before:
+                    if len(session.fetched_entries()) == before:
                         break
             taken = [
                 PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
-                for entry in session.fetched()
+                for entry in session.fetched_entries()
             ]
             is_complete = True
         except TimeoutError:
@@ -253,7 +253,7 @@ class QueueCommands:
         vhost: str,
         name: str,
         count: int = 1,
-        body_bytes_max: int = BODY_BYTES,
+        body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         state: Annotated[str, Since(4, essential=True)] = "",
     ) -> Rows:
         """Return a queue's first messages without removing them.
@@ -287,7 +287,7 @@ class QueueCommands:
             piece = peek.next_piece()
             if piece is not None:
                 peek.piece_read(await self._runner.read_at(piece.name, piece.offset, piece.length))
-            elif peek.is_in_flight():
+            elif peek.is_waiting_for_write():
                 await self._runner.wait_turn()
             else:
                 return

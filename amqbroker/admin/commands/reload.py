@@ -20,7 +20,7 @@ from amqbroker.server.runner import Runner
 
 logger = logging.getLogger("amqbroker")
 
-LEVELS: Final = ("debug", "info", "warning", "error")
+LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 
 
 @final
@@ -61,8 +61,8 @@ class ConfigCommands:
 
     async def set_log_level(self, level: str) -> Result:
         """Set the log level, until the next restart or reload."""
-        if level not in LEVELS:
-            known = ", ".join(LEVELS)
+        if level not in LOG_LEVELS:
+            known = ", ".join(LOG_LEVELS)
             raise ManagementError(BAD_ARGUMENT, f"unknown log level '{level}': use one of {known}")
         broker = self._runner.node.broker
         broker.config = with_log_level(broker.config, level)

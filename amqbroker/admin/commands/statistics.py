@@ -17,22 +17,31 @@ from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
 from amqbroker.management.state_columns import TOTALS
-from amqbroker.management.statistics import COUNTER_INDEXES, LENGTHS, UNACKED, samples, totals_of
+from amqbroker.management.statistics import (
+    COUNTER_INDEXES,
+    MESSAGE_COUNT_INDEXES,
+    UNACKED_COUNT_INDEX,
+    samples,
+    totals_of,
+)
 from amqbroker.queues.discard import REASONS
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.server.runner import Runner
-from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, Sampling
-from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_S, History
+from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, SamplingPass
+from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
 
 # The columns of `list_nodes`, which returns one row per node.
 NODE_COLUMNS: Final = ("name", "facts")
-SERIES: Final = {**{name: (index,) for name, index in COUNTER_INDEXES.items()}, **LENGTHS}
+SERIES: Final = {
+    **{name: (index,) for name, index in COUNTER_INDEXES.items()},
+    **MESSAGE_COUNT_INDEXES,
+}
 # Time series that are recorded for the node, but not for queues or virtual hosts. In each sample
 # they come after the traffic counters and the counts of ready and unacknowledged messages.
 NODE_ONLY_SERIES: Final = (*CHURN_COUNTERS, *[f"dead_letter_{reason}" for reason in REASONS])
 NODE_SERIES: Final = {
     **SERIES,
-    **{name: (index,) for index, name in enumerate(NODE_ONLY_SERIES, UNACKED + 1)},
+    **{name: (index,) for index, name in enumerate(NODE_ONLY_SERIES, UNACKED_COUNT_INDEX + 1)},
 }
 # Added to each sleep, because a timer that fired early would sample the same interval twice.
 TIMER_MARGIN_S: Final = 0.01
@@ -53,10 +62,10 @@ class Statistics:
     async def run(self) -> None:
         """Take one sample per interval until cancelled."""
         while True:
-            sampling = Sampling(self._runner.node.broker)
+            sampling = SamplingPass(self._runner.node.broker)
             while sampling.step():
                 await anyio.lowlevel.checkpoint()
-            await anyio.sleep(SAMPLE_S - time.time() % SAMPLE_S + TIMER_MARGIN_S)
+            await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
 
     async def list_nodes(
         self,
@@ -111,7 +120,7 @@ class Statistics:
 
     async def _reachability(self) -> Result:
         """Report whether ZooKeeper is unreachable, and the number of unreachable nodes."""
-        status = await self._admin.commands.run_here("cluster_status", {})
+        status = await self._admin.commands.run_locally("cluster_status", {})
         assert isinstance(status, dict), status
         members = status["members"]
         assert isinstance(members, list), members
@@ -135,7 +144,7 @@ def _recent_series(
     The extra sample allows `count` rates to be computed. `at_ms` is the time of the newest sample.
     """
     sample_number = int(broker.turn.sample_number)
-    found: Result = {"at_ms": sample_number * SAMPLE_S * 1000}
+    found: Result = {"at_ms": sample_number * SAMPLE_INTERVAL_S * 1000}
     count = max(2, min(count + 1, SAMPLES_PER_HOUR))
     for name, indexes in known.items():
         found[name] = samples(history, sample_number, indexes, count)

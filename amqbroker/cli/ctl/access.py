@@ -87,7 +87,7 @@ NAME: Final = click.argument("name")
 USER: Final = click.argument("name", metavar="USER", shell_complete=complete_user)
 VHOST: Final = click.argument("name", metavar="VHOST", shell_complete=complete_vhost)
 # A --vhost option whose value is sent to the broker as the argument `name`.
-NAMED_VHOST: Final = click.option(
+VHOST_AS_NAME_OPTION: Final = click.option(
     "-p",
     "--vhost",
     "name",
@@ -121,7 +121,7 @@ def _read_password(given: str | None) -> str:
 
 
 PASSWORD: Final = click.argument("password", required=False)
-HASH: Final = click.option(
+PASSWORD_HASH_OPTION: Final = click.option(
     "--pre-hashed-password",
     "password_hash",
     metavar="HASH",
@@ -143,7 +143,7 @@ def _password_command(name: str, help_text: str, success: str) -> click.Command:
         if note:
             click.echo(f"amqbroker: {note}", err=True)
 
-    return _command(name, help_text, callback, HASH, USER, PASSWORD)
+    return _command(name, help_text, callback, PASSWORD_HASH_OPTION, USER, PASSWORD)
 
 
 def _authenticate(name: str, password: str | None) -> None:
@@ -307,14 +307,14 @@ VHOST_COMMANDS: Final = (
         "Set a virtual host's limits. LIMITS is a JSON object, such as "
         '\'{"max-connections": 100, "max-queues": 1000}\'.',
         "limits of vhost '{name}' set",
-        NAMED_VHOST,
+        VHOST_AS_NAME_OPTION,
         LIMITS,
     ),
     _change_command(
         "clear_vhost_limits",
         "Remove a virtual host's limits.",
         "limits of vhost '{name}' cleared",
-        NAMED_VHOST,
+        VHOST_AS_NAME_OPTION,
     ),
 )
 

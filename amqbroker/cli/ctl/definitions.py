@@ -14,7 +14,7 @@ from amqbroker.cli.client import (
     EXIT_USAGE,
     Response,
     broker_options,
-    request_long,
+    request_long_running,
     request_rows,
 )
 from amqbroker.cli.common import fail, standard_input
@@ -98,7 +98,7 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
     Unsupported settings are reported on standard error. The last lines list the queues where this
     changes which messages are kept or refused.
     """
-    result = request_long(
+    result = request_long_running(
         "import_definitions", definitions=_read_definitions(file), vhost=vhost, strict=strict
     )
     if wants_json():

@@ -27,7 +27,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.control import settings_rows, status_rows
 from amqbroker.cli.ctl.lists import LIST_COMMANDS
-from amqbroker.cli.failed_start import FailedStart
+from amqbroker.cli.failed_start import FailedStartDetector
 from amqbroker.cli.health import is_reachable, request_healthy
 from amqbroker.cli.output import Row, output_options, print_info, print_rows, wants_json
 from amqbroker.redaction import without_secrets
@@ -53,7 +53,7 @@ def wait_for_startup() -> None:
     """Wait until the broker has started. Raises BrokerError on timeout or if startup fails."""
     directory, wait_s = data_dir(), timeout_or(WAIT_TIMEOUT_S)
     end = time.monotonic() + wait_s
-    failed_start = FailedStart(directory, time.time())
+    failed_start = FailedStartDetector(directory, time.time())
     while not (pong := try_ping(directory)) or not pong.get("running", True):
         if pong.get("failure"):
             raise BrokerError("failed", EXIT_SOFTWARE, str(pong["failure"]))

@@ -8,7 +8,7 @@ import click
 
 from amqbroker.cli.client import broker_options, complete_from_list, request_rows
 from amqbroker.cli.output import output_options, print_rows
-from amqbroker.management.down_queues import DOWN, LEADER_ONLY, reason
+from amqbroker.management.down_queues import DOWN, LEADER_ONLY_COLUMNS, down_queues_notice
 
 Row = list[object]
 
@@ -78,11 +78,11 @@ def fetch_queues(columns: list[str], vhost: str) -> tuple[list[str], list[Row]]:
         if state == DOWN:
             down[leader] = down.get(leader, 0) + 1
             row[:] = [
-                None if name in LEADER_ONLY else value
+                None if name in LEADER_ONLY_COLUMNS else value
                 for name, value in zip(wanted, row, strict=True)
             ]
     for node, count in down.items():
-        click.echo(reason(count, node), err=True)
+        click.echo(down_queues_notice(count, node), err=True)
     return wanted, rows
 
 

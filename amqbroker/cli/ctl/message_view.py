@@ -18,9 +18,9 @@ from amqbroker.cli.output import Row, escape_controls, format_cell, print_rows, 
 
 WIDTH: Final = 100
 LABEL_WIDTH: Final = 18
-DEATHS: Final = "x-death"
+X_DEATH_HEADER: Final = "x-death"
 # Prefixes of the headers that only repeat the oldest or the newest entry of x-death.
-DEATH_SUMMARIES: Final = ("x-first-death-", "x-last-death-")
+DEATH_SUMMARY_PREFIXES: Final = ("x-first-death-", "x-last-death-")
 
 Fields = Iterator[tuple[str, object]]
 
@@ -75,14 +75,16 @@ def _message_fields(message: dict[str, Any]) -> Fields:
 
 
 def _header_fields(headers: dict[str, Any]) -> Fields:
-    deaths = headers.get(DEATHS)
+    deaths = headers.get(X_DEATH_HEADER)
     # Publishers can set x-death to anything. An unusual value is printed like any other header.
     history = [_format_death(each) for each in deaths] if isinstance(deaths, list) else []
     has_history = bool(history) and all(history)
     if has_history:
         yield from (("dead-lettered", line) for line in history)
     for name, value in headers.items():
-        if not (has_history and (name == DEATHS or name.startswith(DEATH_SUMMARIES))):
+        if not (
+            has_history and (name == X_DEATH_HEADER or name.startswith(DEATH_SUMMARY_PREFIXES))
+        ):
             yield "header", f"{name}: {format_cell(value)}"
 
 

@@ -6,7 +6,13 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import Response, broker_options, request, request_long, request_rows
+from amqbroker.cli.client import (
+    Response,
+    broker_options,
+    request,
+    request_long_running,
+    request_rows,
+)
 from amqbroker.cli.common import format_count
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.messages import pairs_option, parse_headers
@@ -59,7 +65,7 @@ def move_messages(
     }
     where = {field: value for field, value in fields.items() if value is not None}
     try:
-        result = request_long(
+        result = request_long_running(
             "move_messages",
             vhost=vhost,
             name=name,

@@ -44,7 +44,7 @@ def _start_app(_call: Call) -> None:
     node.start_app()
 
 
-APPLICATION: Final = (
+APPLICATION_COMMANDS: Final = (
     _threshold_command(
         "set_vm_memory_high_watermark",
         "Set the memory alarm threshold. Takes a fraction of the machine's memory, or `absolute` "

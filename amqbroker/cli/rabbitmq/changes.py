@@ -87,7 +87,7 @@ def _add_user(call: Call, name: str, password: str | None, pre_hashed_password: 
         if error.code != "refused":
             raise
         raise ToolError(EXIT_SOFTWARE, error.text) from None
-    if call.form == JSON:
+    if call.output_format == JSON:
         return Document("", {"message": USER_ADDED_TEXT, "node": call.node, "status": "ok"})
     return None if call.is_quiet else USER_ADDED_TEXT
 
@@ -122,7 +122,7 @@ def _authenticate_user(_call: Call, name: str, password: str | None) -> str:
     return "Success"
 
 
-PRE_HASHED: Final = click.Option(
+PRE_HASHED_OPTION: Final = click.Option(
     ["--pre-hashed-password"],
     is_flag=True,
     help="Treat the password as a hash, in the format of definitions files.",
@@ -136,7 +136,7 @@ USERS: Final = (
         'Adding user "{name}" ...',
         _add_user,
         *arguments("name [password]"),
-        PRE_HASHED,
+        PRE_HASHED_OPTION,
     ),
     Command(
         "change_password",
@@ -144,7 +144,7 @@ USERS: Final = (
         'Changing password for user "{name}" ...',
         _change_password,
         *arguments("name [password]"),
-        PRE_HASHED,
+        PRE_HASHED_OPTION,
     ),
     Command(
         "authenticate_user",
@@ -338,7 +338,7 @@ def _policy_commands(kind: str, noun: str, override: str) -> tuple[Command, Comm
     )
 
 
-RULES: Final = (
+POLICY_AND_PARAMETER_COMMANDS: Final = (
     *_policy_commands("policy", "a policy", "policy"),
     *_policy_commands("operator_policy", "an operator policy", "operator policy override"),
     _change_command(
@@ -403,7 +403,7 @@ def _close_user_connections(_call: Call, user: str, reason: str) -> None:
     request("close_all_connections", reason=reason, user=user)
 
 
-OPERATIONS: Final = (
+OPERATION_COMMANDS: Final = (
     _change_command(
         "purge_queue",
         "Delete a queue's waiting messages.",
@@ -489,4 +489,11 @@ DEFINITIONS: Final = (
     ),
 )
 
-CHANGES: Final = (*USERS, *PERMISSIONS, *VHOSTS, *RULES, *OPERATIONS, *DEFINITIONS)
+CHANGE_COMMANDS: Final = (
+    *USERS,
+    *PERMISSIONS,
+    *VHOSTS,
+    *POLICY_AND_PARAMETER_COMMANDS,
+    *OPERATION_COMMANDS,
+    *DEFINITIONS,
+)

@@ -58,7 +58,7 @@ class Call:
         silent = given.pop("silent")
         self.is_quiet: bool = given.pop("quiet") or silent
         self.has_headers: bool = not (given.pop("no_table_headers") or silent)
-        self.form: str = given.pop("formatter")
+        self.output_format: str = given.pop("formatter")
         self.vhost: str = given.pop("vhost")
         self.node = node_name(*node_option())
 
@@ -88,7 +88,7 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> None:
         given = dict(ctx.params)
         call = Call(given)
-        if self.banner and not call.is_quiet and call.form not in MACHINE_FORMATS:
+        if self.banner and not call.is_quiet and call.output_format not in MACHINE_FORMATS:
             template = self.banner if isinstance(self.banner, str) else self.banner(**given)
             click.echo(_format_banner(template, call, given))
         _print_output(self._run(call, **given), call)
@@ -123,10 +123,10 @@ def _format_banner(template: str, call: Call, given: dict[str, Any]) -> str:
 
 def _print_output(output: Output, call: Call) -> None:
     if isinstance(output, Rows):
-        text = rows_text(output, call.form, call.has_headers)
+        text = rows_text(output, call.output_format, call.has_headers)
         if text is not None:
             click.echo(text)
-    elif call.form == JSON:
+    elif call.output_format == JSON:
         document: object = {"node": call.node, "result": "ok"}
         if output is not None:
             document = output.value if isinstance(output, Document) else {"message": output}

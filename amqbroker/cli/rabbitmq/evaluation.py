@@ -58,7 +58,7 @@ def _check_password(name: str, password: str) -> str:
     return f"{{ok,{{user,{user},[],[]}}}}"
 
 
-EVALUATION: Final = (
+EVAL_COMMANDS: Final = (
     Command(
         "eval", "Evaluate one of a few supported expressions.", "", _eval, *arguments("expression")
     ),

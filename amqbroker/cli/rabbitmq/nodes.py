@@ -15,7 +15,7 @@ from amqbroker.cli.rabbitmq.output import Document, Rows
 from amqbroker.cli.rabbitmq.plugins import enabled_plugins
 from amqbroker.management.erlang import json_term, pairs_term
 
-PURPOSES: Final = {
+PURPOSE_BY_PROTOCOL: Final = {
     "amqp": "AMQP 0-9-1",
     "amqp/ssl": "AMQP 0-9-1 over TLS",
     "http": "HTTP API",
@@ -39,7 +39,7 @@ def node_listeners(call: Call, status: Status) -> list[dict[str, Any]]:
             "node": call.node,
             "port": each["port"],
             "protocol": each["protocol"],
-            "purpose": PURPOSES[each["protocol"]],
+            "purpose": PURPOSE_BY_PROTOCOL[each["protocol"]],
         }
         for each in status["listeners"]
     ]

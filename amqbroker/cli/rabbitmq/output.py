@@ -40,7 +40,7 @@ class Rows:
     ) -> None:
         self.columns = columns
         self.rows = rows
-        self.streamed = streamed
+        self.is_streamed = streamed
         self.has_headers = has_headers
 
 
@@ -60,11 +60,11 @@ def rows_text(table: Rows, form: str, has_headers: bool) -> str | None:
         objects = [json_text(_row_json(columns, row)) for row in rows]
         return (
             "[]"
-            if not rows and not table.streamed
+            if not rows and not table.is_streamed
             else "\n".join(["[", *_with_leading_commas(objects), "]"])
         )
     if not rows:
-        return None if table.streamed else ""
+        return None if table.is_streamed else ""
     if form == ERLANG:
         terms = ",\n ".join(_row_as_erlang_term(columns, row) for row in rows)
         return f"[{terms}]"

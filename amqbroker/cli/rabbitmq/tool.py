@@ -24,11 +24,11 @@ from amqbroker.cli.client import (
 )
 from amqbroker.cli.ctl.group import ctl, show_help
 from amqbroker.cli.help import SectionedGroup
-from amqbroker.cli.rabbitmq.application import APPLICATION
-from amqbroker.cli.rabbitmq.changes import CHANGES
+from amqbroker.cli.rabbitmq.application import APPLICATION_COMMANDS
+from amqbroker.cli.rabbitmq.changes import CHANGE_COMMANDS
 from amqbroker.cli.rabbitmq.checks import CHECKS
 from amqbroker.cli.rabbitmq.command import ToolError
-from amqbroker.cli.rabbitmq.evaluation import EVALUATION
+from amqbroker.cli.rabbitmq.evaluation import EVAL_COMMANDS
 from amqbroker.cli.rabbitmq.lists import LISTS
 from amqbroker.cli.rabbitmq.nodes import NODE_COMMANDS
 from amqbroker.cli.rabbitmq.plugins import PLUGIN_COMMANDS
@@ -50,14 +50,14 @@ APP_STOPPED_TEXT: Final = (
 UNKNOWN_VHOST_PREFIX: Final = "Virtual host '"
 # Commands that exit with EXIT_UNAVAILABLE for an unknown user, instead of EXIT_NO_USER, as in
 # RabbitMQ.
-NO_CODE_FOR_USERS: Final = (
+COMMANDS_WITHOUT_USER_EXIT_CODE: Final = (
     *("clear_password", "clear_user_limits", "set_user_limits"),
     *("list_user_limits", "list_user_permissions", "list_user_topic_permissions"),
 )
 # Maps a command name to its exit code when the queue or virtual host does not exist.
 NOT_FOUND_EXIT_CODES: Final = {"delete_queue": EXIT_USAGE, "purge_queue": EXIT_DATA}
 # Commands that exit with EXIT_UNAVAILABLE for an unknown virtual host, instead of EXIT_DATA.
-NO_CODE_FOR_VHOSTS: Final = ("set_permissions", "set_topic_permissions")
+COMMANDS_WITHOUT_VHOST_EXIT_CODE: Final = ("set_permissions", "set_topic_permissions")
 
 
 class ToolGroup(SectionedGroup):
@@ -132,12 +132,12 @@ class ToolGroup(SectionedGroup):
         if error.code == "not-found" and command in NOT_FOUND_EXIT_CODES:
             _exit(NOT_FOUND_EXIT_CODES[command], f"Error:\n{error.text}")
         if error.text.startswith(UNKNOWN_VHOST_PREFIX):
-            code = EXIT_UNAVAILABLE if command in NO_CODE_FOR_VHOSTS else EXIT_DATA
+            code = EXIT_UNAVAILABLE if command in COMMANDS_WITHOUT_VHOST_EXIT_CODE else EXIT_DATA
             _exit(code, error.text)
         code = EXIT_CODES.get(error.code, EXIT_UNAVAILABLE)
         if error.code == "stopped":
             _exit(code, APP_STOPPED_TEXT)
-        if code == EXIT_NO_USER and command in NO_CODE_FOR_USERS:
+        if code == EXIT_NO_USER and command in COMMANDS_WITHOUT_USER_EXIT_CODE:
             code = EXIT_UNAVAILABLE
         _exit(code, f"Error:\n{error.text}")
 
@@ -177,7 +177,7 @@ def help_(context: click.Context, command: str | None, list_commands: bool) -> N
 
 
 for _command in (
-    *(help_, *CHANGES, *LISTS, *NODE_COMMANDS, *APPLICATION),
-    *(*CHECKS, *PLUGIN_COMMANDS, *EVALUATION),
+    *(help_, *CHANGE_COMMANDS, *LISTS, *NODE_COMMANDS, *APPLICATION_COMMANDS),
+    *(*CHECKS, *PLUGIN_COMMANDS, *EVAL_COMMANDS),
 ):
     rabbitmqctl.add_command(_command)

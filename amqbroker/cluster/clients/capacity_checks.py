@@ -24,7 +24,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import release_of
-from amqbroker.sessions.commit_checks import CHECKS_SINCE
+from amqbroker.sessions.commit_checks import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.transaction_buffer import ACCEPTED, QUEUE_FULL
 
 # A leader's reply to a capacity check is discarded after this many seconds.
@@ -43,7 +43,7 @@ class CapacityCheck(Committer):
         self._broker = broker
         self.request = part
         self.verdict: int | None = None
-        self.is_used = False
+        self.is_approval_used = False
         self.answered_at = 0.0
 
     def on_verdict(self, verdict: int) -> None:
@@ -91,7 +91,11 @@ class CapacityChecks:
         if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
             return False
         leader = self._nodes.election.neighbours.get(queue.leader)
-        return leader is None or leader.version == "" or release_of(leader.version) >= CHECKS_SINCE
+        return (
+            leader is None
+            or leader.version == ""
+            or release_of(leader.version) >= COMMIT_CHECKS_RELEASE
+        )
 
     def sendable_count(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of the dead letters in `messages` may be sent to `queue` now.
@@ -103,8 +107,12 @@ class CapacityChecks:
             if last.verdict is None:
                 return 0
             requested = last.request.messages
-            if last.verdict == ACCEPTED and not last.is_used and requested[0] is messages[0]:
-                last.is_used = True
+            if (
+                last.verdict == ACCEPTED
+                and not last.is_approval_used
+                and requested[0] is messages[0]
+            ):
+                last.is_approval_used = True
                 return len(requested)
         if not self._forwarding.has_unsent(queue):
             part = CommitPart(queue)

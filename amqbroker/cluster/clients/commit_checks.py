@@ -32,14 +32,14 @@ from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QU
 class PendingCheck:
     """A transaction commit that is waiting for the approval of the leaders of its queues.
 
-    `leaders` pairs each queue with the node that was asked. `awaited` holds the nodes that have not
-    replied.
+    `leaders` pairs each queue with the node that was asked. `awaited_nodes` holds the nodes that
+    have not replied.
     """
 
     def __init__(self, committer: Committer, parts: list[CommitPart]) -> None:
         self.committer = committer
         self.leaders = [(each.queue, each.queue.leader) for each in parts]
-        self.awaited = {node: True for _, node in self.leaders}
+        self.awaited_nodes = {node: True for _, node in self.leaders}
         self.must_retry = False
 
     def is_outdated(self) -> bool:
@@ -74,10 +74,10 @@ class CommitChecks:
         self._last_request_number += 1
         check = PendingCheck(committer, parts)
         self._pending_checks[self._last_request_number] = check
-        if not parts or any(self._nodes.link_to(node) is None for node in check.awaited):
+        if not parts or any(self._nodes.link_to(node) is None for node in check.awaited_nodes):
             check.must_retry = True
             return
-        for node in check.awaited:
+        for node in check.awaited_nodes:
             packer = Packer()
             for number in (
                 self._last_request_number,
@@ -90,7 +90,7 @@ class CommitChecks:
                     _pack_commit_part(packer, part)
             self._nodes.send(node, protocol.CHECK_COMMIT, packer)
 
-    def on_checked(self, node: str, unpacker: Unpacker) -> None:
+    def on_check_reply(self, node: str, unpacker: Unpacker) -> None:
         """Process a leader's reply to a commit check. Raises PacketError if the reply is
         malformed.
         """
@@ -100,10 +100,10 @@ class CommitChecks:
         check = self._pending_checks.get(number)
         if check is None:
             return
-        check.awaited.pop(node, None)
+        check.awaited_nodes.pop(node, None)
         if verdict == UNDECIDED:
             check.must_retry = True
-        elif verdict != ACCEPTED or not (check.awaited or check.is_outdated()):
+        elif verdict != ACCEPTED or not (check.awaited_nodes or check.is_outdated()):
             del self._pending_checks[number]
             check.committer.on_verdict(verdict)
 
@@ -122,7 +122,7 @@ class CommitChecks:
 
     # Commits of remote clients.
 
-    def on_check(self, node: str, unpacker: Unpacker) -> None:
+    def on_check_request(self, node: str, unpacker: Unpacker) -> None:
         """Answer another node's commit check. Raises PacketError."""
         packer = Packer()
         packer.number(unpacker.number())
@@ -174,7 +174,7 @@ def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
         tag = unpacker.number()
         message_key = (unpacker.number(), unpacker.number())
         if tag == 0 and channel is not None:
-            tag = channel.claimed.get(message_key, 0)
+            tag = channel.claimed_tags.get(message_key, 0)
         tags.append(tag)
     return tags
 

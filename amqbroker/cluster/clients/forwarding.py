@@ -49,7 +49,7 @@ class IncomingPublishes:
     """The state of the publishes that one peer forwards to this node over the current link."""
 
     def __init__(self, source: i64) -> None:
-        self.source: i64 = source
+        self.source_id: i64 = source
         # The last message received. A publish with the SAME_MESSAGE flag reuses this message.
         self.last_message: Message | None = None
         # The ids of the queues for which the peer has sent a publish flagged OLDEST, which starts a
@@ -106,7 +106,7 @@ class Forwarding(ReplicaCountListener):
         buffer = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
             buffer.add(self._nodes.link_to(queue.leader), pending, position)
-            self._needs_resend = self._needs_resend or pending.sent_at > position
+            self._needs_resend = self._needs_resend or pending.sent_position > position
         elif not self._accepts_publishes(queue) or queue.id in self._deferred_queues:
             # Buffer the publish until the leader is known and earlier publishes have been admitted.
             buffer.add(None, pending, position)
@@ -131,7 +131,7 @@ class Forwarding(ReplicaCountListener):
             self._deferred_queues[pending.queue.id] = True
             self._needs_resend = True
         else:
-            pending.sent_at = position
+            pending.sent_position = position
         return result
 
     def _buffer_for(self, node: str) -> PublishBuffer:
@@ -145,14 +145,14 @@ class Forwarding(ReplicaCountListener):
         """Resend the unacknowledged publishes for these queues to their new leaders."""
         moved: dict[str, list[PendingPublish]] = {}
         for buffer in self._buffers.values():
-            for pending in buffer.take(queues):
+            for pending in buffer.take_publishes(queues):
                 if pending.queue.deleted:
                     if pending.is_detached and pending.publisher is not None:
-                        pending.publisher.accepted(pending.sequence)
+                        pending.publisher.on_accepted(pending.sequence)
                     continue
                 moved.setdefault(pending.queue.leader, []).append(pending)
         for node, publishes in moved.items():
-            self._buffer_for(node).put(publishes)
+            self._buffer_for(node).adopt_publishes(publishes)
             self.resend(node)
 
     def forget(self, queue: Queue) -> None:
@@ -171,10 +171,10 @@ class Forwarding(ReplicaCountListener):
         position = self._broker.journal.position
         if node == self._nodes.own_id:
             self._deferred_queues = {}
-            for pending in list(buffer.pending):
+            for pending in list(buffer.publishes):
                 if pending.queue.id in self._deferred_queues or pending.is_refused:
                     continue
-                if pending.sent_at > position and self._accepts_publishes(pending.queue):
+                if pending.sent_position > position and self._accepts_publishes(pending.queue):
                     pending.flags |= RESENT
                     # The publish is confirmed at this position, even if it is a duplicate.
                     self._broker.journal.await_turn()
@@ -198,7 +198,7 @@ class Forwarding(ReplicaCountListener):
             return
         self._needs_resend = False
         for node, buffer in self._buffers.items():
-            for pending in buffer.pending:
+            for pending in buffer.publishes:
                 if pending.publisher is None and pending.queue.role != REMOTE_LEADER:
                     continue
                 if not pending.is_refused and not self.can_have_leader(pending.queue):
@@ -208,7 +208,8 @@ class Forwarding(ReplicaCountListener):
             buffer.drop_refused()
             self.resend(node)
             self._needs_resend = self._needs_resend or any(
-                pending.sent_at > self._broker.journal.position for pending in buffer.pending
+                pending.sent_position > self._broker.journal.position
+                for pending in buffer.publishes
             )
 
     def acknowledge(self, node: str, position: i64) -> None:
@@ -286,7 +287,7 @@ class Forwarding(ReplicaCountListener):
         if pending.publisher is None:
             self._broker.dead_letters.on_rejected(pending.message, pending.queue)
         else:
-            pending.publisher.refused(pending.sequence)
+            pending.publisher.on_refused(pending.sequence)
 
     # Leaders.
 
@@ -307,7 +308,7 @@ class Forwarding(ReplicaCountListener):
         if queue.role != REMOTE_LEADER:
             return queue.leader == self._nodes.own_id
         led = self._queue_leaders.queues.get(queue.id)
-        return led is not None and led.is_starting
+        return led is not None and led.is_awaiting_claims
 
     def _source_id_of(self, node: str) -> int:
         """Return the id that identifies a peer's current process as the origin of publishes."""
@@ -379,10 +380,10 @@ class Forwarding(ReplicaCountListener):
         message = publish.message
         flags = flags_of(message.header)
         if flags & EXPIRATION != 0:
-            queue.expect_expiry()
+            queue.enable_expiry_checks()
         if flags & HEADERS != 0 and has_bcc(message.header):
-            queue.expect_bcc()
-        source, number = incoming.source, publish.number
+            queue.enable_bcc_stripping()
+        source, number = incoming.source_id, publish.number
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER)
         if result == REFUSED:
             incoming.started_queues[publish.queue_id] = False
@@ -404,7 +405,7 @@ class Forwarding(ReplicaCountListener):
         # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
         led = self._queue_leaders.queues.get(queue.id)
-        if not is_new and self._publish_numbers.has(queue.id, source, number):
+        if not is_new and self._publish_numbers.has_received(queue.id, source, number):
             return _handle_duplicate(led)
         ignore_limits = flags & IGNORE_LIMITS != 0
         if led is not None and not ignore_limits:
@@ -422,8 +423,8 @@ class Forwarding(ReplicaCountListener):
                 return REFUSED
         if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
             return _handle_duplicate(led)
-        self._queue_leaders.source = source
-        self._queue_leaders.number = number
+        self._queue_leaders.current_source_id = source
+        self._queue_leaders.current_publish_number = number
         limits_were_checked = queue.turn.limits_checked
         queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
         if queue.role == REMOTE_LEADER:
@@ -440,8 +441,8 @@ class Forwarding(ReplicaCountListener):
         if position != REFUSED and flags & RESENT != 0 and queue.role != REMOTE_LEADER:
             queue.mark_redelivered(message)
         queue.turn.limits_checked = limits_were_checked
-        self._queue_leaders.source = 0
-        self._queue_leaders.number = 0
+        self._queue_leaders.current_source_id = 0
+        self._queue_leaders.current_publish_number = 0
         if position != REFUSED:
             self._publish_numbers.record(queue.id, source, number)
         return position

@@ -48,12 +48,12 @@ IS_MOVED: Final = 32
 # contains this publish.
 CAPACITY_CHECKED: Final = 64
 
-FIXED_BYTES: Final = 17
+PUBLISH_HEADER_BYTES: Final = 17
 # Publishers are paused when this many bytes are buffered for one leader.
 BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 # A leader that acknowledges nothing for this long is considered stalled.
 STALL_TIMEOUT_S: Final = 1.0
-# The value of `sent_at` for a publish that has yet to be sent or resent.
+# The value of `sent_position` for a publish that has yet to be sent or resent.
 UNSENT: Final = 1 << 62
 
 
@@ -71,7 +71,7 @@ class PendingPublish:
         "position",
         "publisher",
         "queue",
-        "sent_at",
+        "sent_position",
         "sequence",
     )
 
@@ -92,7 +92,7 @@ class PendingPublish:
         # The journal position of the original publish. The confirm waits for this position.
         self.position: i64 = position
         # The journal position at which the publish was last sent.
-        self.sent_at: i64 = UNSENT
+        self.sent_position: i64 = UNSENT
         self.publisher = publisher
         # The confirm sequence number on the publisher's channel, or 0 if no confirm is expected.
         self.sequence: i64 = sequence
@@ -115,7 +115,7 @@ class PendingPublish:
         return True
 
 
-def number_of(publish: PendingPublish) -> int:
+def publish_sort_key(publish: PendingPublish) -> int:
     """Return the publish number, as a sort key. Sorting by number also sorts by journal
     position.
     """
@@ -127,7 +127,7 @@ class PublishBuffer:
     """This node's unacknowledged publishes to the queues of one leader."""
 
     def __init__(self) -> None:
-        self.pending: deque[PendingPublish] = deque()
+        self.publishes: deque[PendingPublish] = deque()
         self.bytes: i64 = 0
         # The number of publishes that are confirmed individually (detached).
         self._detached_count: i64 = 0
@@ -154,13 +154,13 @@ class PublishBuffer:
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
         # position.
-        assert not self.pending or self.pending[-1].number < publish.number, publish.number
-        assert not self.pending or self.pending[-1].position <= position, position
-        self.pending.append(publish)
+        assert not self.publishes or self.publishes[-1].number < publish.number, publish.number
+        assert not self.publishes or self.publishes[-1].position <= position, position
+        self.publishes.append(publish)
         self.bytes += publish.message.cost
         if link is not None and publish.queue.id not in self._held_back_queues:
             self._send(link, publish, 0, position)
-        elif publish.sent_at == UNSENT:
+        elif publish.sent_position == UNSENT:
             self._held_back_queues[publish.queue.id] = True
             self._detach(publish)
         if self._first_attached_position == 0 and not publish.is_detached:
@@ -176,13 +176,13 @@ class PublishBuffer:
         self._last_message = None
         self._started_queues = {}
         self._refusal_positions = {}
-        for publish in self.pending:
+        for publish in self.publishes:
             self._hold_back(publish)
 
     def _hold_back(self, publish: PendingPublish) -> None:
-        if publish.sent_at != UNSENT:
+        if publish.sent_position != UNSENT:
             publish.flags |= RESENT
-        publish.sent_at = UNSENT
+        publish.sent_position = UNSENT
         publish.has_too_few_replicas = False
         self._held_back_queues[publish.queue.id] = True
         self._detach(publish)
@@ -194,8 +194,12 @@ class PublishBuffer:
         individually, such as publishes in a transaction.
         """
         refused: list[PendingPublish] = []
-        for publish in self.pending:
-            if publish.queue.id != queue_id or publish.sent_at == UNSENT or publish.is_refused:
+        for publish in self.publishes:
+            if (
+                publish.queue.id != queue_id
+                or publish.sent_position == UNSENT
+                or publish.is_refused
+            ):
                 continue
             if has_few:
                 self._detach(publish)
@@ -209,16 +213,20 @@ class PublishBuffer:
     def resend(self, link: Link, position: i64) -> None:
         """Send all unsent publishes, oldest first."""
         self._held_back_queues = dict.fromkeys(self._refusal_positions, True)
-        for publish in self.pending:
-            is_due = publish.sent_at == UNSENT and publish.queue.id not in self._refusal_positions
+        for publish in self.publishes:
+            is_due = (
+                publish.sent_position == UNSENT and publish.queue.id not in self._refusal_positions
+            )
             if is_due and not publish.is_refused:
                 self._send(link, publish, RESENT, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
         return queue_id in self._held_back_queues and any(
-            publish.queue.id == queue_id and publish.sent_at == UNSENT and not publish.is_refused
-            for publish in self.pending
+            publish.queue.id == queue_id
+            and publish.sent_position == UNSENT
+            and not publish.is_refused
+            for publish in self.publishes
         )
 
     def mark_for_resend(self, queue_id: i64) -> None:
@@ -226,26 +234,26 @@ class PublishBuffer:
         them now.
         """
         self._started_queues.pop(queue_id, None)
-        for publish in self.pending:
+        for publish in self.publishes:
             if publish.queue.id == queue_id:
                 self._hold_back(publish)
 
     def acknowledge(self, position: i64) -> None:
         """Remove the publishes sent up to `position`, which the leader has acknowledged."""
-        pending = self.pending
+        pending = self.publishes
         if self._detached_count == 0:
-            while pending and (pending[0].sent_at <= position or pending[0].is_refused):
+            while pending and (pending[0].sent_position <= position or pending[0].is_refused):
                 self.bytes -= pending.popleft().message.cost
             return
         remaining: deque[PendingPublish] = deque()
         for publish in pending:
             if publish.is_refused or (
-                publish.sent_at <= position and not publish.has_too_few_replicas
+                publish.sent_position <= position and not publish.has_too_few_replicas
             ):
                 self._complete(publish)
             else:
                 remaining.append(publish)
-        self.pending = remaining
+        self.publishes = remaining
 
     def _complete(self, publish: PendingPublish) -> None:
         self.bytes -= publish.message.cost
@@ -253,7 +261,7 @@ class PublishBuffer:
         if publish.is_detached:
             self._detached_count -= 1
             if publish.publisher is not None and not publish.is_refused:
-                publish.publisher.accepted(publish.sequence)
+                publish.publisher.on_accepted(publish.sequence)
 
     def mark_refused(
         self, link: Link, number: i64, queue_id: i64, position: i64
@@ -267,7 +275,7 @@ class PublishBuffer:
             self._held_back_queues[queue_id] = True
             link.send(protocol.STORAGE_ACK_REQUEST, b"")
         found: PendingPublish | None = None
-        for publish in self.pending:
+        for publish in self.publishes:
             if publish.number == number and not publish.is_refused:
                 found = publish
                 publish.is_refused = True
@@ -277,23 +285,23 @@ class PublishBuffer:
 
     def drop_refused(self) -> None:
         """Remove refused publishes from the front of the buffer."""
-        while self.pending and self.pending[0].is_refused:
-            self._complete(self.pending.popleft())
+        while self.publishes and self.publishes[0].is_refused:
+            self._complete(self.publishes.popleft())
 
     def resume(self, link: Link, position: i64) -> None:
         """Resume sending to queues that refused a publish, once the leader has seen everything that
         was in flight.
         """
         for queue_id, refusal_position in list(self._refusal_positions.items()):
-            if refusal_position > link.peer_seen:
+            if refusal_position > link.peer_seen_position:
                 continue
             del self._refusal_positions[queue_id]
             self._held_back_queues.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
-            for publish in self.pending:
+            for publish in self.publishes:
                 if (
                     publish.queue.id == queue_id
-                    and publish.sent_at == UNSENT
+                    and publish.sent_position == UNSENT
                     and not publish.is_refused
                 ):
                     self._send(link, publish, 0, position)
@@ -307,7 +315,7 @@ class PublishBuffer:
             self._last_acked_position = acked
             self._last_progress_at = now
         elif acked >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
-            for publish in self.pending:
+            for publish in self.publishes:
                 self._detach(publish)
 
     def acked_up_to(self) -> i64:
@@ -317,10 +325,10 @@ class PublishBuffer:
         Publishes that are confirmed individually are ignored.
         """
         if self._detached_count == 0:
-            return self.pending[0].position - 1 if self.pending else -1
+            return self.publishes[0].position - 1 if self.publishes else -1
         if self._first_attached_position < 0:
             self._first_attached_position = 0
-            for publish in self.pending:
+            for publish in self.publishes:
                 if not publish.is_detached and not publish.is_refused:
                     self._first_attached_position = publish.position
                     break
@@ -330,11 +338,11 @@ class PublishBuffer:
         """Discard the sending state of a deleted queue."""
         self._started_queues.pop(queue_id, None)
 
-    def take(self, queues: dict[int, Queue]) -> list[PendingPublish]:
+    def take_publishes(self, queues: dict[int, Queue]) -> list[PendingPublish]:
         """Remove and return the publishes for queues that have changed leader or were deleted."""
         publishes: list[PendingPublish] = []
         remaining: deque[PendingPublish] = deque()
-        for publish in self.pending:
+        for publish in self.publishes:
             if publish.queue.id in queues:
                 self._started_queues.pop(publish.queue.id, None)
                 self._refusal_positions.pop(publish.queue.id, None)
@@ -342,17 +350,17 @@ class PublishBuffer:
                 if publish.is_detached:
                     self._detached_count -= 1
                 self._first_attached_position = -1
-                publish.sent_at = UNSENT
+                publish.sent_position = UNSENT
                 publish.has_too_few_replicas = False
                 if not publish.is_refused:
                     publishes.append(publish)
             else:
                 remaining.append(publish)
-        if len(remaining) < len(self.pending):
-            self.pending = remaining
+        if len(remaining) < len(self.publishes):
+            self.publishes = remaining
         return publishes
 
-    def put(self, publishes: list[PendingPublish]) -> None:
+    def adopt_publishes(self, publishes: list[PendingPublish]) -> None:
         """Add publishes whose queues have moved to this buffer's leader."""
         for publish in publishes:
             self.bytes += publish.message.cost
@@ -361,9 +369,9 @@ class PublishBuffer:
                 self._detached_count += 1
             self._first_attached_position = -1
             self._detach(publish)
-        combined = [*self.pending, *publishes]
-        combined.sort(key=number_of)
-        self.pending = deque(combined)
+        combined = [*self.publishes, *publishes]
+        combined.sort(key=publish_sort_key)
+        self.publishes = deque(combined)
 
     def _send(self, link: Link, publish: PendingPublish, extra_flags: i64, position: i64) -> None:
         message = publish.message
@@ -373,9 +381,9 @@ class PublishBuffer:
         if publish.queue.id not in self._started_queues:
             self._started_queues[publish.queue.id] = True
             flags |= OLDEST
-        publish.sent_at = position
+        publish.sent_position = position
         is_same = message is self._last_message
-        size: i64 = FIXED_BYTES
+        size: i64 = PUBLISH_HEADER_BYTES
         if not is_same:
             size += 8 + len(message.address) + len(message.header) + len(message.body)
             flags |= PERSISTENT if message.persistent else 0
@@ -407,11 +415,11 @@ def read_publish(body: bytes, previous: Message | None) -> ForwardedPublish:
     `previous` is the client message of the preceding PUBLISH, which is reused if SAME_MESSAGE is
     set.
     """
-    if len(body) < FIXED_BYTES:
+    if len(body) < PUBLISH_HEADER_BYTES:
         raise PacketError("truncated PUBLISH message")
     flags = i64(body[16])
     if flags & SAME_MESSAGE == 0:
-        message = read_message(body, FIXED_BYTES, flags & PERSISTENT != 0)
+        message = read_message(body, PUBLISH_HEADER_BYTES, flags & PERSISTENT != 0)
     elif previous is None:
         raise PacketError("PUBLISH refers to a previous message, but there is none")
     else:

@@ -88,7 +88,7 @@ class RemoteSessions:
             tag, message_key = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
             # The client's node does not know the tag of a message reclaimed after a failover, so
             # send 0.
-            is_claimed = channel.claimed.get(message_key) == tag
+            is_claimed = channel.claimed_tags.get(message_key) == tag
             deliveries.append((0 if is_claimed else tag, message_key[0], message_key[1]))
         self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
 
@@ -117,9 +117,11 @@ class RemoteSessions:
         """Send the frames that each proxy produced in this turn to the node of the proxy's
         client.
         """
-        outputs = self._broker.outputs
+        outputs = self._broker.clients_with_output
         if any(client.proxy_for for client in outputs):
-            self._broker.outputs = [client for client in outputs if not client.proxy_for]
+            self._broker.clients_with_output = [
+                client for client in outputs if not client.proxy_for
+            ]
             for proxy in outputs:
                 # Output from before a link failure must not leak into the next session.
                 if proxy.proxy_for and self.proxy(proxy.proxy_for, proxy.id) is proxy:
@@ -185,7 +187,11 @@ class RemoteSessions:
             # new leader, and only that leader can revoke them.
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
-        if session is not None and channel is not None and number not in session.closing:
+        if (
+            session is not None
+            and channel is not None
+            and number not in session.pending_channel_closes
+        ):
             revoked.on_revoked(channel, queue, deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:

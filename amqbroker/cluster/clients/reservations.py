@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker.cluster.membership.election import CUT_OFF_S
+from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.consumers import Consumer
@@ -29,11 +29,11 @@ from amqbroker.sessions.remote_sessions import supports_claims
 # How long messages stay reserved for the clients of an unreachable node. After this time, an
 # isolated node has closed its client connections. The timeout is needed because no node can be
 # removed from the cluster while ZooKeeper is down.
-RESERVATION_TIMEOUT_S: Final = CUT_OFF_S
+RESERVATION_TIMEOUT_S: Final = CUT_OFF_TIMEOUT_S
 
 
 @final
-class Placeholder(Consumer):
+class PlaceholderConsumer(Consumer):
     """Stands in for an unreachable consumer, and accepts no messages."""
 
     __slots__ = ()
@@ -60,9 +60,9 @@ class Reservation(ExternalHolder):
         # Keyed by (client id, channel number, line id, index).
         self.entries: dict[tuple[int, int, int, int], QueueEntry] = {}
         # Keyed by (client id, channel number, consumer tag).
-        self.placeholders: dict[tuple[int, int, str], Placeholder] = {}
+        self.placeholders: dict[tuple[int, int, str], PlaceholderConsumer] = {}
 
-    def take_from(self, channel: Channel) -> None:
+    def take_from_channel(self, channel: Channel) -> None:
         """Take over the messages and consumers of a proxy channel that is about to close."""
         client_id, number = int(channel.client.id), int(channel.number)
         for entry in channel.unacked.entries():
@@ -74,7 +74,7 @@ class Reservation(ExternalHolder):
         for tag, consumer in channel.consumers.items():
             queue = consumer.queue
             if queue.placement is not None and (client_id, number, tag) not in self.placeholders:
-                placeholder = Placeholder(
+                placeholder = PlaceholderConsumer(
                     queue,
                     tag,
                     consumer.no_ack,
@@ -87,10 +87,10 @@ class Reservation(ExternalHolder):
                 _transfer_active_role(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder
 
-    def held(self) -> list[QueueEntry]:
+    def held_entries(self) -> list[QueueEntry]:
         return list(self.entries.values())
 
-    def loaded(self) -> list[QueueEntry]:
+    def loaded_entries(self) -> list[QueueEntry]:
         return [entry for entry in self.entries.values() if not entry.message.is_evicted()]
 
     def release_entries(self) -> None:
@@ -128,7 +128,7 @@ class Reservations:
         reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
         for proxy in proxies:
             for channel in proxy.channels.values():
-                reservation.take_from(channel)
+                reservation.take_from_channel(channel)
 
     def take(
         self, node: str, client_id: int, number: int, message_keys: list[tuple[int, int]]
@@ -148,7 +148,9 @@ class Reservations:
                     found[(line_id, index)] = entry
         return found
 
-    def resume(self, node: str, client_id: int, number: int, consumer: Consumer) -> None:
+    def replace_placeholder(
+        self, node: str, client_id: int, number: int, consumer: Consumer
+    ) -> None:
         """Replace a placeholder with the consumer that has just rejoined its queue."""
         reservation = self._reservations_by_node.get(node)
         key = (client_id, number, consumer.tag)
@@ -176,7 +178,7 @@ class Reservations:
             if not queue.deleted:
                 assert queue.vhost is not None, queue.name
                 queue.consumers.remove(placeholder)
-                broker.consumer_left(broker.vhosts[queue.vhost.name], queue)
+                broker.on_consumer_removed(broker.vhosts[queue.vhost.name], queue)
         by_queue: dict[int, list[QueueEntry]] = {}
         for entry in reservation.entries.values():
             entry.line.queue.remove_unacked(entry)
@@ -188,5 +190,5 @@ class Reservations:
 def _transfer_active_role(old: Consumer, new: Consumer) -> None:
     """Make `new` the queue's active consumer if `old` currently is."""
     consumers = old.queue.consumers
-    if consumers.active is old:
-        consumers.active = new
+    if consumers.active_consumer is old:
+        consumers.active_consumer = new

@@ -37,7 +37,9 @@ class UncommittedChanges:
         broker = self._broker
         self._first_position = first
         self._last_position = broker.journal.position
-        for channel in [each for each in broker.awaiting_journal if each.waiting_position >= first]:
+        for channel in [
+            each for each in broker.channels_awaiting_journal if each.waiting_position >= first
+        ]:
             client = channel.client
             if client.proxy_for and not _is_consuming(client):
                 self._sessions.abort_proxy(client)

@@ -36,9 +36,9 @@ class MemberProgress:
     """
 
     def __init__(self, stored: Version, applied: Version) -> None:
-        self.stored = stored
-        self.applied = applied
-        self.sent = NONE
+        self.stored_version = stored
+        self.applied_version = applied
+        self.sent_version = NONE
 
 
 @final
@@ -49,40 +49,48 @@ class ControllerState:
         self.epoch = epoch
         self.members: dict[str, MemberProgress] = {}
         # The newest version that has been announced as committed.
-        self.committed = NONE
+        self.committed_version = NONE
         # (version, journal position) of each change that some member has not applied yet.
-        self.waiting: deque[tuple[Version, int]] = deque()
+        self.unapplied_changes: deque[tuple[Version, int]] = deque()
 
-    def newest_committed(self, in_sync: Iterable[str]) -> Version:
+    def newest_committable_version(self, in_sync: Iterable[str]) -> Version:
         """Return the newest version that all in-sync members have stored."""
         found: Version | None = None
         for member in in_sync:
             progress = self.members.get(member)
-            if progress is None or progress.stored.epoch != self.epoch:
-                return self.committed
-            if found is None or progress.stored.is_before(found):
-                found = progress.stored
-        return self.committed if found is None or found.is_before(self.committed) else found
+            if progress is None or progress.stored_version.epoch != self.epoch:
+                return self.committed_version
+            if found is None or progress.stored_version.is_before(found):
+                found = progress.stored_version
+        return (
+            self.committed_version
+            if found is None or found.is_before(self.committed_version)
+            else found
+        )
 
     def drop_applied(self, in_sync: Iterable[str]) -> None:
         """Stop waiting for the changes that all in-sync members have applied."""
         applied: Version | None = None
         for member in in_sync:
             progress = self.members.get(member)
-            if progress is None or progress.applied.epoch != self.epoch:
+            if progress is None or progress.applied_version.epoch != self.epoch:
                 # The member is in another epoch, so it may have applied another controller's
                 # changes.
                 return
-            if applied is None or progress.applied.is_before(applied):
-                applied = progress.applied
-        while applied is not None and self.waiting and not applied.is_before(self.waiting[0][0]):
-            self.waiting.popleft()
+            if applied is None or progress.applied_version.is_before(applied):
+                applied = progress.applied_version
+        while (
+            applied is not None
+            and self.unapplied_changes
+            and not applied.is_before(self.unapplied_changes[0][0])
+        ):
+            self.unapplied_changes.popleft()
 
     def applied_up_to(self) -> i64:
         """Return the journal position up to which all members have applied all definition changes,
         or -1 if no change is outstanding.
         """
-        return self.waiting[0][1] - 1 if self.waiting else -1
+        return self.unapplied_changes[0][1] - 1 if self.unapplied_changes else -1
 
 
 @final
@@ -101,7 +109,7 @@ class CommitProtocol:
         # (journal position, version) of each version that is being written to the local disk.
         self._versions_being_stored: deque[tuple[int, Version]] = deque()
         # The newest version on the local disk, or NONE while this node needs a snapshot.
-        self.stored = NONE
+        self.stored_version = NONE
 
     # Role changes after an election.
 
@@ -117,10 +125,14 @@ class CommitProtocol:
         if unreplicated:
             # No other node has these changes, so they must be rolled back.
             self.log.mark_diverged()
-            self.stored = NONE
+            self.stored_version = NONE
             self._versions_being_stored.clear()
-        if before.waiting or unreplicated:
-            first = before.waiting[0][1] if before.waiting else int(self._journal.position)
+        if before.unapplied_changes or unreplicated:
+            first = (
+                before.unapplied_changes[0][1]
+                if before.unapplied_changes
+                else int(self._journal.position)
+            )
             self._host.changes_abandoned(first)
 
     def become_controller(self, epoch: int, *, is_alone: bool) -> bool:
@@ -130,22 +142,22 @@ class CommitProtocol:
         if self.controller is not None:
             assert self.controller.epoch < epoch, "the epoch did not increase"
             unreplicated = self._host.take_changes()
-            if self.controller.waiting:
+            if self.controller.unapplied_changes:
                 # Some changes from this node's previous epoch are not yet applied on all members.
-                position = self.controller.waiting[0][1]
+                position = self.controller.unapplied_changes[0][1]
         self.controller = ControllerState(epoch)
         self._nodes.is_controller = True
-        has_founded = is_alone and self.log.newest.is_same(NONE)
+        has_founded = is_alone and self.log.newest_version.is_same(NONE)
         if has_founded:
             self._host.bootstrap_cluster()
         self.log.begin_epoch(epoch)
         self._host.became_controller(epoch)
         self._host.set_change_recording(True)
-        self._await_stored(self._journal.position, self.log.newest)
-        self.controller.waiting.append((self.log.newest, position))
+        self._await_stored(self._journal.position, self.log.newest_version)
+        self.controller.unapplied_changes.append((self.log.newest_version, position))
         self._nodes.is_ready = True
         if unreplicated:
-            self._replicate_entry(self.log.log_applied(unreplicated))
+            self._replicate_entry(self.log.log_applied_changes(unreplicated))
         self._host.definitions_applied()
         return has_founded
 
@@ -163,12 +175,12 @@ class CommitProtocol:
         """Replicate the changes that the controller has applied locally since the last call."""
         changes = [] if self.controller is None else self._host.take_changes()
         if changes:
-            self._replicate_entry(self.log.log_applied(changes))
+            self._replicate_entry(self.log.log_applied_changes(changes))
 
     def _replicate_entry(self, entry: LogEntry) -> None:
         assert self.controller is not None
         position = int(self._journal.position)
-        self.controller.waiting.append((entry.version, position))
+        self.controller.unapplied_changes.append((entry.version, position))
         self._await_stored(position, entry.version)
         for link in self._nodes.links.values():
             self._send_missing_changes(link)
@@ -182,24 +194,28 @@ class CommitProtocol:
         progress = None if controller is None else controller.members.get(link.id)
         if controller is None or progress is None or not link.handshake_done:
             return
-        known = progress.sent if progress.stored.is_before(progress.sent) else progress.stored
-        for before, entry in self.log.since(known):
+        known = (
+            progress.sent_version
+            if progress.stored_version.is_before(progress.sent_version)
+            else progress.stored_version
+        )
+        for before, entry in self.log.entries_since(known):
             packer = Packer()
             before.pack(packer)
             entry.version.pack(packer)
             packer.number(1 if entry.is_snapshot else 0)
             packer.blob(entry.changes)
             link.send(protocol.CHANGE, packer.take())
-        progress.sent = self.log.newest
-        if not controller.committed.is_same(progress.applied):
-            _send_version(link, protocol.COMMITTED, controller.committed)
+        progress.sent_version = self.log.newest_version
+        if not controller.committed_version.is_same(progress.applied_version):
+            _send_version(link, protocol.COMMITTED, controller.committed_version)
 
     def on_handshake(self, link: Link, stored: Version, applied: Version) -> None:
         """Bring a newly connected node up to date, if this node is the controller."""
         if self.controller is not None:
             self.controller.members[link.id] = MemberProgress(stored, applied)
             self._send_missing_changes(link)
-            if self.controller.committed.is_same(applied):
+            if self.controller.committed_version.is_same(applied):
                 # The node is up to date, but waits for a COMMITTED message before it serves
                 # clients.
                 _send_version(link, protocol.COMMITTED, applied)
@@ -219,8 +235,10 @@ class CommitProtocol:
         if controller is not None:
             for node, progress in controller.members.items():
                 neighbour = self._nodes.election.neighbours.get(node)
-                has_all = progress.stored.is_same(self.log.newest)
-                has_all = has_all and not progress.applied.is_before(controller.committed)
+                has_all = progress.stored_version.is_same(self.log.newest_version)
+                has_all = has_all and not progress.applied_version.is_before(
+                    controller.committed_version
+                )
                 if neighbour is not None and has_all:
                     found[node] = neighbour.member
         return found
@@ -231,10 +249,10 @@ class CommitProtocol:
         progress = None if controller is None else controller.members.get(link.id)
         if controller is None or progress is None:
             return
-        progress.stored = read_version(unpacker)
-        if progress.stored.epoch != controller.epoch:
+        progress.stored_version = read_version(unpacker)
+        if progress.stored_version.epoch != controller.epoch:
             # The member rejected the change and needs a snapshot.
-            progress.sent = progress.stored
+            progress.sent_version = progress.stored_version
             self._send_missing_changes(link)
         self.commit()
 
@@ -243,7 +261,7 @@ class CommitProtocol:
         controller = self.controller
         progress = None if controller is None else controller.members.get(link.id)
         if progress is not None:
-            progress.applied = read_version(unpacker)
+            progress.applied_version = read_version(unpacker)
             self.commit()
 
     def commit(self) -> None:
@@ -254,18 +272,20 @@ class CommitProtocol:
         controller, in_sync = self.controller, self._nodes.election.in_sync
         if controller is None or in_sync is None:
             return
-        committed = controller.newest_committed(in_sync.all())
-        assert not committed.is_before(controller.committed), "the committed version decreased"
-        if controller.committed.is_before(committed):
-            controller.committed = committed
+        committed = controller.newest_committable_version(in_sync.all_nodes())
+        assert not committed.is_before(controller.committed_version), (
+            "the committed version decreased"
+        )
+        if controller.committed_version.is_before(committed):
+            controller.committed_version = committed
             for link in self._nodes.links.values():
                 _send_version(link, protocol.COMMITTED, committed)
             if self.log.commit(committed):
                 self._host.definitions_applied()
             own = controller.members.get(self._nodes.own_id)
             if own is not None:
-                own.applied = self.log.applied_up_to()
-        controller.drop_applied(in_sync.all())
+                own.applied_version = self.log.applied_up_to()
+        controller.drop_applied(in_sync.all_nodes())
 
     def applied_up_to(self) -> i64:
         """Return the journal position up to which all members have applied this controller's
@@ -281,7 +301,7 @@ class CommitProtocol:
             return
         before, version = read_version(unpacker), read_version(unpacker)
         if version.epoch != self._nodes.epoch:
-            self._nodes.election.request_read()
+            self._nodes.election.request_register_read()
             return
         is_snapshot = unpacker.number() == 1
         position = self.log.append(before, LogEntry(version, unpacker.blob(), is_snapshot))
@@ -296,13 +316,17 @@ class CommitProtocol:
         version, epoch = read_version(unpacker), self._nodes.epoch
         if link.id != self._nodes.followed_controller or version.epoch != epoch:
             return
-        if self.log.newest.epoch != epoch:
+        if self.log.newest_version.epoch != epoch:
             # Pending changes from an earlier controller may have been abandoned.
             return
         if self.log.commit(version):
             self._host.definitions_applied()
-        _send_version(link, protocol.APPLIED, self.log.applied)
-        if not self._nodes.is_ready and self.log.applied.epoch == epoch and self.log.is_complete():
+        _send_version(link, protocol.APPLIED, self.log.applied_version)
+        if (
+            not self._nodes.is_ready
+            and self.log.applied_version.epoch == epoch
+            and self.log.is_complete()
+        ):
             self._nodes.is_ready = True
             self._host.resend_requests()
 
@@ -312,7 +336,7 @@ class CommitProtocol:
         self._versions_being_stored.append((int(position), version))
         self.report_stored()
 
-    def has_stored_all(self) -> bool:
+    def has_stored_all_definitions(self) -> bool:
         """Return whether all definitions known to this node are on its disk."""
         return not self._versions_being_stored
 
@@ -326,7 +350,7 @@ class CommitProtocol:
             version = self._versions_being_stored.popleft()[1]
         if version is None:
             return
-        self.stored = version
+        self.stored_version = version
         controller = self.controller
         if controller is None:
             link = self._nodes.links.get(self._nodes.followed_controller)
@@ -339,8 +363,8 @@ class CommitProtocol:
                 version, self.log.applied_up_to()
             )
         else:
-            own.stored = version
-            own.applied = self.log.applied_up_to()
+            own.stored_version = version
+            own.applied_version = self.log.applied_up_to()
         self.commit()
 
 

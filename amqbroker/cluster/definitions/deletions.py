@@ -19,13 +19,13 @@ from amqbroker.queues.queue import Queue
 class DeletionRequest:
     """A pending request to delete a queue. `link` is the link that carried the request, or None."""
 
-    __slots__ = ("link", "position", "queue_id", "sent_at")
+    __slots__ = ("link", "position", "queue_id", "sent_position")
 
     def __init__(self, queue_id: i64, position: i64) -> None:
         self.queue_id: i64 = queue_id
         self.position: i64 = position
         self.link: Link | None = None
-        self.sent_at: i64 = position
+        self.sent_position: i64 = position
 
 
 @final
@@ -71,8 +71,8 @@ class Deletions:
             if not self._nodes.is_controller:
                 if controller is None or request.link is not controller:
                     return
-                done = controller.peer_done
-            if request.sent_at > done or request.queue_id in self._broker.queues_by_id:
+                done = controller.peer_done_position
+            if request.sent_position > done or request.queue_id in self._broker.queues_by_id:
                 return
             self._requests.popleft()
 
@@ -91,7 +91,7 @@ class Deletions:
         if controller is None:
             return
         for each in self._requests:
-            is_acknowledged = each.sent_at <= controller.peer_done
+            is_acknowledged = each.sent_position <= controller.peer_done_position
             if each.link is not controller or (
                 is_acknowledged and each.queue_id in self._broker.queues_by_id
             ):
@@ -108,7 +108,7 @@ class Deletions:
             self._broker.drop_queue(self._broker.vhosts[queue.vhost.name], queue)
 
     def _send(self, request: DeletionRequest) -> None:
-        request.sent_at = self._broker.journal.position
+        request.sent_position = self._broker.journal.position
         request.link = self._nodes.link_to(self._nodes.election.controller())
         if self._nodes.is_controller:
             self._delete(request.queue_id)

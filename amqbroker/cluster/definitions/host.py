@@ -60,7 +60,7 @@ class ClusterHost:
         """Handle a completed handshake with a peer."""
         raise NotImplementedError
 
-    def retry_waiting(self) -> None:
+    def retry_waiting_commands(self) -> None:
         """Retry all commands that are waiting for another node."""
         raise NotImplementedError
 

@@ -29,7 +29,7 @@ from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.core.older_nodes import first_unsupported_definition
 
 # The number of recent changes kept for members that reconnect after a brief outage.
-TAIL_MAX: Final = 1_000
+RECENT_ENTRIES_MAX: Final = 1_000
 
 HAS_VALUE: Final = 1
 TRANSIENT: Final = 2
@@ -146,7 +146,7 @@ class Definitions:
         """Replace all definitions with a snapshot."""
         raise NotImplementedError
 
-    def all(self) -> list[Change]:
+    def snapshot(self) -> list[Change]:
         """Return a snapshot of all definitions."""
         raise NotImplementedError
 
@@ -172,18 +172,18 @@ class DefinitionLog:
 
     def __init__(self, definitions: Definitions, applied: Version, pending: list[LogEntry]) -> None:
         self._definitions = definitions
-        self.applied = applied
+        self.applied_version = applied
         # Transient definitions are not on disk, so a node needs one snapshot after each start.
         self._needs_snapshot = True
-        self.pending: deque[LogEntry] = deque(pending)
-        self.newest = applied
+        self.pending_entries: deque[LogEntry] = deque(pending)
+        self.newest_version = applied
         if pending and applied.is_before(pending[-1].version):
-            self.newest = pending[-1].version
+            self.newest_version = pending[-1].version
         # Whether an operator forced this node to become the controller, abandoning any newer
         # definitions on other nodes.
-        self.was_forced = False
+        self.was_takeover_forced = False
         # The controller's recent changes, each paired with its preceding version.
-        self.tail: deque[tuple[Version, LogEntry]] = deque()
+        self.recent_entries: deque[tuple[Version, LogEntry]] = deque()
 
     @staticmethod
     def recover(definitions: Definitions, records: dict[str, bytes]) -> DefinitionLog:
@@ -216,27 +216,29 @@ class DefinitionLog:
         Return -1 if the change does not directly follow this node's newest version.
         """
         if pending.is_snapshot:
-            for old in self.pending:
+            for old in self.pending_entries:
                 self._definitions.write_local_record(_record_name(old), None)
-            self.pending.clear()
+            self.pending_entries.clear()
             self._needs_snapshot = False
-        elif self._needs_snapshot or not self.newest.is_same(after):
+        elif self._needs_snapshot or not self.newest_version.is_same(after):
             return -1
-        self.newest = pending.version
+        self.newest_version = pending.version
         return self._add_pending(pending)
 
     def known_version(self) -> Version:
         """Return the newest version, or NONE if this node still needs a snapshot."""
-        return NONE if self._needs_snapshot else self.newest
+        return NONE if self._needs_snapshot else self.newest_version
 
     def is_complete(self) -> bool:
         """Return whether this node has applied a full set of definitions, including the transient
         ones.
         """
-        return not self._needs_snapshot and not (self.pending and self.pending[0].is_snapshot)
+        return not self._needs_snapshot and not (
+            self.pending_entries and self.pending_entries[0].is_snapshot
+        )
 
     def _add_pending(self, pending: LogEntry) -> i64:
-        self.pending.append(pending)
+        self.pending_entries.append(pending)
         self._definitions.on_pending(read_changes(pending.changes), pending.is_snapshot)
         return self._persist(pending)
 
@@ -252,16 +254,16 @@ class DefinitionLog:
         any.
         """
         has_applied = False
-        while self.pending and not version.is_before(self.pending[0].version):
-            pending = self.pending.popleft()
+        while self.pending_entries and not version.is_before(self.pending_entries[0].version):
+            pending = self.pending_entries.popleft()
             changes = read_changes(pending.changes)
             if pending.is_snapshot:
                 self._definitions.replace(changes)
             else:
                 self._definitions.apply(changes)
             self._definitions.write_local_record(_record_name(pending), None, can_wait=True)
-            if self.applied.is_before(pending.version):
-                self.applied = pending.version
+            if self.applied_version.is_before(pending.version):
+                self.applied_version = pending.version
             has_applied = True
         if has_applied:
             self._persist_version(can_wait=True)
@@ -273,25 +275,25 @@ class DefinitionLog:
         """Start an epoch as the controller. This node's newest definitions become authoritative for
         the cluster.
         """
-        before = self.newest
+        before = self.newest_version
         assert before.epoch < epoch, "the epoch did not increase"
-        self.was_forced = epoch - before.epoch >= TAKEOVER_EPOCH_SKIP
+        self.was_takeover_forced = epoch - before.epoch >= TAKEOVER_EPOCH_SKIP
         self._definitions.is_committed = False
         self.commit(before)
         self._definitions.is_committed = True
-        self.tail.clear()
+        self.recent_entries.clear()
         # If this node lacks the transient definitions, force a snapshot so that all members drop
         # their transient definitions too.
         after = NONE if self._needs_snapshot else before
         self._needs_snapshot = False
         self._add_applied_entry(after, Version(epoch, before.number + 1), b"")
 
-    def log_applied(self, changes: list[Change]) -> LogEntry:
+    def log_applied_changes(self, changes: list[Change]) -> LogEntry:
         """Log changes that the controller has already applied, and return the log entry."""
         deleted_keys = [change.key for change in changes if change.value is None]
-        if deleted_keys and self.pending:
+        if deleted_keys and self.pending_entries:
             self._cancel_pending_changes(deleted_keys)
-        before = self.newest
+        before = self.newest_version
         return self._add_applied_entry(
             before, Version(before.epoch, before.number + 1), pack_changes(changes)
         )
@@ -301,14 +303,14 @@ class DefinitionLog:
         deleted definitions.
         """
         deleted = dict.fromkeys(deleted_keys, True)
-        pending, self.pending = self.pending, deque()
+        pending, self.pending_entries = self.pending_entries, deque()
         for each in pending:
             planned = read_changes(each.changes)
             remaining = [change for change in planned if change.key not in deleted]
             if len(remaining) < len(planned):
                 each = LogEntry(each.version, pack_changes(remaining), each.is_snapshot)
                 self._persist(each)
-            self.pending.append(each)
+            self.pending_entries.append(each)
 
     def propose(self, changes: list[Change]) -> LogEntry:
         """Log changes that the controller, like every member, applies only after the commit.
@@ -316,44 +318,44 @@ class DefinitionLog:
         While the changes are pending, the affected definitions may only be deleted or changed by
         another proposal.
         """
-        before = self.newest
+        before = self.newest_version
         pending = LogEntry(Version(before.epoch, before.number + 1), pack_changes(changes), False)
-        self.newest = pending.version
+        self.newest_version = pending.version
         self._append_to_tail(before, pending)
         self._add_pending(pending)
         return pending
 
     def applied_up_to(self) -> Version:
         """Return the newest version up to which all changes are applied locally."""
-        if not self.pending:
-            return self.applied
-        first = self.pending[0].version
+        if not self.pending_entries:
+            return self.applied_version
+        first = self.pending_entries[0].version
         return Version(first.epoch, first.number - 1) if first.number > 0 else NONE
 
     def mark_diverged(self) -> None:
         """Mark the local definitions as diverged, so that this node gets a snapshot."""
-        self.newest = DIVERGED
-        self.applied = DIVERGED
+        self.newest_version = DIVERGED
+        self.applied_version = DIVERGED
         self._needs_snapshot = True
         self._persist_version()
 
-    def since(self, version: Version) -> list[tuple[Version, LogEntry]]:
+    def entries_since(self, version: Version) -> list[tuple[Version, LogEntry]]:
         """Return the changes after `version` as (preceding version, change) pairs.
 
         Return a snapshot instead if the log no longer reaches back to `version`.
         """
-        if version.is_same(self.newest):
+        if version.is_same(self.newest_version):
             return []
         # A node without a version always needs a snapshot, since definitions can predate the log.
-        index = -1 if version.is_same(NONE) else len(self.tail) - 1
+        index = -1 if version.is_same(NONE) else len(self.recent_entries) - 1
         while index >= 0:
             # Search backwards, because most members lack only the latest change.
-            if self.tail[index][0].is_same(version):
-                return [self.tail[at] for at in range(index, len(self.tail))]
+            if self.recent_entries[index][0].is_same(version):
+                return [self.recent_entries[at] for at in range(index, len(self.recent_entries))]
             index -= 1
-        return [(NONE, LogEntry(self.newest, pack_changes(self._snapshot()), True))]
+        return [(NONE, LogEntry(self.newest_version, pack_changes(self._snapshot()), True))]
 
-    def first_unsupported(self, release: int) -> str:
+    def describe_first_unsupported(self, release: int) -> str:
         """Describe the first definition that `release` does not support, or return an empty
         string.
         """
@@ -362,8 +364,8 @@ class DefinitionLog:
 
     def _snapshot(self) -> list[Change]:
         """Return all current definitions, updated with any pending changes."""
-        found = {change.key: change for change in self._definitions.all()}
-        for pending in self.pending:
+        found = {change.key: change for change in self._definitions.snapshot()}
+        for pending in self.pending_entries:
             for change in read_changes(pending.changes):
                 if change.key in found:
                     found[change.key] = change
@@ -371,20 +373,20 @@ class DefinitionLog:
 
     def _add_applied_entry(self, before: Version, version: Version, changes: bytes) -> LogEntry:
         pending = LogEntry(version, changes, False)
-        self.newest = version
-        self.applied = version
+        self.newest_version = version
+        self.applied_version = version
         self._append_to_tail(before, pending)
         self._persist_version()
         return pending
 
     def _append_to_tail(self, before: Version, pending: LogEntry) -> None:
-        self.tail.append((before, pending))
-        if len(self.tail) > TAIL_MAX:
-            self.tail.popleft()
+        self.recent_entries.append((before, pending))
+        if len(self.recent_entries) > RECENT_ENTRIES_MAX:
+            self.recent_entries.popleft()
 
     def _persist_version(self, *, can_wait: bool = False) -> None:
         packer = Packer()
-        self.applied.pack(packer)
+        self.applied_version.pack(packer)
         self._definitions.write_local_record(VERSION_RECORD, packer.take(), can_wait=can_wait)
 
 

@@ -38,24 +38,24 @@ class Link:
         self.is_socket_full = False
         # Whether the peer's HELLO has been accepted.
         self.handshake_done = False
-        self.sent_at = -1.0
+        self.last_sent_at = -1.0
         # (journal position, size) of each packet that the peer has not acknowledged.
         self._in_flight: deque[tuple[int, int]] = deque()
         self._in_flight_bytes: i64 = 0
         # The latest local journal position that the peer has processed.
-        self.peer_seen: i64 = 0
+        self.peer_seen_position: i64 = 0
         # The latest local journal position whose effects are on the peer's disk.
-        self.peer_stored: i64 = 0
+        self.peer_stored_position: i64 = 0
         # The latest local journal position whose effects the peer has stored and replicated.
-        self.peer_done: i64 = 0
+        self.peer_done_position: i64 = 0
         # The local journal position that the peer must store before publishes can be confirmed.
         self.required_position: i64 = 0
         # The latest peer position that this node has processed.
-        self.seen: i64 = 0
+        self.seen_position: i64 = 0
         # The latest peer position whose effects are on the local disk.
-        self.stored: i64 = 0
+        self.stored_position: i64 = 0
         # The latest peer position whose effects this node has stored and replicated.
-        self.done: i64 = 0
+        self.done_position: i64 = 0
         # (peer position, local position) of each processed packet whose effects are not yet stored
         # and replicated.
         self.pending_acks: deque[tuple[int, int]] = deque()
@@ -81,16 +81,16 @@ class Link:
         """Send all deferred messages at the end of this turn."""
         self._deferred_bytes = 0
 
-    def is_due(self) -> bool:
+    def is_packet_due(self) -> bool:
         """Return whether an urgent message or acknowledgement is waiting to be sent."""
         return self.ack_due or self.writer.size() > self._deferred_bytes
 
     def record_acks(self, packet: Packet) -> None:
         """Record the acknowledgements in a packet's header."""
-        self.peer_seen = max(self.peer_seen, packet.seen)
-        self.peer_stored = max(self.peer_stored, packet.stored)
-        self.peer_done = max(self.peer_done, packet.done)
-        while self._in_flight and self._in_flight[0][0] <= self.peer_seen:
+        self.peer_seen_position = max(self.peer_seen_position, packet.seen_position)
+        self.peer_stored_position = max(self.peer_stored_position, packet.stored_position)
+        self.peer_done_position = max(self.peer_done_position, packet.done_position)
+        while self._in_flight and self._in_flight[0][0] <= self.peer_seen_position:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
 
     def bytes_in_flight(self) -> i64:
@@ -106,7 +106,7 @@ class Link:
 
         If `is_awaited`, the packet is acknowledged as soon as `own_position` is on disk.
         """
-        self.seen = packet.position
+        self.seen_position = packet.position
         self.pending_acks.append((int(packet.position), int(own_position)))
         self._unacked_bytes += packet.size
         if is_awaited:
@@ -122,20 +122,24 @@ class Link:
         """
         pending = self.pending_acks
         while pending and pending[0][1] <= done:
-            self.ack_due = self.ack_due or self.done < self._awaited_position
-            self.done = pending.popleft()[0]
-            self.stored = max(self.stored, self.done)
+            self.ack_due = self.ack_due or self.done_position < self._awaited_position
+            self.done_position = pending.popleft()[0]
+            self.stored_position = max(self.stored_position, self.done_position)
         for theirs, ours in pending:
             if ours > stored:
                 break
-            if theirs > self.stored:
-                self.ack_due = self.ack_due or self.stored < self._awaited_position
-                self.stored = theirs
+            if theirs > self.stored_position:
+                self.ack_due = self.ack_due or self.stored_position < self._awaited_position
+                self.stored_position = theirs
 
     def take_packet(self, position: i64, now: float) -> bytes:
         """Build and return this turn's packet."""
-        assert self.done <= self.stored <= self.seen, (self.done, self.stored, self.seen)
-        self.sent_at = now
+        assert self.done_position <= self.stored_position <= self.seen_position, (
+            self.done_position,
+            self.stored_position,
+            self.seen_position,
+        )
+        self.last_sent_at = now
         self.ack_due = False
         self._unacked_bytes = 0
         self._deferred_bytes = 0
@@ -143,4 +147,6 @@ class Link:
         if size > 0:
             self._in_flight.append((position, size))
             self._in_flight_bytes += size
-        return self.writer.take(position, self.seen, self.stored, self.done)
+        return self.writer.take(
+            position, self.seen_position, self.stored_position, self.done_position
+        )

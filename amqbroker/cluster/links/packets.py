@@ -36,14 +36,21 @@ PACKET_BYTES_MAX: Final = 1 << 30
 class Packet:
     """A decoded packet. `messages` holds (type, body) pairs, and `size` is the encoded size."""
 
-    __slots__ = ("done", "messages", "position", "seen", "size", "stored")
+    __slots__ = (
+        "done_position",
+        "messages",
+        "position",
+        "seen_position",
+        "size",
+        "stored_position",
+    )
 
     def __init__(self, position: int, seen: int, stored: int, done: int) -> None:
         self.size: i64 = 0
         self.position: i64 = position
-        self.seen: i64 = seen
-        self.stored: i64 = stored
-        self.done: i64 = done
+        self.seen_position: i64 = seen
+        self.stored_position: i64 = stored
+        self.done_position: i64 = done
         self.messages: list[tuple[int, bytes]] = []
 
 

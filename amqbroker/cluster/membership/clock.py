@@ -30,7 +30,7 @@ class ClockComparison:
         self._requests_left = REQUESTS_MAX
         self._requested_at = None
 
-    def is_due(self) -> bool:
+    def is_request_due(self) -> bool:
         """Return whether another time request should be sent now."""
         return self._requests_left > 0 and self._requested_at is None
 

@@ -35,7 +35,7 @@ CONTACT_TIMEOUT_S: Final = 2.0
 FAILURE_TIMEOUT_S: Final = 3.0
 # A node that has no contact with the controller for this long closes its client connections. The
 # value allows for a ZooKeeper leader election, which takes 11 s with the default settings.
-CUT_OFF_S: Final = 20.0
+CUT_OFF_TIMEOUT_S: Final = 20.0
 # The normal interval between reads of the membership register.
 POLL_INTERVAL_S: Final = 1.0
 # The interval between reads of the membership register while a node is waiting to join.
@@ -60,7 +60,7 @@ class Neighbour:
         self.member = member
         self.is_linked = False
         # Whether the peer's port refuses connections, which indicates a dead process or a firewall.
-        self.is_refused = False
+        self.refuses_connections = False
         # Whether the peer responds but its disk has stopped completing writes.
         self.disk_hangs = False
         # Whether the peer had all definitions when the link was established.
@@ -76,7 +76,7 @@ class Neighbour:
 
     def has_failed(self, now: float) -> bool:
         """Return whether the peer is considered dead, hung or disconnected."""
-        if not self.is_linked and self.is_refused and now >= self.last_received_at:
+        if not self.is_linked and self.refuses_connections and now >= self.last_received_at:
             return True
         return self.is_silent(now)
 
@@ -97,7 +97,7 @@ class Election:
         `saved_register` comes from the data directory. It is None if the node has never been in a
         cluster.
         """
-        self.me = me
+        self.own_member = me
         self.incarnation = incarnation
         self.former_ids: list[str] = []
         self.saved_register = saved_register
@@ -118,7 +118,7 @@ class Election:
         # on disk.
         self.lacks_definitions = False
         # The nodes that are to be removed permanently and must not be readmitted.
-        self.leaving: dict[str, bool] = {}
+        self.leaving_nodes: dict[str, bool] = {}
         self._register_read_at = -POLL_INTERVAL_S
         self._controller_verified_at = now
         # The highest value that `last_controller_contact` has returned. It is kept because that
@@ -136,7 +136,7 @@ class Election:
 
     def is_member(self) -> bool:
         """Return whether the register lists this node as a member."""
-        return self.register is not None and self.me.id in self.register.members
+        return self.register is not None and self.own_member.id in self.register.members
 
     def controller(self) -> str:
         """Return the id of the last known controller, or an empty string if there is none."""
@@ -152,8 +152,8 @@ class Election:
         return (
             before is not None
             and register is not None
-            and before.knows(self.me.id)
-            and not register.knows(self.me.id)
+            and before.lists_node(self.own_member.id)
+            and not register.lists_node(self.own_member.id)
         )
 
     def is_lost(self, node: str) -> bool:
@@ -161,11 +161,11 @@ class Election:
         register = self.register
         if register is None or node == "" or node in register.members:
             return False
-        return node not in register.absent or register.absent[node].number == 0
+        return node not in register.absent_members or register.absent_members[node].number == 0
 
     def former_ids_of(self, node: str) -> list[str]:
         """Return the ids of the nodes whose data `node` has inherited."""
-        if node == self.me.id:
+        if node == self.own_member.id:
             return self.former_ids
         neighbour = self.neighbours.get(node)
         return [] if neighbour is None else neighbour.former_ids
@@ -178,7 +178,7 @@ class Election:
         if self.in_sync is None:
             neighbour = self.neighbours.get(register.controller)
             return self._controller_verified_at if neighbour is None else neighbour.last_received_at
-        if all(not self._is_silent(member, now) for member in self.in_sync.all()):
+        if all(not self._is_silent(member, now) for member in self.in_sync.all_nodes()):
             return now
         return self._controller_verified_at
 
@@ -192,15 +192,17 @@ class Election:
         """Return whether this node has been out of contact with the controller for long enough to
         close client connections.
         """
-        return now - max(self.last_controller_contact(now), self._last_contact_at) > CUT_OFF_S
+        return (
+            now - max(self.last_controller_contact(now), self._last_contact_at) > CUT_OFF_TIMEOUT_S
+        )
 
-    def wants_read(self, now: float) -> bool:
+    def is_register_read_due(self, now: float) -> bool:
         """Return whether it is time to read the register."""
         return now - self._register_read_at >= (
             FAST_POLL_INTERVAL_S if self._is_join_pending else POLL_INTERVAL_S
         )
 
-    def request_read(self) -> None:
+    def request_register_read(self) -> None:
         """Request an immediate read of the register, because the local copy may be stale."""
         self._register_read_at = -POLL_INTERVAL_S
 
@@ -219,7 +221,7 @@ class Election:
         neighbour = self.neighbours.get(member_id)
         if neighbour is not None:
             neighbour.last_received_at = now
-            neighbour.is_refused = False
+            neighbour.refuses_connections = False
 
     def link_lost(self, member_id: str) -> None:
         """Record a lost connection. The I/O layer reconnects at once, to detect a closed port."""
@@ -241,7 +243,7 @@ class Election:
         """
         neighbour = self.neighbours.get(member_id)
         if neighbour is not None and not neighbour.is_linked and not neighbour.is_silent(now):
-            neighbour.is_refused = True
+            neighbour.refuses_connections = True
 
     def unreachable_members(self, now: float) -> frozenset[str]:
         """Return the ids of the members that have timed out on their links to this node."""
@@ -253,7 +255,7 @@ class Election:
             [
                 member_id
                 for member_id in register.members
-                if member_id != self.me.id and known[member_id].is_silent(now)
+                if member_id != self.own_member.id and known[member_id].is_silent(now)
             ]
         )
 
@@ -269,7 +271,7 @@ class Election:
     def update_register(self, register: Register, now: float) -> None:
         """Adopt a copy of the membership register, unless this node already has a newer copy."""
         before = self.register
-        if before is not None and register.count < before.count:
+        if before is not None and register.write_count < before.write_count:
             return
         if before is not None and before.epoch != register.epoch:
             # The stalled controller has been replaced.
@@ -278,18 +280,20 @@ class Election:
         self.cluster_id = register.cluster_id
         for member in register.members.values():
             self.neighbour(member, now)
-        if register.controller != self.me.id or register.incarnation != self.incarnation:
+        if register.controller != self.own_member.id or register.incarnation != self.incarnation:
             self.in_sync = None
             self.is_stuck = False
         elif self.in_sync is None:
-            self.in_sync = InSyncSet(register.count, frozenset(register.members))
+            self.in_sync = InSyncSet(register.write_count, frozenset(register.members))
         else:
-            self.in_sync.update(register.count, frozenset(register.members))
+            self.in_sync.update(register.write_count, frozenset(register.members))
         if self.is_member():
-            self.me = self.me.with_number(register.members[self.me.id].number)
+            self.own_member = self.own_member.with_number(
+                register.members[self.own_member.id].number
+            )
         proposal = self.proposal
         if proposal is not None and (
-            register.count >= proposal.count or register.version != proposal.version - 1
+            register.write_count >= proposal.write_count or register.version != proposal.version - 1
         ):
             self.proposal = None
             self.is_stuck = False
@@ -306,24 +310,28 @@ class Election:
 
     def propose_new_cluster(self, cluster_id: str) -> None:
         """Propose a new cluster with this node as its only member."""
-        me = self.me.with_number(1)
+        me = self.own_member.with_number(1)
         self.proposal = Register(1, cluster_id, 1, me.id, self.incarnation, {me.id: me}, 2)
 
-    def restore(self, now: float) -> None:
+    def restore_register(self, now: float) -> None:
         """Recreate a lost register from this node's copy, at an operator's request."""
         register = self.register or self.saved_register
         assert register is not None
         members = dict(register.members)
-        is_from_backup = not register.knows(self.me.id)
+        is_from_backup = not register.lists_node(self.own_member.id)
         if is_from_backup:
             # This node was restored from a backup, and all original disks are lost.
             members = {}
-        members.setdefault(self.me.id, self.me.with_number(register.next_number))
-        proposal = register.next(members, self.me.id, self.incarnation)
+        members.setdefault(
+            self.own_member.id, self.own_member.with_number(register.next_member_number)
+        )
+        proposal = register.next(members, self.own_member.id, self.incarnation)
         proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
         proposal.version = 1
         if is_from_backup:
-            proposal.absent = {each.id: each.with_number(0) for each in register.known_nodes()}
+            proposal.absent_members = {
+                each.id: each.with_number(0) for each in register.known_nodes()
+            }
         self._propose(proposal, now)
 
     def take_over(self, now: float) -> None:
@@ -333,7 +341,9 @@ class Election:
         """
         register = self.register
         assert register is not None
-        me = register.members.get(self.me.id) or self.me.with_number(register.next_number)
+        me = register.members.get(self.own_member.id) or self.own_member.with_number(
+            register.next_member_number
+        )
         proposal = register.next({me.id: me}, me.id, self.incarnation)
         proposal.skip_epochs(TAKEOVER_EPOCH_SKIP)
         self._propose(proposal, now)
@@ -377,17 +387,17 @@ class Election:
         # this node before it removes other members.
         since = now - MINORITY_DELAY_S if silent > reachable else now
         for member_id in list(members):
-            if member_id != self.me.id and (
-                self.neighbours[member_id].has_failed(since) or member_id in self.leaving
+            if member_id != self.own_member.id and (
+                self.neighbours[member_id].has_failed(since) or member_id in self.leaving_nodes
             ):
                 del members[member_id]
         self._resolve_partitions(members, now)
         has_moved = self._update_addresses(members)
-        number = register.next_number
+        number = register.next_member_number
         for member in ready.values():
             if (
                 member.id not in register.members
-                and member.id not in self.leaving
+                and member.id not in self.leaving_nodes
                 and not self.neighbours[member.id].disk_hangs
                 and not self._count_partitioned(member.id, members, now)
             ):
@@ -395,10 +405,10 @@ class Election:
                 # fails.
                 members[member.id] = Member(member.id, member.name, member.address, number)
                 number += 1
-        is_forgotten = any(member_id in self.leaving for member_id in register.absent)
+        is_forgotten = any(member_id in self.leaving_nodes for member_id in register.absent_members)
         if has_moved or is_forgotten or members.keys() != register.members.keys():
             in_sync.propose(frozenset(members))
-            self._propose(register.next(members, forgotten=self.leaving), now)
+            self._propose(register.next(members, forgotten=self.leaving_nodes), now)
 
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
         """Remove entries from `members` until the remaining members can all reach each other.
@@ -420,12 +430,12 @@ class Election:
         """Count the members that are partitioned from `member_id` but reachable by the
         controller.
         """
-        if member_id == self.me.id or self._is_silent(member_id, now):
+        if member_id == self.own_member.id or self._is_silent(member_id, now):
             return 0
         unreachable = self.neighbours[member_id].unreachable_members
         count = 0
         for other in members:
-            if other not in (member_id, self.me.id) and not self._is_silent(other, now):
+            if other not in (member_id, self.own_member.id) and not self._is_silent(other, now):
                 count += (
                     other in unreachable or member_id in self.neighbours[other].unreachable_members
                 )
@@ -437,7 +447,11 @@ class Election:
         """
         has_moved = False
         for known in list(members.values()):
-            current = self.me if known.id == self.me.id else self.neighbours[known.id].member
+            current = (
+                self.own_member
+                if known.id == self.own_member.id
+                else self.neighbours[known.id].member
+            )
             if (known.name, known.address) != (current.name, current.address):
                 members[known.id] = current.with_number(known.number)
                 has_moved = True
@@ -449,7 +463,7 @@ class Election:
         """
         controller = self.neighbours.get(register.controller)
         is_vacant = (
-            register.controller == self.me.id
+            register.controller == self.own_member.id
             or controller is None
             or controller.has_failed(now)
             or controller.incarnation not in (0, register.incarnation)
@@ -460,7 +474,7 @@ class Election:
             return False
         if self._controller_vacant_since < 0:
             self._controller_vacant_since = now
-        delay = sorted(register.members).index(self.me.id) * RANK_DELAY_S
+        delay = sorted(register.members).index(self.own_member.id) * RANK_DELAY_S
         reachable, silent = self._count_reachable(register, now)
         if silent >= reachable:
             delay += MINORITY_DELAY_S
@@ -474,7 +488,7 @@ class Election:
         """Return whether a peer has all definitions, or is alive but has not completed its
         handshake.
         """
-        if member_id == self.me.id:
+        if member_id == self.own_member.id:
             return False
         neighbour = self.neighbours[member_id]
         return neighbour.has_definitions if neighbour.is_linked else not neighbour.has_failed(now)
@@ -492,9 +506,13 @@ class Election:
         refused = 0
         for member_id in register.members:
             neighbour = self.neighbours.get(member_id)
-            if member_id == self.me.id:
+            if member_id == self.own_member.id:
                 continue
-            if neighbour is not None and neighbour.is_refused and not neighbour.is_silent(now):
+            if (
+                neighbour is not None
+                and neighbour.refuses_connections
+                and not neighbour.is_silent(now)
+            ):
                 refused += 1
             elif self._is_silent(member_id, now):
                 silent += 1
@@ -505,18 +523,20 @@ class Election:
     def _become_controller(self, register: Register, now: float) -> None:
         members = dict(register.members)
         controller = self.neighbours.get(register.controller)
-        if register.controller != self.me.id and (controller is None or controller.has_failed(now)):
+        if register.controller != self.own_member.id and (
+            controller is None or controller.has_failed(now)
+        ):
             members.pop(register.controller, None)
         self._controller_vacant_since = -1.0
         self.controller_is_stuck = False
-        self._propose(register.next(members, self.me.id, self.incarnation), now)
+        self._propose(register.next(members, self.own_member.id, self.incarnation), now)
 
     def _propose(self, register: Register, now: float) -> None:
         self.proposal = register
         self._proposed_at = now
 
     def _is_silent(self, member_id: str, now: float) -> bool:
-        if member_id == self.me.id:
+        if member_id == self.own_member.id:
             return False
         neighbour = self.neighbours.get(member_id)
         return neighbour is None or now - neighbour.last_received_at > CONTACT_TIMEOUT_S

@@ -18,16 +18,16 @@ class InSyncSet:
     recorded.
     """
 
-    __slots__ = ("proposed", "recorded", "version")
+    __slots__ = ("proposed_nodes", "recorded_nodes", "version")
 
     def __init__(self, version: int, recorded: frozenset[str]) -> None:
         self.version = version
-        self.recorded = recorded
-        self.proposed: frozenset[str] = frozenset()
+        self.recorded_nodes = recorded
+        self.proposed_nodes: frozenset[str] = frozenset()
 
     def propose(self, members: frozenset[str]) -> None:
         """Record `members` as proposed in-sync nodes. Call this before sending the proposal."""
-        self.proposed |= members
+        self.proposed_nodes |= members
 
     def update(self, version: int, recorded: frozenset[str]) -> bool:
         """Replace the in-sync set with `recorded` if `version` is newer. Return whether the set was
@@ -36,10 +36,10 @@ class InSyncSet:
         if version <= self.version:
             return False
         self.version = version
-        self.recorded = recorded
-        self.proposed = frozenset()
+        self.recorded_nodes = recorded
+        self.proposed_nodes = frozenset()
         return True
 
-    def all(self) -> frozenset[str]:
+    def all_nodes(self) -> frozenset[str]:
         """Return all nodes that must store a change before it is committed."""
-        return self.recorded | self.proposed
+        return self.recorded_nodes | self.proposed_nodes

@@ -16,7 +16,7 @@ class Nodes:
 
     def __init__(self, election: Election) -> None:
         self.election = election
-        self.own_id = election.me.id
+        self.own_id = election.own_member.id
         self.links: dict[str, Link] = {}
         # The id of the controller that this node follows.
         self.followed_controller = ""
@@ -37,22 +37,22 @@ class Nodes:
         register = self.election.register
         return register is not None and node in register.members
 
-    def absent(self) -> list[str]:
+    def absent_nodes(self) -> list[str]:
         """Return the sorted ids of the former members that may rejoin."""
         register = self.election.register
-        absent = [] if register is None else sorted(register.absent)
+        absent = [] if register is None else sorted(register.absent_members)
         return [node for node in absent if self.may_rejoin(node)]
 
     def may_rejoin(self, node: str) -> bool:
         """Return whether a node that is not a member may rejoin."""
         election = self.election
-        return node not in election.leaving and (
-            election.register is None or node in election.register.absent
+        return node not in election.leaving_nodes and (
+            election.register is None or node in election.register.absent_members
         )
 
     def forget(self, node: str) -> None:
         """Mark a node for permanent removal."""
-        self.election.leaving[node] = True
+        self.election.leaving_nodes[node] = True
 
     def controller(self) -> str:
         """Return the controller's id, or an empty string if the controller is unreachable or has
@@ -89,11 +89,11 @@ class Nodes:
         found = election.neighbours.get(node)
         if found is not None:
             return found.member.name
-        if election.register is not None and node in election.register.absent:
-            return election.register.absent[node].name
-        return election.me.name if node == self.own_id else node
+        if election.register is not None and node in election.register.absent_members:
+            return election.register.absent_members[node].name
+        return election.own_member.name if node == self.own_id else node
 
-    def is_named(self, node: str, names: list[str]) -> bool:
+    def matches_any_name(self, node: str, names: list[str]) -> bool:
         """Return whether `node` is in a policy's list of names, with or without a `rabbit@`
         prefix.
         """

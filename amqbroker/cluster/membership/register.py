@@ -63,27 +63,27 @@ class Register:
         absent: dict[str, Member] | None = None,
     ) -> None:
         self.version = version
-        self.count = count
+        self.write_count = count
         self.cluster_id = cluster_id
         self.epoch = epoch
         self.controller = controller
         self.incarnation = incarnation
         self.members = members
-        self.absent = absent or {}
-        self.next_number = next_number
+        self.absent_members = absent or {}
+        self.next_member_number = next_number
 
     def encode(self) -> bytes:
         """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
         value = {
             "format": FORMAT,
             "cluster": self.cluster_id,
-            "count": self.count,
+            "count": self.write_count,
             "epoch": self.epoch,
             "controller": self.controller,
             "life": self.incarnation,
-            "next_number": self.next_number,
+            "next_number": self.next_member_number,
             "members": _encode_members(self.members),
-            "away": _encode_members(self.absent),
+            "away": _encode_members(self.absent_members),
         }
         return json.dumps(value, indent=1).encode()
 
@@ -98,7 +98,7 @@ class Register:
         is_elected = controller is not None
         absent = {
             member_id: member
-            for member_id, member in {**self.absent, **self.members}.items()
+            for member_id, member in {**self.absent_members, **self.members}.items()
             if member_id not in members and member_id not in forgotten
         }
         return Register(
@@ -108,8 +108,8 @@ class Register:
             controller if controller is not None else self.controller,
             incarnation if is_elected else self.incarnation,
             members,
-            max([self.next_number, *(member.number + 1 for member in members.values())]),
-            self.count + 1,
+            max([self.next_member_number, *(member.number + 1 for member in members.values())]),
+            self.write_count + 1,
             absent,
         )
 
@@ -118,15 +118,15 @@ class Register:
         used.
         """
         self.epoch += epochs
-        self.count += epochs
+        self.write_count += epochs
 
-    def knows(self, member_id: str) -> bool:
+    def lists_node(self, member_id: str) -> bool:
         """Return whether a node is a member or may rejoin."""
-        return member_id in self.members or member_id in self.absent
+        return member_id in self.members or member_id in self.absent_members
 
     def known_nodes(self) -> list[Member]:
         """Return the current and absent members, sorted by name."""
-        return sorted([*self.members.values(), *self.absent.values()], key=_member_name)
+        return sorted([*self.members.values(), *self.absent_members.values()], key=_member_name)
 
 
 def _member_name(member: Member) -> str:

@@ -36,9 +36,9 @@ class Status:
         # The number of under-replicated queues that the node leads.
         self.under_replicated_count = 0
         # The connection count of each virtual host.
-        self.vhosts: dict[str, int] = {}
+        self.connections_by_vhost: dict[str, int] = {}
         # The (connection count, channel count) of each user.
-        self.users: dict[str, tuple[int, int]] = {}
+        self.counts_by_user: dict[str, tuple[int, int]] = {}
 
     def pack(self) -> bytes:
         """Encode the status as the body of a STATUS message."""
@@ -49,11 +49,11 @@ class Status:
         packer.number(int(self.disk_hangs))
         packer.number(self.leader_count)
         packer.number(self.under_replicated_count)
-        packer.number(len(self.vhosts))
-        for name, count in self.vhosts.items():
+        packer.number(len(self.connections_by_vhost))
+        for name, count in self.connections_by_vhost.items():
             packer.text(name)
             packer.number(count)
-        for name, (connections, channels) in self.users.items():
+        for name, (connections, channels) in self.counts_by_user.items():
             packer.text(name)
             packer.number(connections)
             packer.number(channels)
@@ -72,11 +72,11 @@ def read_status(body: bytes) -> Status:
     status.under_replicated_count = unpacker.number()
     for _ in range(unpacker.number()):
         name = unpacker.text()
-        status.vhosts[name] = unpacker.number()
+        status.connections_by_vhost[name] = unpacker.number()
     while unpacker.has_more():
         name = unpacker.text()
         connections = unpacker.number()
-        status.users[name] = (connections, unpacker.number())
+        status.counts_by_user[name] = (connections, unpacker.number())
     return status
 
 
@@ -88,10 +88,10 @@ def local_status(broker: Broker, is_draining: bool) -> Status:
     status.is_draining = is_draining
     for vhost in broker.vhosts.values():
         if vhost.connections:
-            status.vhosts[vhost.name] = vhost.connections
+            status.connections_by_vhost[vhost.name] = vhost.connections
     for user in broker.users.users.values():
         if user.connections:
-            status.users[user.name] = (user.connections, user.channels)
+            status.counts_by_user[user.name] = (user.connections, user.channels)
     return status
 
 
@@ -109,13 +109,15 @@ def apply_statuses(
     excluded = [name for name, status in non_members.items() if status.disk_is_low]
     if excluded != alarms.excluded_nodes_low_on_disk:
         alarms.excluded_nodes_low_on_disk = excluded
-        alarms.changed = True
+        alarms.needs_notification = True
     broker.alarms_changed()
     known = list(by_name.values())
     for vhost in broker.vhosts.values():
-        vhost.remote_connections = sum(status.vhosts.get(vhost.name, 0) for status in known)
+        vhost.remote_connections = sum(
+            status.connections_by_vhost.get(vhost.name, 0) for status in known
+        )
     for user in broker.users.users.values():
-        counts = [status.users.get(user.name, (0, 0)) for status in known]
+        counts = [status.counts_by_user.get(user.name, (0, 0)) for status in known]
         user.remote_connections = sum(connections for connections, _ in counts)
         user.remote_channels = sum(channels for _, channels in counts)
 
@@ -137,7 +139,7 @@ class StatusExchange:
         self._under_replicated_count = 0
         self._counted_at = broker.now
 
-    def of(self, node: str) -> Status:
+    def status_of(self, node: str) -> Status:
         """Return a node's last reported status, or an empty status if there is none."""
         return self._statuses_by_node.get(node) or Status()
 

@@ -43,9 +43,9 @@ T = TypeVar("T")
 # The request timeout. It is shorter than the time after which a silent member is removed.
 REQUEST_TIMEOUT_S: Final = 2.0
 # A server that timed out is skipped for this long, unless all servers have timed out.
-AVOID_S: Final = 5.0
+SERVER_BACKOFF_S: Final = 5.0
 # The name of the child znode that protects the register from deletion.
-GUARD: Final = "guard"
+GUARD_ZNODE_NAME: Final = "guard"
 
 # Errors that report the state of the znode. Any other error may go away in a new session.
 _ZNODE_ERRORS: Final = (NoNodeError, NoAuthError, BadVersionError, NodeExistsError)
@@ -161,7 +161,7 @@ class ZooKeeper(Coordinator):
         `_ZNODE_ERRORS`.
         """
         session = self._session
-        if session is not None and not session.client.connected:
+        if session is not None and not session.client.on_connected:
             session.abort()
             session = None
         if session is None:
@@ -235,11 +235,11 @@ class ZooKeeper(Coordinator):
         return [each for each in servers if each not in self._skip_until] or servers
 
     def _avoid_server_on_timeout(self, error: BaseException) -> None:
-        """Skip the current server for `AVOID_S` seconds if `error` is a timeout, because every
-        attempt to reach an unresponsive server is slow.
+        """Skip the current server for `SERVER_BACKOFF_S` seconds if `error` is a timeout, because
+        every attempt to reach an unresponsive server is slow.
         """
         if isinstance(error, TimeoutError) and self._server is not None:
-            self._skip_until[self._server] = asyncio.get_running_loop().time() + AVOID_S
+            self._skip_until[self._server] = asyncio.get_running_loop().time() + SERVER_BACKOFF_S
 
     def _unreachable_error(self) -> CoordinatorError:
         over_tls = " over TLS" if self._settings.tls is not None else ""
@@ -303,7 +303,9 @@ class ZooKeeper(Coordinator):
         if any(each.id.scheme == "world" and each.perms != Permissions.READ for each in found):
             await session.wait_for(client.set_acls_async(self._path, acl))
         with suppress(NodeExistsError):
-            await session.wait_for(client.create_async(f"{self._path}/{GUARD}", b"", acl))
+            await session.wait_for(
+                client.create_async(f"{self._path}/{GUARD_ZNODE_NAME}", b"", acl)
+            )
         found, _ = await session.wait_for(client.get_acls_async(self._parent_path))
         if found == acl:
             # Early releases made the parent private, which locked out the clusters of other users.

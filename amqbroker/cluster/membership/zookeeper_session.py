@@ -32,14 +32,14 @@ class _ErrorCapture(logging.Handler):
 
     def __init__(self) -> None:
         super().__init__()
-        self.last: BaseException = ConnectionError("no session was established")
+        self.last_error: BaseException = ConnectionError("no session was established")
 
     def emit(self, record: logging.LogRecord) -> None:
         """Save the exception in a log record, preferring its underlying cause."""
         candidates = [*(record.exc_info or ()), *(record.args or ())]
         for each in candidates:
             if isinstance(each, BaseException):
-                self.last = each.__context__ or each
+                self.last_error = each.__context__ or each
 
 
 def _abort_retry(_seconds: float) -> None:
@@ -128,8 +128,8 @@ class Session:
         """
         self.client.start_async()
         await self._connect_done
-        if not self.client.connected:
-            raise self._errors.last
+        if not self.client.on_connected:
+            raise self._errors.last_error
         if login:
             await self.wait_for(self.client.add_auth_async("digest", login))
 

@@ -19,7 +19,7 @@ from amqbroker.cluster.links.packing import PacketError, read_message, write_mes
 from amqbroker.message import Message
 
 PERSISTENT: Final = 1
-FIXED_BYTES: Final = 57
+APPEND_HEADER_BYTES: Final = 57
 # Flag: the message is an older one that the mirror is missing, not a new publish.
 CATCH_UP: Final = 2
 
@@ -34,30 +34,30 @@ class Append:
         "index",
         "is_catch_up",
         "message",
-        "number",
         "priority",
+        "publish_number",
         "queue_id",
-        "source",
+        "source_id",
     )
 
     def __init__(self, body: bytes) -> None:
         """Decode the body of an APPEND. Raises PacketError."""
-        if len(body) < FIXED_BYTES:
+        if len(body) < APPEND_HEADER_BYTES:
             raise PacketError("truncated APPEND message")
         self.queue_id: i64 = read_i64_be(body, 0)
         self.priority: i64 = read_i64_be(body, 8)
         self.index: i64 = read_i64_be(body, 16)
         self.expires_at: i64 = read_i64_be(body, 24)
         self.deliveries: i64 = read_i64_be(body, 32)
-        self.source: i64 = read_i64_be(body, 40)
-        self.number: i64 = read_i64_be(body, 48)
+        self.source_id: i64 = read_i64_be(body, 40)
+        self.publish_number: i64 = read_i64_be(body, 48)
         self.is_catch_up = body[56] & CATCH_UP != 0
-        self.message = read_message(body, FIXED_BYTES, body[56] & PERSISTENT != 0)
+        self.message = read_message(body, APPEND_HEADER_BYTES, body[56] & PERSISTENT != 0)
 
 
 def begin_append(link: Link, message: Message) -> BytesWriter:
     """Start an APPEND. The caller writes the first five fields, then calls `end_append`."""
-    size = FIXED_BYTES + 8 + len(message.address) + len(message.header) + len(message.body)
+    size = APPEND_HEADER_BYTES + 8 + len(message.address) + len(message.header) + len(message.body)
     return link.writer.begin(protocol.APPEND, size)
 
 

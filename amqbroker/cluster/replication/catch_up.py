@@ -37,9 +37,9 @@ if TYPE_CHECKING:
 # The limit on catch-up bytes that a node has been sent but has not stored yet.
 IN_FLIGHT_BYTES_MAX: Final = 4 * 1024 * 1024
 # The maximum number of bytes that one catch-up sends per turn.
-STEP_BYTES: Final = 256 * 1024
+STEP_BYTES_MAX: Final = 256 * 1024
 # The maximum number of message indexes that one catch-up examines per turn.
-STEP_INDEXES: Final = 4096
+STEP_INDEXES_MAX: Final = 4096
 
 
 class CatchUpTarget:
@@ -120,7 +120,7 @@ class Transfer(ReadHandler):
 
 
 @final
-class IdTransfer(Transfer):
+class DeduplicationIdTransfer(Transfer):
     """Sends a queue's deduplication ids to a mirror (queues/deduplication.py).
 
     The ids are sent after all messages, because an id without its message would cause a resent
@@ -138,7 +138,7 @@ class IdTransfer(Transfer):
 
     def step(self) -> i64:
         sent: i64 = 0
-        while self._records and sent < STEP_BYTES:
+        while self._records and sent < STEP_BYTES_MAX:
             packer = Packer()
             packer.number(self.mirror.queue_id)
             packer.blob(self._records.popleft())
@@ -156,14 +156,14 @@ class MissingMessages:
     delivery counts may have changed while the mirror was disconnected.
     """
 
-    __slots__ = ("ranges", "replica", "requeued")
+    __slots__ = ("ranges", "replica", "requeued_indexes")
 
     def __init__(
         self, replica: Replica, ranges: list[tuple[int, int]], requeued: list[int]
     ) -> None:
         self.replica = replica
         self.ranges = ranges
-        self.requeued = requeued
+        self.requeued_indexes = requeued
 
 
 @final
@@ -183,7 +183,7 @@ class DeliveryCountTransfer(Transfer):
     def step(self) -> i64:
         queue_id, priority = self.mirror.queue_id, self._replica.line.id - self.mirror.queue_id
         sent: i64 = 0
-        while self._indexes and sent < STEP_BYTES:
+        while self._indexes and sent < STEP_BYTES_MAX:
             index = self._indexes.popleft()
             data = pack_integers(queue_id, priority, index, self._replica.deliveries_of(index))
             self.mirror.link.send(protocol.DELIVERY_COUNT, data)
@@ -234,8 +234,8 @@ class CatchUp(Transfer):
         examined: i64 = 0
         while (
             self._missing_indexes.total > 0
-            and self._sent_bytes < STEP_BYTES
-            and examined < STEP_INDEXES
+            and self._sent_bytes < STEP_BYTES_MAX
+            and examined < STEP_INDEXES_MAX
         ):
             examined += 1
             index = self._missing_indexes.first()
@@ -268,7 +268,7 @@ class CatchUp(Transfer):
             self._segment = segment
             self._read_offset = FILE_HEADER_BYTES
         memory = self._replica.line.memory
-        length = min(READ_BYTES, segment.readable - self._read_offset)
+        length = min(READ_BYTES, segment.readable_bytes - self._read_offset)
         if length <= 0:
             # The rest of the segment is not on disk yet.
             return
@@ -310,7 +310,7 @@ class CatchUp(Transfer):
         if log.backlog.segment_of(segment.first) is not segment:
             # The segment was dropped because all its messages were settled meanwhile.
             return
-        reader = SegmentReader(data, request.offset, segment.readable, segment.crc)
+        reader = SegmentReader(data, request.offset, segment.readable_bytes, segment.crc)
         while reader.next_block():
             if self._missing_indexes.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
@@ -320,7 +320,7 @@ class CatchUp(Transfer):
             self._send_from_journal(segment.last + 1)
         elif reader.needed_bytes > len(data) and reader.offset == request.offset:
             self._request_read(
-                segment, min(reader.needed_bytes, segment.readable - self._read_offset)
+                segment, min(reader.needed_bytes, segment.readable_bytes - self._read_offset)
             )
 
     def _send_block(self, segment: Segment, reader: SegmentReader, counts: DeliveryCounts) -> None:
@@ -365,14 +365,16 @@ class CatchUps:
     def begin(self, mirror: CatchUpTarget, missing: list[MissingMessages]) -> None:
         """Start sending a mirror its missing messages and delivery counts."""
         for each in missing:
-            if each.requeued:
-                self._transfers.append(DeliveryCountTransfer(mirror, each.replica, each.requeued))
+            if each.requeued_indexes:
+                self._transfers.append(
+                    DeliveryCountTransfer(mirror, each.replica, each.requeued_indexes)
+                )
             if each.ranges:
                 self._transfers.append(CatchUp(mirror, each.replica, each.ranges))
 
-    def send_ids(self, mirror: CatchUpTarget, records: list[bytes]) -> None:
+    def send_deduplication_ids(self, mirror: CatchUpTarget, records: list[bytes]) -> None:
         """Start sending deduplication ids. The mirror's `caught_up` is called again afterwards."""
-        self._transfers.append(IdTransfer(mirror, records))
+        self._transfers.append(DeduplicationIdTransfer(mirror, records))
 
     def link_lost(self, node: str) -> None:
         """Forget the data in flight to `node`."""
@@ -413,6 +415,6 @@ class CatchUps:
             return False
         if in_flight is None:
             return True
-        while in_flight and in_flight[0][0] <= link.peer_stored:
+        while in_flight and in_flight[0][0] <= link.peer_stored_position:
             in_flight.popleft()
         return sum([size for _, size in in_flight]) < IN_FLIGHT_BYTES_MAX

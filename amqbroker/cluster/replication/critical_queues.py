@@ -14,7 +14,7 @@ def is_unreplicated(queue: Queue) -> bool:
     return queue.durable and queue.owner == 0 and (placement is None or len(placement.replicas) < 2)
 
 
-def endangered_queues(broker: Broker, nodes: Nodes, *, can_change: bool) -> list[Queue]:
+def queues_depending_on_node(broker: Broker, nodes: Nodes, *, can_change: bool) -> list[Queue]:
     """Return the durable queues that would refuse publishes or be unavailable if this node stopped.
 
     `can_change` is whether new leaders can be elected. If it is false, every queue with an in-sync

@@ -33,5 +33,5 @@ def _needs_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
     if spec is None or placement is None:
         return False
     if spec.names:
-        return nodes.is_named(nodes.own_id, spec.names)
+        return nodes.matches_any_name(nodes.own_id, spec.names)
     return spec.count == 0 or len(placement.replicas) < spec.count

@@ -66,10 +66,10 @@ class Mirror(CatchUpTarget):
 
     __slots__ = (
         "_queue_leader",
-        "complete_at",
-        "has_ids",
+        "catch_up_end_position",
+        "has_deduplication_ids",
         "is_complete",
-        "surplus",
+        "surplus_ranges",
         "sync_position",
     )
 
@@ -79,21 +79,21 @@ class Mirror(CatchUpTarget):
         # Whether the mirror has been sent all messages.
         self.is_complete = False
         # Whether the queue's deduplication ids have been sent, are being sent or are not needed.
-        self.has_ids = queue.queue.deduplication is None
+        self.has_deduplication_ids = queue.queue.deduplication is None
         # The journal position that the mirror must store before it can be proposed as in sync, or 0
         # if not yet set.
         self.sync_position: i64 = 0
         # The index ranges, by line id, of messages that the mirror has but the leader has removed,
         # possibly because of a length limit. The mirror keeps them until it has stored all newer
         # messages.
-        self.surplus: dict[int, list[tuple[int, int]]] = {}
-        self.complete_at: i64 = 0
+        self.surplus_ranges: dict[int, list[tuple[int, int]]] = {}
+        self.catch_up_end_position: i64 = 0
 
     def is_following(self) -> bool:
         return self._queue_leader.mirrors.get(self.node) is self
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
-        return self._queue_leader.origins.get((int(line.id), int(index)), (0, 0))
+        return self._queue_leader.publish_origins.get((int(line.id), int(index)), (0, 0))
 
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
         self.link.send_later(
@@ -117,16 +117,16 @@ class QueueLeader(Replicator):
         "_overflow_drops",
         "_requested_at",
         "_settled_ranges",
+        "first_missing_position",
         "handover_position",
         "has_lagging_replica",
         "in_sync",
         "is_async",
+        "is_awaiting_claims",
         "is_below_min_in_sync",
-        "is_starting",
         "mirrors",
-        "missing_since",
-        "origins",
         "placement",
+        "publish_origins",
         "queue",
     )
 
@@ -137,7 +137,7 @@ class QueueLeader(Replicator):
         self.in_sync = InSyncSet(int(placement.version), frozenset(placement.in_sync))
         # Whether this node is a new leader that is still waiting for peers to report their clients'
         # state. Until then the queue accepts publishes but delivers nothing (new_leader.py).
-        self.is_starting = False
+        self.is_awaiting_claims = False
         # Whether confirms are sent without waiting for the mirrors.
         self.is_async = False
         # Whether publishes are refused because too few replicas are in sync.
@@ -148,10 +148,10 @@ class QueueLeader(Replicator):
         # Whether an in-sync replica is missing messages.
         self.has_lagging_replica = False
         # The first journal position that a lagging replica prevents from being confirmed, or 0.
-        self.missing_since: i64 = 0
+        self.first_missing_position: i64 = 0
         # Maps (line id, index) to (source id, publish number) for each message appended while a
         # replica was lagging.
-        self.origins: dict[tuple[int, int], tuple[int, int]] = {}
+        self.publish_origins: dict[tuple[int, int], tuple[int, int]] = {}
         # The links to all mirrors.
         self._links: list[Link] = []
         # The links to the mirrors that must store a message before it is confirmed.
@@ -181,7 +181,10 @@ class QueueLeader(Replicator):
         led = self._led_queues
         position = led.position()
         if self.has_lagging_replica:
-            self.origins[(int(line.id), int(entry.index))] = (led.source, led.number)
+            self.publish_origins[(int(line.id), int(entry.index))] = (
+                led.current_source_id,
+                led.current_publish_number,
+            )
             self.hold_confirms()
         for link in self._links:
             out = begin_append(link, entry.message)
@@ -190,18 +193,18 @@ class QueueLeader(Replicator):
             write_i64_be(out, entry.index)
             write_i64_be(out, entry.expires_at)
             write_i64_be(out, entry.deliveries)
-            end_append(out, entry.message, led.source, led.number, 0)
+            end_append(out, entry.message, led.current_source_id, led.current_publish_number, 0)
         for link in self._in_sync_links:
             link.required_position = position
 
     def hold_confirms(self) -> None:
         """Hold back confirms from this turn onward while an in-sync replica is missing messages."""
-        if self.has_lagging_replica and self.missing_since == 0:
+        if self.has_lagging_replica and self.first_missing_position == 0:
             # The FOLLOW requests of a new queue may still be deferred.
             for link in self._led_queues.nodes.links.values():
                 link.flush_deferred()
-            self.missing_since = self._led_queues.position()
-            self._led_queues.incomplete[self.queue.id] = self
+            self.first_missing_position = self._led_queues.position()
+            self._led_queues.lagging_queues[self.queue.id] = self
 
     def await_mirrors(self) -> None:
         """Make this turn's replies wait until all in-sync replicas have stored everything sent for
@@ -220,7 +223,7 @@ class QueueLeader(Replicator):
         if not self._links:
             return
         if not self._settled_ranges and not self._overflow_drops:
-            self._led_queues.settling[self.queue.id] = self
+            self._led_queues.queues_with_settlements[self.queue.id] = self
         log = line.log
         if log is not None and log.journal.is_replacing:
             position = int(self._led_queues.position())
@@ -251,14 +254,14 @@ class QueueLeader(Replicator):
         if self._overflow_drops:
             self._send_overflow_drops()
         for mirror in self.mirrors.values():
-            if mirror.surplus and mirror.is_complete:
+            if mirror.surplus_ranges and mirror.is_complete:
                 self._send_surplus(mirror)
 
     def _send_surplus(self, mirror: Mirror) -> None:
-        if mirror.link.peer_stored < mirror.complete_at:
-            self._led_queues.settling[self.queue.id] = self
+        if mirror.link.peer_stored_position < mirror.catch_up_end_position:
+            self._led_queues.queues_with_settlements[self.queue.id] = self
             return
-        surplus, mirror.surplus = mirror.surplus, {}
+        surplus, mirror.surplus_ranges = mirror.surplus_ranges, {}
         for line_id, ranges in surplus.items():
             self._send_settled([mirror.link], line_id, ranges)
 
@@ -266,7 +269,7 @@ class QueueLeader(Replicator):
         stored = 0
         for position, line_id, first, last in self._overflow_drops:
             if not self.has_stored(position):
-                self._led_queues.settling[self.queue.id] = self
+                self._led_queues.queues_with_settlements[self.queue.id] = self
                 break
             self._send_settled(self._links, line_id, [(first, last)])
             stored += 1
@@ -311,12 +314,12 @@ class QueueLeader(Replicator):
         """
         had_too_few = self.has_too_few_replicas()
         self.is_async = is_async(self.queue) and self.handover_position == 0
-        self.is_below_min_in_sync = len(self.in_sync.recorded) < required_in_sync(self.queue)
+        self.is_below_min_in_sync = len(self.in_sync.recorded_nodes) < required_in_sync(self.queue)
         if self.has_too_few_replicas() != had_too_few:
-            self._led_queues.publishers.replica_count_changed(
+            self._led_queues.replica_count_listener.replica_count_changed(
                 self.queue, has_few=self.has_too_few_replicas()
             )
-        in_sync = self.in_sync.all() if not self.is_async else frozenset()
+        in_sync = self.in_sync.all_nodes() if not self.is_async else frozenset()
         self._links = [mirror.link for mirror in self.mirrors.values()]
         self._in_sync_links = [
             mirror.link
@@ -328,16 +331,16 @@ class QueueLeader(Replicator):
             if node != self._led_queues.own_id and not self._has_all_messages(node):
                 self.has_lagging_replica = True
         self._catch_up_end_position = 0
-        if self.missing_since != 0 and not self.has_lagging_replica:
+        if self.first_missing_position != 0 and not self.has_lagging_replica:
             # The lagging replicas will have all messages once they have stored this turn's output.
             self._catch_up_end_position = self._led_queues.position()
             for link in self._in_sync_links:
                 self._request_storage_ack(link)
         if self.is_fully_replicated():
-            self._led_queues.under_replicated.pop(self.queue.id, None)
+            self._led_queues.under_replicated_queues.pop(self.queue.id, None)
         else:
-            self._led_queues.under_replicated[self.queue.id] = self
-        self._led_queues.has_changed = True
+            self._led_queues.under_replicated_queues[self.queue.id] = self
+        self._led_queues.required_nodes_changed = True
 
     def has_too_few_replicas(self) -> bool:
         """Return whether too few replicas are in sync to confirm publishes that were already
@@ -350,13 +353,13 @@ class QueueLeader(Replicator):
         messages.
         """
         if self._catch_up_end_position != 0 and all(
-            link.peer_stored >= self._catch_up_end_position for link in self._in_sync_links
+            link.peer_stored_position >= self._catch_up_end_position for link in self._in_sync_links
         ):
             assert not self.has_lagging_replica, "an in-sync replica is missing messages"
-            self.missing_since = 0
-            self.origins = {}
+            self.first_missing_position = 0
+            self.publish_origins = {}
             self._catch_up_end_position = 0
-            del self._led_queues.incomplete[self.queue.id]
+            del self._led_queues.lagging_queues[self.queue.id]
 
     def _request_storage_ack(self, link: Link) -> None:
         """Make confirms wait until the peer has stored everything sent on this link so far."""
@@ -367,9 +370,9 @@ class QueueLeader(Replicator):
         mirror = self.mirrors.get(node)
         return mirror is not None and mirror.is_complete
 
-    def waits_for(self, node: str) -> bool:
+    def confirms_wait_for(self, node: str) -> bool:
         """Return whether `node` must store a message before the publish is confirmed."""
-        return not self.is_async and node in self.in_sync.all()
+        return not self.is_async and node in self.in_sync.all_nodes()
 
     def remove_mirror(self, node: str) -> None:
         """Remove a mirror that has stopped following this leader.
@@ -380,21 +383,21 @@ class QueueLeader(Replicator):
         mirror = self.mirrors.pop(node, None)
         if mirror is None:
             return
-        since = mirror.link.peer_stored + 1
-        if self.waits_for(node) and mirror.link.required_position >= since:
+        since = mirror.link.peer_stored_position + 1
+        if self.confirms_wait_for(node) and mirror.link.required_position >= since:
             # Another mirror may already be lagging from a later position.
-            if self.missing_since == 0 or since < self.missing_since:
-                self.missing_since = since
-            self._led_queues.incomplete[self.queue.id] = self
+            if self.first_missing_position == 0 or since < self.first_missing_position:
+                self.first_missing_position = since
+            self._led_queues.lagging_queues[self.queue.id] = self
         self._requested_at.pop(node, None)
         self.refresh()
 
     def has_stored(self, position: i64) -> bool:
         """Return whether all in-sync replicas have stored all messages up to `position`."""
-        if 0 < self.missing_since <= position:
+        if 0 < self.first_missing_position <= position:
             return False
         for link in self._in_sync_links:
-            if link.peer_stored < min(link.required_position, position):
+            if link.peer_stored_position < min(link.required_position, position):
                 return False
         return True
 
@@ -405,9 +408,9 @@ class QueueLeader(Replicator):
         self._in_sync_links = []
         self._settled_ranges = {}
         self._overflow_drops = []
-        if self.missing_since != 0:
-            self.missing_since = 0
-            del self._led_queues.incomplete[self.queue.id]
+        if self.first_missing_position != 0:
+            self.first_missing_position = 0
+            del self._led_queues.lagging_queues[self.queue.id]
 
     # Bringing mirrors into sync.
 
@@ -415,7 +418,7 @@ class QueueLeader(Replicator):
         """Return whether all assigned replicas have been sent all messages and are recorded as in
         sync.
         """
-        return len(self.in_sync.recorded) == len(self.placement.replicas) and all(
+        return len(self.in_sync.recorded_nodes) == len(self.placement.replicas) and all(
             node == self._led_queues.own_id or self._has_all_messages(node)
             for node in self.placement.replicas
         )
@@ -425,7 +428,7 @@ class QueueLeader(Replicator):
         mirrors as in sync.
         """
         nodes = self._led_queues.nodes
-        if not all(nodes.is_member(node) for node in self.in_sync.proposed):
+        if not all(nodes.is_member(node) for node in self.in_sync.proposed_nodes):
             # A node proposed as in sync has left the cluster, but the proposal could still succeed.
             # Request a new placement version to invalidate the proposal.
             self._propose_in_sync(now, self.placement.in_sync)
@@ -438,7 +441,7 @@ class QueueLeader(Replicator):
                     node, -RETRY_INTERVAL_S
                 ) >= RETRY_INTERVAL_S and self._send_follow(node):
                     self._requested_at[node] = now
-            elif mirror.is_complete and node not in self.in_sync.recorded:
+            elif mirror.is_complete and node not in self.in_sync.recorded_nodes:
                 if not nodes.is_member(node):
                     continue
                 if mirror.sync_position == 0:
@@ -446,7 +449,7 @@ class QueueLeader(Replicator):
                     self._request_storage_ack(mirror.link)
                     mirror.sync_position = mirror.link.required_position
                     self.refresh()
-                elif mirror.link.peer_stored >= mirror.sync_position:
+                elif mirror.link.peer_stored_position >= mirror.sync_position:
                     self._propose_in_sync(now, [*self.placement.in_sync, node])
 
     def _send_follow(self, node: str) -> bool:
@@ -455,7 +458,7 @@ class QueueLeader(Replicator):
         if link is None or not self._led_queues.nodes.is_member(node):
             return False
         request = pack_integers(self.queue.id, self.placement.term)
-        if self.placement.term == 0 and self.missing_since == 0:
+        if self.placement.term == 0 and self.first_missing_position == 0:
             # The request can be deferred, because a new queue needs no mirrors until its first
             # publish.
             link.send_later(protocol.FOLLOW, request)
@@ -509,7 +512,7 @@ class QueueLeader(Replicator):
                 is_stray = extra[-1][1] == newest and replica.may_have_missed(newest)
                 has_strays = has_strays or is_stray or bool(replica.missed_ranges(extra))
             missing_ranges = difference(own, theirs)
-            requeued = replica.requeued_in(difference(own, missing_ranges))
+            requeued = replica.requeued_indexes_in(difference(own, missing_ranges))
             if missing_ranges or requeued:
                 missing.append(MissingMessages(replica, missing_ranges, requeued))
             mirror.send_catch_up_limit(line, line.next_index if missing_ranges else 0)
@@ -534,7 +537,7 @@ class QueueLeader(Replicator):
         if not self.queue.rules.has_length_limit():
             self._send_settled([mirror.link], line_id, ranges)
         else:
-            mirror.surplus[int(line_id)] = ranges
+            mirror.surplus_ranges[int(line_id)] = ranges
 
     def caught_up(self, mirror: Mirror) -> None:
         """Finish a mirror's catch-up: mark the mirror as complete and send it the last publish
@@ -543,23 +546,25 @@ class QueueLeader(Replicator):
         If deduplication ids must be sent first, start that transfer instead. This method is called
         again when the transfer ends.
         """
-        if not mirror.has_ids:
-            mirror.has_ids = True
+        if not mirror.has_deduplication_ids:
+            mirror.has_deduplication_ids = True
             cache = self.queue.deduplication
             records = [] if cache is None else cache.records()
             if records:
-                self._led_queues.catch_ups.send_ids(mirror, records)
+                self._led_queues.catch_ups.send_deduplication_ids(mirror, records)
                 self.refresh()
                 return
         mirror.is_complete = True
-        if mirror.surplus:
-            mirror.complete_at = self._led_queues.position()
+        if mirror.surplus_ranges:
+            mirror.catch_up_end_position = self._led_queues.position()
             mirror.link.send(protocol.STORAGE_ACK_REQUEST, b"")
-            self._led_queues.settling[self.queue.id] = self
+            self._led_queues.queues_with_settlements[self.queue.id] = self
         packer = Packer()
         packer.number(self.queue.id)
         packer.number(1)
-        for source, number in self._led_queues.numbers.of(self.queue.id).items():
+        for source, number in self._led_queues.publish_numbers.last_numbers_of(
+            self.queue.id
+        ).items():
             packer.number(source)
             packer.number(number)
         mirror.link.send_later(protocol.PUBLISH_NUMBERS, packer.take())
@@ -567,7 +572,7 @@ class QueueLeader(Replicator):
 
     # Takeover by a new leader.
 
-    def commit_inherited(self) -> None:
+    def hold_inherited_messages(self) -> None:
         """Delay the delivery of messages from earlier leader terms until all in-sync replicas have
         them.
 
@@ -576,7 +581,7 @@ class QueueLeader(Replicator):
         watermark = self.queue.watermark
         if watermark is not None and self.queue.ready_count() > 0:
             self.await_mirrors()
-            watermark.hold_all(self._led_queues.covering_position())
+            watermark.hold_all(self._led_queues.barrier_position())
 
     def store(self, message: Message) -> i64:
         """Store a publish that arrives before this new leader serves the queue. Return the journal
@@ -595,7 +600,7 @@ class QueueLeaders:
     """All replicated queues that this node leads."""
 
     # Set by `ClusterGateway`, because the listener is created after this object.
-    publishers: ReplicaCountListener
+    replica_count_listener: ReplicaCountListener
 
     def __init__(
         self, broker: Broker, nodes: Nodes, placements: Placements, numbers: PublishNumbers
@@ -604,22 +609,22 @@ class QueueLeaders:
         self.nodes = nodes
         self.own_id = nodes.own_id
         self.placements = placements
-        self.numbers = numbers
+        self.publish_numbers = numbers
         self.catch_ups = CatchUps()
         self.queues: dict[int, QueueLeader] = {}
         # The under-replicated queues, which are the only ones that need periodic work.
-        self.under_replicated: dict[int, QueueLeader] = {}
+        self.under_replicated_queues: dict[int, QueueLeader] = {}
         # The queues with an in-sync replica that is missing messages.
-        self.incomplete: dict[int, QueueLeader] = {}
+        self.lagging_queues: dict[int, QueueLeader] = {}
         # The queues with settlements to send at the end of the turn.
-        self.settling: dict[int, QueueLeader] = {}
+        self.queues_with_settlements: dict[int, QueueLeader] = {}
         # Whether the set of nodes that must store a message before its confirm may have changed.
-        self.has_changed = False
+        self.required_nodes_changed = False
         # The source id (originating process) of the publish that is currently being added to a
         # queue.
-        self.source: i64 = 0
+        self.current_source_id: i64 = 0
         # The number that the source assigned to the publish being added.
-        self.number: i64 = 0
+        self.current_publish_number: i64 = 0
 
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.
@@ -632,25 +637,25 @@ class QueueLeaders:
         local disk, forwarded publishes and definition changes.
         """
         limit: i64 = -1
-        for queue in self.incomplete.values():
+        for queue in self.lagging_queues.values():
             # An in-sync replica is catching up or disconnected, and lacks messages from this
             # position onward.
-            if limit < 0 or queue.missing_since - 1 < limit:
-                limit = queue.missing_since - 1
+            if limit < 0 or queue.first_missing_position - 1 < limit:
+                limit = queue.first_missing_position - 1
         for link in self.nodes.links.values():
             # A mirror that is not lagging receives messages immediately, so confirms are limited by
             # the position that it has stored.
-            if link.peer_stored < link.required_position and (
-                limit < 0 or link.peer_stored < limit
+            if link.peer_stored_position < link.required_position and (
+                limit < 0 or link.peer_stored_position < limit
             ):
-                limit = link.peer_stored
+                limit = link.peer_stored_position
         return limit
 
     def position(self) -> i64:
         """Return this turn's journal position."""
         return self._broker.journal.position
 
-    def covering_position(self) -> i64:
+    def barrier_position(self) -> i64:
         """Return the journal position that must be stored for all writes so far to be durable."""
         return self._broker.journal.barrier_position()
 
@@ -662,7 +667,7 @@ class QueueLeaders:
 
     def check_stored(self) -> None:
         """Check whether lagging replicas have now stored their missing messages."""
-        for queue in list(self.incomplete.values()):
+        for queue in list(self.lagging_queues.values()):
             queue.check_stored()
 
     def has_too_few_replicas(self, queue: Queue) -> bool:
@@ -672,30 +677,30 @@ class QueueLeaders:
 
     def has_in_sync_mirrors(self) -> bool:
         """Return whether any locally led queue has an in-sync replica on another node."""
-        return any(len(led.in_sync.recorded) > 1 for led in self.queues.values())
+        return any(len(led.in_sync.recorded_nodes) > 1 for led in self.queues.values())
 
     def tick(self, now: float) -> None:
         """Continue synchronizing the mirrors of under-replicated queues."""
-        for led in list(self.under_replicated.values()):
+        for led in list(self.under_replicated_queues.values()):
             led.tick(now)
 
     def end_turn(self) -> None:
         """Send this turn's settlements and catch-up data."""
-        # A queue is added to `settling` again if some of its settlements must wait for its mirrors'
-        # disks.
-        settling, self.settling = self.settling, {}
+        # A queue is added to `queues_with_settlements` again if some of its settlements must wait
+        # for its mirrors' disks.
+        settling, self.queues_with_settlements = self.queues_with_settlements, {}
         for led in settling.values():
             led.send_settlements()
         self.catch_ups.advance(self.position())
-        if self.has_changed:
-            self.has_changed = False
+        if self.required_nodes_changed:
+            self.required_nodes_changed = False
             self._stop_waiting_for_former_mirrors()
 
     def _stop_waiting_for_former_mirrors(self) -> None:
         """Stop delaying confirms for peers that are no longer in sync for any queue."""
         for link in self.nodes.links.values():
-            if link.required_position > link.peer_stored and not any(
-                led.waits_for(link.id) for led in self.queues.values()
+            if link.required_position > link.peer_stored_position and not any(
+                led.confirms_wait_for(link.id) for led in self.queues.values()
             ):
                 link.required_position = 0
 
@@ -715,10 +720,10 @@ class QueueLeaders:
     def stop_leading(self, queue_id: i64) -> None:
         """Stop leading a queue that has a new leader or was deleted."""
         led = self.queues.pop(queue_id, None)
-        self.under_replicated.pop(queue_id, None)
+        self.under_replicated_queues.pop(queue_id, None)
         if led is not None:
             led.stop()
-            self.has_changed = True
+            self.required_nodes_changed = True
 
     # Messages from mirrors.
 

@@ -20,7 +20,7 @@ class LeaderCounts:
         self._counts: dict[str, int] = {}
         self._is_counted = False
 
-    def of(self, members: list[str]) -> dict[str, int]:
+    def counts_for(self, members: list[str]) -> dict[str, int]:
         """Return a new dict with the number of queues that each of these nodes leads."""
         if not self._is_counted:
             self._is_counted = True

@@ -78,7 +78,7 @@ class MirroredQueues:
             self._pending_terms[queue_id] = int(term)
             self._followed_leaders.pop(queue_id, None)
 
-    def forget_pending(self) -> None:
+    def forget_pending_terms(self) -> None:
         """Discard the leader terms of abandoned definition changes, and prompt the current leaders
         to resend FOLLOW.
         """
@@ -202,14 +202,14 @@ class MirroredQueues:
         if append.is_catch_up:
             replica.caught_up_to = append.index
         self._publish_numbers.record_replicated(
-            append.queue_id, append.source, append.number, is_catch_up=append.is_catch_up
+            append.queue_id, append.source_id, append.publish_number, is_catch_up=append.is_catch_up
         )
         replica.put(append.message, append.index, append.expires_at, append.deliveries)
         cache = replica.line.queue.deduplication
         if cache is not None:
             cache.record(append.message, append.priority, append.index)
 
-    def on_ids(self, node: str, unpacker: Unpacker) -> None:
+    def on_deduplication_ids(self, node: str, unpacker: Unpacker) -> None:
         """Store deduplication ids from the leader."""
         cache = self._deduplication_cache(node, unpacker.number())
         if cache is not None:
@@ -271,7 +271,7 @@ class MirroredQueues:
         if replica is not None:
             replica.missing_until = unpacker.number()
             replica.caught_up_to = -1
-            replica.gap_at = NO_INDEX
+            replica.truncated_from_index = NO_INDEX
 
     def on_publish_numbers(self, node: str, unpacker: Unpacker) -> None:
         """Adopt the leader's record of the last publish that a queue received from each node."""

@@ -30,7 +30,7 @@ from amqbroker.cluster.replication.policies import ReplicaSpec, configured_repli
 from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.delay_queues import create_shared
+from amqbroker.core.delay_queues import create_shared_delay_queues
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
@@ -90,7 +90,7 @@ class Placements:
         self._must_check_all_queues = True
         uncommitted, self._uncommitted_placements = self._uncommitted_placements, {}
         changes: list[Change] = []
-        was_forced = self._commits.log.was_forced
+        was_forced = self._commits.log.was_takeover_forced
         era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
         for queue in self._broker.queues_by_id.values():
             placement = uncommitted.get(queue.id)
@@ -114,7 +114,7 @@ class Placements:
         self._settings.pop(queue.id, None)
         self._queues_to_check.pop(queue.id, None)
 
-    def latest(self, queue: Queue) -> Placement | None:
+    def latest_placement(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
         found = self._decided_placements.get(queue.id)
         applied = queue.placement
@@ -145,12 +145,12 @@ class Placements:
             replacements.retire_lost_nodes(self._broker)
         self._queues_to_check = {}
         self._must_check_all_queues = False
-        loads = self._leader_counts.of(members)
+        loads = self._leader_counts.counts_for(members)
         changes: list[Change] = []
         for queue in queues:
             if queue.deleted or not queue.durable:
                 continue
-            replaced = replacements.updated_placement(queue, self.latest(queue))
+            replaced = replacements.updated_placement(queue, self.latest_placement(queue))
             if replaced is not None:
                 changes.append(self._record_decision(queue, replaced))
             placement = self._next_placement(queue, members, loads, now)
@@ -166,10 +166,12 @@ class Placements:
         spec = configured_replicas(self._broker, queue)
         if spec is not None and spec.names:
             eligible = [
-                node for node in eligible if self._nodes.is_named(node, spec.names)
+                node for node in eligible if self._nodes.matches_any_name(node, spec.names)
             ] or eligible
         return (
-            first_leader(queue, client_node, eligible, lambda: self._leader_counts.of(members))
+            first_leader(
+                queue, client_node, eligible, lambda: self._leader_counts.counts_for(members)
+            )
             if eligible
             else client_node
         )
@@ -180,7 +182,7 @@ class Placements:
         """
         for vhost in self._broker.vhosts.values():
             for exchange in vhost.exchanges.values():
-                create_shared(self._broker, vhost, exchange)
+                create_shared_delay_queues(self._broker, vhost, exchange)
 
     def initial_placement(self, queue: Queue, leader: str) -> Placement | None:
         """Return the placement of a new queue, or None if it is not replicated."""
@@ -189,7 +191,7 @@ class Placements:
             return None
         members = self._nodes.members()
         nodes = self._choose_replicas(
-            spec, leader, [leader], members, self._leader_counts.of(members)
+            spec, leader, [leader], members, self._leader_counts.counts_for(members)
         )
         nodes = self._fill_with_absent(spec, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
@@ -228,7 +230,7 @@ class Placements:
         that its proposal is resolved.
         """
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self.latest(queue)
+        placement = None if queue is None else self.latest_placement(queue)
         if queue is None or placement is None or placement.version != version:
             return
         members = self._nodes.members()
@@ -238,7 +240,7 @@ class Placements:
             if each == placement.leader or (each in in_sync and each in members)
         ]
         if node == placement.leader:
-            self.propose(queue, placement.next(agreed, placement.replicas))
+            self.propose(queue, placement.next_version(agreed, placement.replicas))
             # Re-evaluate the queue, because an extra replica may have been kept only until the new
             # replicas were in sync.
             self.rules_changed(queue)
@@ -259,18 +261,20 @@ class Placements:
 
     def _handle_lost_replica(self, node: str, queue_id: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self.latest(queue)
+        placement = None if queue is None else self.latest_placement(queue)
         if queue is None or placement is None or node not in placement.in_sync:
             return
         remaining = [each for each in placement.in_sync if each != node]
         incarnation = self._nodes.incarnation_of(node)
         if remaining:
-            self.propose(queue, placement.next(remaining, placement.replicas))
+            self.propose(queue, placement.next_version(remaining, placement.replicas))
             self.rules_changed(queue)
         elif placement is queue.placement and incarnation != 0:
             # No other replica is in sync, so make this node the leader even though it has lost
             # messages.
-            self.propose(queue, placement.next([node], placement.replicas, node, incarnation))
+            self.propose(
+                queue, placement.next_version([node], placement.replicas, node, incarnation)
+            )
 
     # Operator commands.
 
@@ -280,7 +284,7 @@ class Placements:
         nodes = [node, *self._nodes.election.former_ids_of(node)]
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self.latest(queue)
+            placement = self.latest_placement(queue)
             replicas = [queue.leader] if placement is None else placement.replicas
             in_sync = [queue.leader] if placement is None else placement.in_sync
             if queue.durable and any(each in replicas for each in nodes):
@@ -289,7 +293,7 @@ class Placements:
                     found.append(queue)
         return found
 
-    def force_lead_all(self, node: str) -> int:
+    def force_lead_leaderless_queues(self, node: str) -> int:
         """Force `node` to lead every leaderless queue that has a replica on `node`. Return the
         number of such queues.
 
@@ -300,14 +304,14 @@ class Placements:
             self.force_leader(queue, node)
         return len(waiting)
 
-    def queues_lost_with(self, node: str) -> list[Queue]:
+    def queues_only_in_sync_on(self, node: str) -> list[Queue]:
         """Return the queues that would lose their last in-sync replica if `node` were removed
         permanently.
         """
         nodes = self._nodes
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
-            placement = self.latest(queue)
+            placement = self.latest_placement(queue)
             in_sync = [queue.leader] if placement is None else placement.in_sync
             if node in in_sync and not any(
                 each != node and (nodes.is_member(each) or nodes.may_rejoin(each))
@@ -320,7 +324,7 @@ class Placements:
         """Force a node to lead a queue even if its replica is incomplete. Return False if the node
         is unreachable.
         """
-        placement = self.latest(queue)
+        placement = self.latest_placement(queue)
         incarnation = self._nodes.incarnation_of(leader)
         if incarnation == 0:
             return False
@@ -328,7 +332,7 @@ class Placements:
             placement = single_replica_placement(leader, incarnation)
         else:
             replicas = [leader, *[node for node in placement.replicas if node != leader]]
-            placement = placement.next([leader], replicas, leader, incarnation)
+            placement = placement.next_version([leader], replicas, leader, incarnation)
         self.propose(queue, placement)
         return True
 
@@ -345,7 +349,7 @@ class Placements:
     def change_settings(self, queue: Queue, settings: Settings) -> None:
         """Replicate new settings for a queue, without changing its placement."""
         self._settings[queue.id] = settings
-        self._commits.propose([self._definition_change(queue, self.latest(queue))])
+        self._commits.propose([self._definition_change(queue, self.latest_placement(queue))])
 
     def _record_decision(self, queue: Queue, placement: Placement) -> Change:
         # Only in-sync replicas may lead, so there must always be at least one.
@@ -363,14 +367,16 @@ class Placements:
 
     def may_lead(self, node: str) -> bool:
         """Return whether a node is reachable and not being drained."""
-        return self._nodes.incarnation_of(node) != 0 and not self._statuses.of(node).is_draining
+        return (
+            self._nodes.incarnation_of(node) != 0 and not self._statuses.status_of(node).is_draining
+        )
 
     def _next_placement(
         self, queue: Queue, members: list[str], loads: dict[str, int], now: float
     ) -> Placement | None:
         """Return a queue's next placement, or None if no change is needed or possible."""
         spec = configured_replicas(self._broker, queue)
-        placement = self.latest(queue)
+        placement = self.latest_placement(queue)
         incarnation_of = self._nodes.incarnation_of
         if placement is None:
             if spec is None or incarnation_of(queue.leader) == 0:
@@ -409,10 +415,10 @@ class Placements:
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
         if not has_leader:
-            return placement.next(in_sync, nodes, leader, incarnation_of(leader))
+            return placement.next_version(in_sync, nodes, leader, incarnation_of(leader))
         if in_sync == placement.in_sync and nodes == placement.replicas:
             return None
-        return placement.next(in_sync, nodes)
+        return placement.next_version(in_sync, nodes)
 
     def next_leader(self, eligible: list[str], previous_leader: str, loads: dict[str, int]) -> str:
         """Choose the eligible node that leads the fewest queues, avoiding draining nodes and the
@@ -442,7 +448,7 @@ class Placements:
         """
         nodes = self._nodes
         # If this controller does not know the node's name, assume that the policy lists the node.
-        is_named = nodes.name_of(node) == node or nodes.is_named(node, names)
+        is_named = nodes.name_of(node) == node or nodes.matches_any_name(node, names)
         return bool(names) and is_named and nodes.may_rejoin(node)
 
     def _choose_replicas(
@@ -458,7 +464,7 @@ class Placements:
         Existing replicas are preferred, including those on briefly absent nodes.
         """
         if spec.names:
-            named = [node for node in members if self._nodes.is_named(node, spec.names)]
+            named = [node for node in members if self._nodes.matches_any_name(node, spec.names)]
             # An absent node that the policy names is not replaced.
             named += [node for node in present if node not in members]
             return [leader, *[node for node in named if node != leader]]
@@ -478,10 +484,10 @@ class Placements:
         if 0 < spec.count <= len(chosen):
             return chosen
         nodes = self._nodes
-        absent = nodes.absent()
+        absent = nodes.absent_nodes()
         filled = list(chosen)
         for node in [*[each for each in before if each in absent], *absent]:
-            if spec.names and not nodes.is_named(node, spec.names):
+            if spec.names and not nodes.matches_any_name(node, spec.names):
                 continue
             # Skip duplicate names, because a node whose disk was replaced has two ids with the same
             # name.

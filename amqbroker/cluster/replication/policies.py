@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.partitions import PARTITION_OF, partition_number
+from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, partition_number
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.policies import ASYNC, MIN_IN_SYNC, REPLICATION, effective_definition
 from amqbroker.queues.queue import Queue
@@ -96,7 +96,7 @@ def first_leader(
     """
     number = partition_number(queue)
     if number >= 0:
-        exchange = str(queue.arguments[PARTITION_OF])
+        exchange = str(queue.arguments[PARTITION_OF_ARGUMENT])
         return eligible[(_hash(exchange) + number) % len(eligible)]
     strategy = CLIENT_LOCAL
     if queue.owner == 0:

@@ -45,7 +45,7 @@ class PublishNumbers:
         # received so far.
         self._catch_up_publishes: dict[int, dict[tuple[int, int], bool]] = {}
 
-    def has(self, queue_id: i64, source: i64, number: i64) -> bool:
+    def has_received(self, queue_id: i64, source: i64, number: i64) -> bool:
         """Return whether a queue has already received this publish."""
         if queue_id == self._last_queue_id and source == self._last_source:
             last = self._last_number
@@ -76,7 +76,7 @@ class PublishNumbers:
             self._numbers.setdefault(queue_id, {})[source] = number
             self._journal.numbers.advance(queue_id, source, number)
 
-    def of(self, queue_id: i64) -> dict[int, int]:
+    def last_numbers_of(self, queue_id: i64) -> dict[int, int]:
         """Return a queue's last publish number from each source."""
         self.flush()
         return self._numbers.get(queue_id, {})

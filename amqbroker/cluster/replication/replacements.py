@@ -35,7 +35,7 @@ def former_ids(
         unpacker = Unpacker(records[IDS_RECORD])
         while unpacker.has_more():
             ids.append(unpacker.text())
-    elif saved_register is not None and not saved_register.knows(me.id):
+    elif saved_register is not None and not saved_register.lists_node(me.id):
         # Older releases did not record ids, so match by node name.
         ids = [member.id for member in saved_register.known_nodes() if member.name == me.name]
     former = [each for each in ids if each != me.id]

@@ -43,7 +43,7 @@ class ReplicationReports:
             if led.is_below_min_in_sync:
                 refusing += 1
             for node in led.placement.replicas:
-                if node not in led.in_sync.recorded:
+                if node not in led.in_sync.recorded_nodes:
                     out_of_sync[node] = out_of_sync.get(node, 0) + 1
         self._report_refusing(refusing)
         self._report_lagging(out_of_sync, now)

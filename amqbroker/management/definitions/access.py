@@ -22,8 +22,8 @@ from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.management import parameters, users, vhosts
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD, OPERATOR_POLICY
 from amqbroker.management.definitions.losses import RETENTION_OPTIONS
-from amqbroker.management.definitions.plan import Plan
-from amqbroker.management.definitions.reader import Item, Reader
+from amqbroker.management.definitions.plan import ImportPlan
+from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.limits import check_limits_supported, checked_limits
 from amqbroker.management.lookup import check_tags, find_vhost
@@ -47,16 +47,16 @@ SALT_SIZE: Final = 4
 class AccessChecker:
     """Validates and plans the import of all sections except exchanges, queues and bindings."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: ImportPlan) -> None:
         self._plan = plan
         self._broker = plan.broker
         # The virtual hosts for which the document sets limits.
-        self.limited: dict[str, bool] = {}
+        self.vhosts_with_limits: dict[str, bool] = {}
         # For each policy, its unsupported keys that affect message retention. Indexed by (virtual
         # host, is operator policy), then by policy name.
         self._unsupported_policy_keys: dict[tuple[str, bool], dict[str, str]] = {}
 
-    def check_vhost(self, reader: Reader) -> None:
+    def check_vhost(self, reader: EntryReader) -> None:
         """Validate a virtual host and plan its import."""
         plan, name = self._plan, reader.text("name")
         metadata = reader.table("metadata", {})
@@ -66,7 +66,7 @@ class AccessChecker:
         description, tags = reader.text("description", ""), reader.string_list("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
         if kind not in (*QUEUE_TYPES, NO_QUEUE_TYPE):
-            plan.note(reader, f"default queue type '{kind}' is not supported; using classic")
+            plan.add_note(reader, f"default queue type '{kind}' is not supported; using classic")
             kind = CLASSIC
         limits = reader.pairs("limits")
         _run_validator(reader, "description", vhosts.check_description, description)
@@ -75,7 +75,7 @@ class AccessChecker:
         _run_validator(reader, "limits", check_limits_supported, self._broker, limits)
         note = vhosts.config_warning(self._broker, name)
         if note:
-            plan.note(reader, note)
+            plan.add_note(reader, note)
         planned = plan.vhost(name) or plan.add_vhost(name)
         # An existing virtual host keeps its default queue type unless the document sets one.
         requested = None if kind == NO_QUEUE_TYPE else kind
@@ -84,12 +84,12 @@ class AccessChecker:
             reader, partial(vhosts.add_vhost, self._broker, name, description, tags, requested)
         )
         if limits:
-            self.limited[name] = True
+            self.vhosts_with_limits[name] = True
             plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, name, limits))
 
     # Users.
 
-    def check_user(self, reader: Reader) -> None:
+    def check_user(self, reader: EntryReader) -> None:
         """Validate a user and plan its import."""
         name = reader.text("name")
         stored = self._password_hash(reader, name)
@@ -101,10 +101,10 @@ class AccessChecker:
         self._plan.users[name] = True
         note = users.config_warning(self._broker, name)
         if note:
-            self._plan.note(reader, note)
+            self._plan.add_note(reader, note)
         self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))
 
-    def _password_hash(self, reader: Reader, name: str) -> str | None:
+    def _password_hash(self, reader: EntryReader, name: str) -> str | None:
         """Return the password hash to store, or None if the user has no password."""
         if NATIVE_HASH_FIELD in reader.item:
             stored = reader.text(NATIVE_HASH_FIELD)
@@ -129,7 +129,7 @@ class AccessChecker:
             return None
         return self._checked_hash(reader, "password_hash", stored)
 
-    def _checked_hash(self, reader: Reader, key: str, stored: str) -> str | None:
+    def _checked_hash(self, reader: EntryReader, key: str, stored: str) -> str | None:
         try:
             check_hash(stored)
         except ValueError as error:
@@ -143,7 +143,7 @@ class AccessChecker:
             reader.add_error("hashing_algorithm", text if known else "unknown hashing algorithm")
         return stored
 
-    def check_permissions(self, reader: Reader) -> None:
+    def check_permissions(self, reader: EntryReader) -> None:
         """Validate a user's permissions in a virtual host and plan their import."""
         user, vhost = self._read_user_name(reader), self._plan.vhost_of(reader)
         patterns = [
@@ -153,7 +153,7 @@ class AccessChecker:
             reader, partial(users.set_permissions, self._broker, vhost, user, *patterns)
         )
 
-    def check_topic_permissions(self, reader: Reader) -> None:
+    def check_topic_permissions(self, reader: EntryReader) -> None:
         """Validate a user's topic permissions for an exchange and plan their import."""
         user, vhost = self._read_user_name(reader), self._plan.vhost_of(reader)
         exchange = reader.text("exchange")
@@ -163,19 +163,21 @@ class AccessChecker:
             partial(users.set_topic_permissions, self._broker, vhost, user, exchange, *patterns),
         )
 
-    def _read_user_name(self, reader: Reader) -> str:
+    def _read_user_name(self, reader: EntryReader) -> str:
         name = reader.text("user")
         if name not in self._plan.users and (name or reader.item.get("user") == ""):
             reader.add_error("user", f"there is no user '{name}'")
         return name
 
-    def _read_pattern(self, reader: Reader, key: str, user: str, vhost: str) -> str:
+    def _read_pattern(self, reader: EntryReader, key: str, user: str, vhost: str) -> str:
         """Read a permission pattern. An invalid pattern is replaced by "", which allows nothing."""
         text = reader.text(key)
         try:
             Pattern(text)
         except PatternError as error:
-            self._plan.note(reader, f"{key} allows nothing: invalid regular expression: {error}")
+            self._plan.add_note(
+                reader, f"{key} allows nothing: invalid regular expression: {error}"
+            )
             topics = (
                 f" on topics of '{reader.text('exchange')}'" if "exchange" in reader.item else ""
             )
@@ -186,43 +188,45 @@ class AccessChecker:
 
     # Parameters and policies.
 
-    def check_parameter(self, reader: Reader) -> None:
+    def check_parameter(self, reader: EntryReader) -> None:
         """Validate a runtime parameter, which may hold an operator policy or vhost limits."""
         plan = self._plan
         vhost, component = plan.vhost_of(reader), reader.text("component")
         name = reader.text("name")
         if component == OPERATOR_POLICY:
-            inner = Reader(reader.item.get("value"), f"{reader.path}.value", plan.problems)
+            inner = EntryReader(reader.item.get("value"), f"{reader.path}.value", plan.problems)
             if inner.is_table:
                 inner.item["name"] = name
                 self._check_any_policy(inner, reader, vhost, True)
         elif component == parameters.VHOST_LIMITS:
             limits = reader.pairs("value")
-            self.limited[vhost] = True
+            self.vhosts_with_limits[vhost] = True
             _run_validator(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
             _run_validator(reader, "value", check_limits_supported, self._broker, limits)
             plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
             _run_validator(reader, "value", parameters.encode_value, value)
-            plan.note(reader, f"{component} '{name}' is stored but has no effect")
+            plan.add_note(reader, f"{component} '{name}' is stored but has no effect")
             setter = parameters.set_parameter
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
-            plan.note(reader, f"component '{component}' is unknown; '{name}' is skipped")
+            plan.add_note(reader, f"component '{component}' is unknown; '{name}' is skipped")
 
-    def check_global_parameter(self, reader: Reader) -> None:
+    def check_global_parameter(self, reader: EntryReader) -> None:
         """Validate a global parameter and plan its import."""
         name, value = reader.text("name"), reader.value("value")
         _run_validator(reader, "value", parameters.encode_value, value)
         setter = parameters.set_global_parameter
         self._plan.add_step(reader, partial(setter, self._broker, name, value))
 
-    def check_policy(self, reader: Reader) -> None:
+    def check_policy(self, reader: EntryReader) -> None:
         """Validate a policy and plan its import."""
         self._check_any_policy(reader, reader, self._plan.vhost_of(reader), False)
 
-    def _check_any_policy(self, reader: Reader, entry: Reader, vhost: str, operator: bool) -> None:
+    def _check_any_policy(
+        self, reader: EntryReader, entry: EntryReader, vhost: str, operator: bool
+    ) -> None:
         name, pattern = reader.text("name"), reader.text("pattern")
         definition = dict(reader.pairs("definition"))
         priority = reader.number("priority", 0)
@@ -236,7 +240,7 @@ class AccessChecker:
             Pattern(pattern)
         except PatternError as error:
             text = f"policy '{name}' is skipped: invalid regular expression: {error}"
-            self._plan.note(reader, text)
+            self._plan.add_note(reader, text)
             unsupported = [key for key in definition if key in RETENTION_OPTIONS]
             if unsupported:
                 resource = f"policy '{name}' in vhost '{vhost}'"
@@ -252,7 +256,7 @@ class AccessChecker:
         self._plan.add_step(entry, partial(_put_policy, self._broker, vhost, policy, operator))
 
     def _check_definition(
-        self, reader: Reader, name: str, definition: Item, operator: bool
+        self, reader: EntryReader, name: str, definition: Item, operator: bool
     ) -> list[str]:
         """Add a note for each policy key that has no effect.
 
@@ -266,21 +270,21 @@ class AccessChecker:
             if key in (OPERATOR_POLICY_KEYS if operator else POLICY_KEYS):
                 known[key] = value
                 if not has_effect(key, in_cluster=in_cluster):
-                    self._plan.note(reader, f"{key} of policy '{name}' has no effect")
+                    self._plan.add_note(reader, f"{key} of policy '{name}' has no effect")
                 continue
             if is_only_for_user_policies(key):
-                self._plan.note(reader, f"{key} is not allowed in operator policies; skipped")
+                self._plan.add_note(reader, f"{key} is not allowed in operator policies; skipped")
                 del definition[key]
             else:
                 hint = did_you_mean(key, POLICY_KEYS)
                 text = f"{key} of policy '{name}' is unknown and has no effect{hint}"
-                self._plan.note(reader, text)
+                self._plan.add_note(reader, text)
             # x-message-deduplication is the key that RabbitMQ's deduplication plugin uses.
             if key in RETENTION_OPTIONS or key == "x-message-deduplication":
                 unsupported.append(key)
         error = definition_error(known, operator) if known or not definition else None
         if error is not None:
-            reader.add_error("definition", error.plain)
+            reader.add_error("definition", error.plain_text)
         refused, reason = first_unsupported_feature(self._broker.cluster, known)
         if reason:
             reader.add_error(f"definition.{refused}", reason)
@@ -307,12 +311,14 @@ class AccessChecker:
                 self._plan.losses.add(resource, f"{unsupported} has no effect")
 
 
-def _run_validator(reader: Reader, key: str, check: Callable[..., object], *values: object) -> None:
+def _run_validator(
+    reader: EntryReader, key: str, check: Callable[..., object], *values: object
+) -> None:
     """Call `check(*values)`, and record any `ManagementError` as an error at the entry's `key`."""
     try:
         check(*values)
     except ManagementError as error:
-        reader.add_error(key, error.plain)
+        reader.add_error(key, error.plain_text)
 
 
 def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> int:

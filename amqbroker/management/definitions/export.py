@@ -44,14 +44,14 @@ SECTIONS: Final = (
 )
 
 # Irregular singular forms of section names.
-SINGULAR: Final = {"policies": "policy"}
+SINGULAR_SECTION_NAMES: Final = {"policies": "policy"}
 
 OPERATOR_POLICY: Final = "operator_policy"
 LIMITS_NAME: Final = "limits"
 
 PRODUCT: Final = "amqbroker"
 # The export field for the arguments that a queue had before `change_queue`. RabbitMQ ignores it.
-EARLIER_ARGUMENTS: Final = "amqbroker_earlier_arguments"
+EARLIER_ARGUMENTS_FIELD: Final = "amqbroker_earlier_arguments"
 
 # The export field for a password hash whose algorithm RabbitMQ does not support.
 NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
@@ -89,7 +89,9 @@ def _dict_without_duplicates(pairs: list[tuple[str, object]]) -> Item:
 def format_counts(counts: Mapping[str, int]) -> str:
     """Summarize the entry counts per section, as in `2 users, 1 policy`."""
     return ", ".join(
-        f"{count} {SINGULAR.get(name, name.removesuffix('s')) if count == 1 else name}"
+        f"1 {SINGULAR_SECTION_NAMES.get(name, name.removesuffix('s'))}"
+        if count == 1
+        else f"{count} {name}"
         for name, count in counts.items()
         if count
     )
@@ -106,7 +108,7 @@ def version_fields(broker: Broker, version: str) -> Item:
     }
 
 
-def items(broker: Broker) -> Iterator[tuple[str, Item]]:
+def export_items(broker: Broker) -> Iterator[tuple[str, Item]]:
     """Yield a (section name, entry) pair for every definition to export."""
     for row in vhosts.list_vhosts(broker):
         yield "vhosts", _vhost_item(row)
@@ -230,7 +232,7 @@ def _queue_item(vhost: VirtualHost, queue: Queue) -> Item:
     }
     earlier = queue.settings().previous_arguments()
     if earlier:
-        item[EARLIER_ARGUMENTS] = [table_to_json(arguments) for arguments in earlier]
+        item[EARLIER_ARGUMENTS_FIELD] = [table_to_json(arguments) for arguments in earlier]
     return item
 
 

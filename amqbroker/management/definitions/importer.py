@@ -23,13 +23,13 @@ from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
 from amqbroker.management.definitions.access import AccessChecker
 from amqbroker.management.definitions.export import (
-    EARLIER_ARGUMENTS,
+    EARLIER_ARGUMENTS_FIELD,
     NATIVE_HASH_FIELD,
     PRODUCT,
     SECTIONS,
 )
-from amqbroker.management.definitions.plan import Plan
-from amqbroker.management.definitions.reader import Item, Reader
+from amqbroker.management.definitions.plan import ImportPlan
+from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.management.definitions.topology import TopologyChecker
 from amqbroker.management.errors import ManagementError
 
@@ -73,7 +73,7 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "global_parameters": ("value",),
     "policies": ("pattern", "apply-to", "priority", "definition"),
     "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),
-    "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS),
+    "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS_FIELD),
     "bindings": (),
 }
 # Sections whose entries never overwrite an existing object or an earlier entry for that object.
@@ -91,7 +91,7 @@ class DefinitionsImport:
 
     def __init__(self, broker: Broker, document: object, vhost: str = "") -> None:
         """`vhost` is the default for entries that do not name a virtual host."""
-        plan = self._plan = Plan(broker, vhost)
+        plan = self._plan = ImportPlan(broker, vhost)
         self.problems = plan.problems
         self.notes = plan.notes
         self.losses: list[str] = []
@@ -102,7 +102,7 @@ class DefinitionsImport:
         self._seen_entries: dict[tuple[str, ...], tuple[str, Item]] = {}
         self._access = access = AccessChecker(plan)
         self._topology = topology = TopologyChecker(plan)
-        self._checks: dict[str, Callable[[Reader], None]] = {
+        self._checks: dict[str, Callable[[EntryReader], None]] = {
             "vhosts": access.check_vhost,
             "users": access.check_user,
             "permissions": access.check_permissions,
@@ -132,25 +132,25 @@ class DefinitionsImport:
                 self.problems.append(f"{section}: must be a list")
                 continue
             for index, entry in enumerate(entries):
-                reader = Reader(entry, f"{section}[{index}]", self.problems)
+                reader = EntryReader(entry, f"{section}[{index}]", self.problems)
                 if reader.is_table:
                     self._note_unknown_keys(section, reader)
                     if not self._should_skip_duplicate(section, reader):
                         self._checks[section](reader)
                 yield None
         self._topology.add_partitions()
-        self._topology.check_queue_limits(self._access.limited)
+        self._topology.check_queue_limits(self._access.vhosts_with_limits)
         yield from self._access.find_losses()
         self.losses = self._plan.losses.lines()
 
-    def _note_unknown_keys(self, section: str, reader: Reader) -> None:
+    def _note_unknown_keys(self, section: str, reader: EntryReader) -> None:
         """Add a note for each unknown key of an entry, since the key may be misspelled."""
         known = IDENTITY_KEYS[section] + OTHER_KEYS[section]
         for key in reader.item:
             if key not in known:
-                self._plan.note(reader, f"{key} is unknown; skipped")
+                self._plan.add_note(reader, f"{key} is unknown; skipped")
 
-    def _should_skip_duplicate(self, section: str, reader: Reader) -> bool:
+    def _should_skip_duplicate(self, section: str, reader: EntryReader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""
         values = [reader.item.get(key, self._plan.default_vhost) for key in IDENTITY_KEYS[section]]
         path, first = self._seen_entries.setdefault(
@@ -161,7 +161,7 @@ class DefinitionsImport:
         first_wins = section in FIRST_WINS_SECTIONS
         if first != reader.item:
             which = "the first" if first_wins else "the last"
-            self._plan.note(reader, f"conflicts with {path}; {which} is used")
+            self._plan.add_note(reader, f"conflicts with {path}; {which} is used")
         return first_wins
 
     def apply(self) -> Iterator[int]:
@@ -176,9 +176,9 @@ class DefinitionsImport:
             try:
                 position = step()
             except ManagementError as error:
-                self.failures.append(f"{path}: {error.plain}")
+                self.failures.append(f"{path}: {error.plain_text}")
             except AmqpError as error:
-                self.failures.append(f"{path}: {error.plain}")
+                self.failures.append(f"{path}: {error.plain_explanation}")
             else:
                 section = path.partition("[")[0]
                 self.counts[section] = self.counts.get(section, 0) + 1

@@ -27,7 +27,7 @@ _RETENTION_KEYS: Final = (
 
 
 @final
-class Losses:
+class RetentionWarnings:
     """Warnings about resources that will retain messages differently than the document
     specifies.
     """
@@ -47,7 +47,9 @@ class Losses:
         ]
 
 
-def differences(existing: Mapping[str, object], wanted: Mapping[str, object]) -> list[str]:
+def retention_differences(
+    existing: Mapping[str, object], wanted: Mapping[str, object]
+) -> list[str]:
     """Describe each setting that affects message retention and differs from its wanted value."""
     return [
         f"{key} remains {format_value(existing.get(key, 'unset'))} "

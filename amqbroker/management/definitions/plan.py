@@ -10,18 +10,18 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.management.definitions.losses import Losses
-from amqbroker.management.definitions.reader import Reader
+from amqbroker.management.definitions.losses import RetentionWarnings
+from amqbroker.management.definitions.reader import EntryReader
 
 # The reserved name prefix. Clients cannot declare such names, and RabbitMQ does not import them.
-RESERVED: Final = "amq."
+RESERVED_NAME_PREFIX: Final = "amq."
 
 # A function that applies one change of an import and returns the journal position to wait for.
 Step = Callable[[], int]
 
 
 @final
-class Plan:
+class ImportPlan:
     """The outcome of validating an import: the planned objects, the steps, errors and notes."""
 
     def __init__(self, broker: Broker, default_vhost: str) -> None:
@@ -32,24 +32,24 @@ class Plan:
         self.is_from_rabbitmq = False
         self.problems: list[str] = []
         self.notes: list[str] = []
-        self.losses = Losses()
+        self.losses = RetentionWarnings()
         self.steps: list[tuple[str, Step]] = []
         self.users = dict.fromkeys(broker.users.users, True)
         # The type of each queue in the document, by (virtual host, queue name).
         self.queues: dict[tuple[str, str], str] = {}
         # Skipped exchanges and queues, whose bindings must be skipped too.
-        self.skipped: dict[tuple[int, str, str], bool] = {}
+        self.skipped_objects: dict[tuple[int, str, str], bool] = {}
         self._planned_vhosts: dict[str, VirtualHost] = {}
 
-    def add_step(self, reader: Reader, step: Step) -> None:
+    def add_step(self, reader: EntryReader, step: Step) -> None:
         """Add an import step, labelled with the JSON path of the reader's entry."""
         self.steps.append((reader.path, step))
 
-    def note(self, reader: Reader, text: str) -> None:
+    def add_note(self, reader: EntryReader, text: str) -> None:
         """Record a note about an unsupported or ignored part of an entry."""
         self.notes.append(f"{reader.path}: {text}")
 
-    def vhost_of(self, reader: Reader) -> str:
+    def vhost_of(self, reader: EntryReader) -> str:
         """Return the name of an entry's virtual host.
 
         Record an error if that virtual host will not exist after the import.

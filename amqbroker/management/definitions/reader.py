@@ -28,7 +28,7 @@ SHORT_STRING_FIELDS: Final = (
 
 
 @final
-class Reader:
+class EntryReader:
     """Reads typed fields from one entry of a JSON document, and appends errors to `problems`."""
 
     def __init__(self, value: object, path: str, problems: list[str]) -> None:
@@ -124,7 +124,7 @@ class Reader:
             self.add_error(key, "must be a list of objects")
             return []
         items = {f"{key}[{index}]": each for index, each in enumerate(value)}
-        reader = Reader(items, self.path, self.problems)
+        reader = EntryReader(items, self.path, self.problems)
         return [reader.field_table(name) for name in items]
 
     def field_table(self, key: str) -> Table:

@@ -14,19 +14,19 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.new_queues import add_queue_type
 from amqbroker.core.older_nodes import check_arguments
-from amqbroker.core.partitions import PARTITION_OF, make_partitions, partition_names
+from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, make_partitions, partition_names
 from amqbroker.core.settings_changes import change_settings
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, EXCHANGE_TYPES, make_exchange
-from amqbroker.management.definitions.export import EARLIER_ARGUMENTS, PREDECLARED_NAMES
+from amqbroker.management.definitions.export import EARLIER_ARGUMENTS_FIELD, PREDECLARED_NAMES
 from amqbroker.management.definitions.losses import (
     RETENTION_OPTIONS,
     deduplication_warning,
-    differences,
+    retention_differences,
 )
-from amqbroker.management.definitions.plan import RESERVED, Plan
-from amqbroker.management.definitions.reader import Reader
+from amqbroker.management.definitions.plan import RESERVED_NAME_PREFIX, ImportPlan
+from amqbroker.management.definitions.reader import EntryReader
 from amqbroker.queue_options import ARGUMENTS, CLASSIC
 from amqbroker.queues.arguments import (
     MISSPELLING_SIMILARITY,
@@ -47,14 +47,14 @@ LEADER_LOCATOR: Final = "x-queue-leader-locator"
 class TopologyChecker:
     """Validates and plans the import of exchanges, queues and bindings."""
 
-    def __init__(self, plan: Plan) -> None:
+    def __init__(self, plan: ImportPlan) -> None:
         self._plan = plan
         self._broker = plan.broker
         self._partitioned_exchanges: list[tuple[str, Exchange]] = []
         # The number of new queues per virtual host.
         self._new_queue_counts: dict[str, int] = {}
 
-    def check_exchange(self, reader: Reader) -> None:
+    def check_exchange(self, reader: EntryReader) -> None:
         """Validate an exchange and plan its import."""
         plan = self._plan
         vhost, name, kind = plan.vhost_of(reader), reader.text("name", ""), reader.text("type")
@@ -64,9 +64,9 @@ class TopologyChecker:
         if name in PREDECLARED_NAMES or self._skip_if_reserved(reader, EXCHANGE, vhost, name):
             return
         if kind not in EXCHANGE_TYPES:
-            plan.skipped[(EXCHANGE, vhost, name)] = True
+            plan.skipped_objects[(EXCHANGE, vhost, name)] = True
             text = f"{resource} has the unsupported type '{kind}'"
-            plan.note(reader, f"{text}; skipped with its bindings")
+            plan.add_note(reader, f"{text}; skipped with its bindings")
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
             reader.add_error("arguments.alternate-exchange", "must be a string")
@@ -75,7 +75,7 @@ class TopologyChecker:
             check_queue_arguments(resource, exchange.partition_arguments)
             check_arguments(self._broker.cluster, resource, exchange.partition_arguments)
         except AmqpError as error:
-            reader.add_error("arguments", error.plain)
+            reader.add_error("arguments", error.plain_explanation)
             return
         planned = plan.vhost(vhost)
         if planned is None:
@@ -86,19 +86,23 @@ class TopologyChecker:
             if exchange.partitions:
                 self._partitioned_exchanges.append((vhost, exchange))
         elif _properties(existing) != _properties(exchange):
-            plan.note(reader, f"{resource} already exists with different settings; left unchanged")
-            for difference in differences(_properties(existing), _properties(exchange)):
+            plan.add_note(
+                reader, f"{resource} already exists with different settings; left unchanged"
+            )
+            for difference in retention_differences(_properties(existing), _properties(exchange)):
                 plan.losses.add(resource, difference)
 
-    def _skip_if_reserved(self, reader: Reader, kind: int, vhost: str, name: str) -> bool:
+    def _skip_if_reserved(self, reader: EntryReader, kind: int, vhost: str, name: str) -> bool:
         """Return whether the name is reserved for the broker; if so, mark the entry as skipped."""
-        if not name.startswith(RESERVED):
+        if not name.startswith(RESERVED_NAME_PREFIX):
             return False
-        self._plan.skipped[(kind, vhost, name)] = True
-        self._plan.note(reader, f"names that begin with {RESERVED} are reserved; skipped")
+        self._plan.skipped_objects[(kind, vhost, name)] = True
+        self._plan.add_note(
+            reader, f"names that begin with {RESERVED_NAME_PREFIX} are reserved; skipped"
+        )
         return True
 
-    def check_queue(self, reader: Reader) -> None:
+    def check_queue(self, reader: EntryReader) -> None:
         """Validate a queue and plan its import."""
         plan = self._plan
         vhost, name = plan.vhost_of(reader), reader.text("name")
@@ -115,9 +119,9 @@ class TopologyChecker:
             return
         kind = queue_type(arguments)
         if not is_registered(kind):
-            plan.skipped[(QUEUE, vhost, name)] = True
+            plan.skipped_objects[(QUEUE, vhost, name)] = True
             text = f"{resource} has the unsupported type '{kind}'"
-            plan.note(reader, f"{text}; skipped with its bindings")
+            plan.add_note(reader, f"{text}; skipped with its bindings")
             plan.losses.add(resource, f"skipped because its type '{kind}' is unsupported")
             return
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
@@ -135,27 +139,31 @@ class TopologyChecker:
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
             existing.arguments, arguments
         ):
-            plan.note(reader, f"{resource} already exists with different settings; left unchanged")
+            plan.add_note(
+                reader, f"{resource} already exists with different settings; left unchanged"
+            )
             old = {**existing.arguments, "type": existing.type.name, "durable": existing.durable}
-            for difference in differences(old, {**arguments, "type": kind, "durable": durable}):
+            for difference in retention_differences(
+                old, {**arguments, "type": kind, "durable": durable}
+            ):
                 plan.losses.add(resource, difference)
 
-    def _earlier_arguments(self, reader: Reader) -> list[Table]:
+    def _earlier_arguments(self, reader: EntryReader) -> list[Table]:
         """Read the argument tables that the queue had before `change_queue` was used.
 
         Applications may still declare the queue with any of these tables.
         """
-        earlier = reader.field_tables(EARLIER_ARGUMENTS)
+        earlier = reader.field_tables(EARLIER_ARGUMENTS_FIELD)
         for index, arguments in enumerate(earlier):
             kind = arguments.get("x-queue-type", CLASSIC)
             if not is_registered(kind):
                 reader.add_error(
-                    f"{EARLIER_ARGUMENTS}[{index}]", describe_invalid("x-queue-type", kind)
+                    f"{EARLIER_ARGUMENTS_FIELD}[{index}]", describe_invalid("x-queue-type", kind)
                 )
         return earlier
 
     def _check_arguments(
-        self, reader: Reader, resource: str, durable: bool, auto_delete: bool, arguments: Table
+        self, reader: EntryReader, resource: str, durable: bool, auto_delete: bool, arguments: Table
     ) -> None:
         kind = type_of(arguments)
         accepted = kind.arguments
@@ -165,25 +173,27 @@ class TopologyChecker:
                 reader.add_error("arguments", invalid[1])
             elif key == LEADER_LOCATOR and key not in accepted:
                 # RabbitMQ 4 also accepts this argument for classic queues.
-                self._plan.note(reader, f"argument {key} of {resource} is stored but has no effect")
+                self._plan.add_note(
+                    reader, f"argument {key} of {resource} is stored but has no effect"
+                )
             elif key in ARGUMENTS and key not in accepted:
                 reader.add_error(f"arguments.{key}", f"not valid for queues of type {kind.name}")
-            elif key.startswith("x-") and key not in (PARTITION_OF, *ARGUMENTS):
+            elif key.startswith("x-") and key not in (PARTITION_OF_ARGUMENT, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 text = f"argument {key} of {resource} is stored but has no effect{hint}"
-                self._plan.note(reader, text)
+                self._plan.add_note(reader, text)
                 if key.removeprefix("x-") in RETENTION_OPTIONS:
                     self._plan.losses.add(resource, f"{key} has no effect")
         try:
             check_arguments(self._broker.cluster, resource, arguments)
         except AmqpError as error:
-            reader.add_error("arguments", error.plain)
+            reader.add_error("arguments", error.plain_explanation)
         if not isinstance(arguments.get("x-dead-letter-exchange", ""), str):
             reader.add_error("arguments.x-dead-letter-exchange", "must be a string")
         if kind.invalid_property(durable, False, auto_delete):
             reader.add_error("", f"a {kind.name} queue must be durable and not auto_delete")
 
-    def check_binding(self, reader: Reader) -> None:
+    def check_binding(self, reader: EntryReader) -> None:
         """Validate a binding and plan its import."""
         plan = self._plan
         vhost, source = plan.vhost_of(reader), reader.text("source", "")
@@ -202,16 +212,20 @@ class TopologyChecker:
         if exchange is None and exists and kind == QUEUE:
             # RabbitMQ exports the bindings of internal exchanges, but not the exchanges themselves.
             plan.losses.add(resource, f"its source exchange '{source}' does not exist")
-        if (EXCHANGE, vhost, source) in plan.skipped or (kind, vhost, name) in plan.skipped:
+        if (EXCHANGE, vhost, source) in plan.skipped_objects or (
+            kind,
+            vhost,
+            name,
+        ) in plan.skipped_objects:
             return
         if exchange is None or not exists:
             missing = exchange_resource(source, vhost) if exchange is None else resource
-            plan.note(reader, f"there is no {missing}; skipped")
+            plan.add_note(reader, f"there is no {missing}; skipped")
             return
         try:
             exchange.check_binding(key, arguments)
         except AmqpError as error:
-            reader.add_error("arguments", error.plain)
+            reader.add_error("arguments", error.plain_explanation)
         binding = Binding(Destination(kind, name), key, arguments)
         plan.add_step(reader, partial(_bind, self._broker, vhost, source, binding))
 
@@ -256,7 +270,10 @@ def _add_exchange(broker: Broker, vhost: str, exchange: Exchange) -> int:
     found = broker.vhosts[vhost]
     if exchange.name in found.exchanges:
         return 0
-    return max(found.add_exchange(exchange), delay_queues.create_shared(broker, found, exchange))
+    return max(
+        found.add_exchange(exchange),
+        delay_queues.create_shared_delay_queues(broker, found, exchange),
+    )
 
 
 def _make_partitions(broker: Broker, vhost: str, name: str) -> int:

@@ -98,7 +98,7 @@ class Coordination:
         if self._lost_register_version is None:
             return False
         election = self._cluster.election
-        election.restore(self._runner.now)
+        election.restore_register(self._runner.now)
         assert election.proposal is not None
         election.proposal.version = self._lost_register_version + 1
         self._is_renewing = True
@@ -106,7 +106,7 @@ class Coordination:
 
     def _has_work(self) -> bool:
         election = self._cluster.election
-        return election.proposal is not None or election.wants_read(self._runner.now)
+        return election.proposal is not None or election.is_register_read_due(self._runner.now)
 
     async def _try_sync(self) -> bool:
         """Read the register, write any pending update, and return whether both succeeded."""
@@ -138,7 +138,7 @@ class Coordination:
                 return self._process_read(
                     VersionedValue(data, proposal.version), requested_at, seen
                 )
-            election.request_read()
+            election.request_register_read()
         return True
 
     def _process_read(
@@ -192,7 +192,7 @@ class Coordination:
             )
         elif (
             not election.cluster_id
-            and election.me.id not in register.members
+            and election.own_member.id not in register.members
             and not self._cluster.is_empty()
         ):
             self.join_error = (
@@ -202,7 +202,7 @@ class Coordination:
                 "transfer definitions"
             )
         is_same = seen is not None and seen.cluster_id == register.cluster_id
-        if seen is not None and is_same and register.count < seen.count:
+        if seen is not None and is_same and register.write_count < seen.write_count:
             return (
                 f"the register of the cluster '{self._cluster_name}' "
                 "in ZooKeeper is older than this node's"

@@ -20,8 +20,8 @@ from typing import Final
 PROTOCOL_PREFIX: Final = b"amqbroker-cluster "
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 4096
-CONNECTS: Final = "connects"
-ACCEPTS: Final = "accepts"
+INITIATOR_ROLE: Final = "connects"
+ACCEPTOR_ROLE: Final = "accepts"
 
 
 class PeerHandshakeError(ValueError):
@@ -42,7 +42,7 @@ class PeerHandshake:
         self._buffer = b""
         self.output = b""
         # The bytes received after the end of the handshake.
-        self.rest = b""
+        self.leftover_bytes = b""
         if connects:
             self._send(self._introduction())
 
@@ -65,13 +65,13 @@ class PeerHandshake:
         if not self._peer_nonce:
             self._accept_introduction(message)
             if not self._is_initiator:
-                self._send({**self._introduction(), "proof": self._proof(ACCEPTS)})
+                self._send({**self._introduction(), "proof": self._proof(ACCEPTOR_ROLE)})
                 return self.receive(b"") if self._buffer else False
-            self._verify_proof(message, ACCEPTS)
-            self._send({"proof": self._proof(CONNECTS)})
+            self._verify_proof(message, ACCEPTOR_ROLE)
+            self._send({"proof": self._proof(INITIATOR_ROLE)})
         else:
-            self._verify_proof(message, CONNECTS)
-        self.rest, self._buffer = self._buffer, b""
+            self._verify_proof(message, INITIATOR_ROLE)
+        self.leftover_bytes, self._buffer = self._buffer, b""
         return True
 
     def take_output(self) -> bytes:

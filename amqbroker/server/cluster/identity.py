@@ -15,7 +15,7 @@ from uuid import uuid4
 from amqbroker.errors import DiskError
 from amqbroker.store.open_file import sync_all
 
-ID_NAME: Final = "node.id"
+ID_FILE_NAME: Final = "node.id"
 NEW_SUFFIX: Final = ".new"
 
 
@@ -24,7 +24,7 @@ def node_id(directory: Path, *, is_damaged: bool) -> str:
 
     A new id is created if there is none, or if the directory's data is damaged.
     """
-    path = directory / ID_NAME
+    path = directory / ID_FILE_NAME
     if not is_damaged:
         with suppress(OSError):
             found = path.read_text(encoding="ascii", errors="replace").strip()

@@ -33,10 +33,10 @@ CHECK_INTERVAL_S: Final = 0.05
 # The high-water mark of a socket's write buffer.
 WRITE_BUFFER_BYTES: Final = 1 << 20
 # The number of hosts for which the last refusal reason is kept, to avoid repeated log lines.
-REFUSED_MAX: Final = 1_000
+REFUSED_HOSTS_MAX: Final = 1_000
 
 
-class PeerAccess:
+class PeerCredentials:
     """The cluster name, shared secret and TLS contexts that a node needs to connect to its
     peers.
     """
@@ -74,7 +74,7 @@ class PeerConnection(asyncio.Protocol):
         """Start the handshake and its timeout."""
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(WRITE_BUFFER_BYTES)
-        self._peers.open.add(self)
+        self._peers.open_connections.add(self)
         name = transport.get_extra_info("peername")
         self.address = f"{name[0]}:{name[1]}" if isinstance(name, tuple) else ""
         self._timer = self._peers.runner.loop.call_later(
@@ -88,13 +88,13 @@ class PeerConnection(asyncio.Protocol):
         if self._handshake is not None:
             self._advance_handshake(data)
         elif self.peer_id:
-            self._peers.received(self, data)
+            self._peers.on_data_received(self, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.transport = None
         if self._timer is not None:
             self._timer.cancel()
-        self._peers.lost(self)
+        self._peers.on_connection_lost(self)
 
     def pause_writing(self) -> None:
         self._peers.set_congested(self, is_congested=True)
@@ -126,8 +126,8 @@ class PeerConnection(asyncio.Protocol):
             assert self._timer is not None
             self._timer.cancel()
             self._peers.handshake_completed(self, handshake.peer_id)
-            if handshake.rest and self.peer_id:
-                self._peers.received(self, handshake.rest)
+            if handshake.leftover_bytes and self.peer_id:
+                self._peers.on_data_received(self, handshake.leftover_bytes)
 
     def _on_handshake_timeout(self) -> None:
         self._refuse(f"no handshake within {HANDSHAKE_TIMEOUT_S:.0f} s")
@@ -140,7 +140,7 @@ class PeerConnection(asyncio.Protocol):
 class Peers:
     """The manager of all connections between this node and its peers."""
 
-    def __init__(self, runner: Runner, access: PeerAccess) -> None:
+    def __init__(self, runner: Runner, access: PeerCredentials) -> None:
         assert runner.node.cluster is not None
         self.runner = runner
         self.cluster = runner.node.cluster
@@ -148,7 +148,7 @@ class Peers:
         # The authenticated connections, by peer id.
         self.connections: dict[str, PeerConnection] = {}
         # All open connections, including those that are still in the handshake.
-        self.open: set[PeerConnection] = set()
+        self.open_connections: set[PeerConnection] = set()
         self._server: asyncio.Server | None = None
         self._connect_tasks: dict[str, asyncio.Task[None]] = {}
         self._last_refusals: dict[str, str] = {}
@@ -168,7 +168,7 @@ class Peers:
             self._server.close()
         for task in self._connect_tasks.values():
             task.cancel()
-        for connection in list(self.open):
+        for connection in list(self.open_connections):
             connection.drop()
 
     def flush(self) -> None:
@@ -234,7 +234,7 @@ class Peers:
         self._last_refusals.pop(_host_of(connection), None)
         self.runner.administer(lambda _: self.cluster.link_opened(peer_id, self.runner.now))
 
-    def received(self, connection: PeerConnection, data: bytes) -> None:
+    def on_data_received(self, connection: PeerConnection, data: bytes) -> None:
         """Pass a peer's input to the cluster."""
         now = self.runner.now
         self.runner.node.broker.now = now
@@ -260,9 +260,9 @@ class Peers:
             self.cluster.set_socket_full(connection.peer_id, is_congested)
             self.runner.end_turn()
 
-    def lost(self, connection: PeerConnection) -> None:
+    def on_connection_lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection."""
-        self.open.discard(connection)
+        self.open_connections.discard(connection)
         peer_id = connection.peer_id
         if peer_id:
             del self.connections[peer_id]
@@ -276,7 +276,7 @@ class Peers:
         """
         host = _host_of(connection)
         if self._last_refusals.get(host) != reason:
-            if len(self._last_refusals) > REFUSED_MAX:
+            if len(self._last_refusals) > REFUSED_HOSTS_MAX:
                 self._last_refusals.clear()
             self._last_refusals[host] = reason
             logger.warning(

@@ -33,7 +33,7 @@ from amqbroker.core.apply_config import config_differences
 from amqbroker.core.definitions import KeyReader
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.identity import node_id
-from amqbroker.server.cluster.peers import PeerAccess, Peers
+from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from amqbroker.server.definitions_file import check_file, import_file
 from amqbroker.server.listeners import StartConfigError, StartError, socket_error_reason
 from amqbroker.server.runner import Runner
@@ -60,7 +60,7 @@ class Environment:
     def on_start(self, runner: Runner, commands: Commands) -> None:
         """Do nothing. Tests override this hook to access the broker before it starts serving."""
 
-    def wall(self) -> float:
+    def wall_time(self) -> float:
         """Return the wall-clock time in seconds since the epoch."""
         return time.time()
 
@@ -82,7 +82,7 @@ class Environment:
             )
         )
 
-    def peers(self, runner: Runner, access: PeerAccess) -> Peers:
+    def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
         """Create the manager of the connections to other nodes."""
         return Peers(runner, access)
 
@@ -101,20 +101,20 @@ class LocalNode:
                 raise StartConfigError("\n".join(problems))
         is_damaged = bool(directory.recovered.problems)
         own_id = node_id(data_dir, is_damaged=is_damaged)
-        self.bound = _bind(cluster)
-        address = advertised_address(cluster, self.bound.getsockname()[1])
+        self.bound_socket = _bind(cluster)
+        address = advertised_address(cluster, self.bound_socket.getsockname()[1])
         self.identity = Identity(
             Member(own_id, cluster.node, address, 0), directory.first_file_number
         )
 
 
-def _create_peer_access(cluster: Cluster) -> PeerAccess:
+def _create_peer_access(cluster: Cluster) -> PeerCredentials:
     secret, tls = cluster.secret.encode(), cluster.tls
     if cluster.zookeeper.tls.ca_certificates:
         _create_context("cluster.zookeeper.tls", make_client_context, cluster.zookeeper.tls)
     if not tls.certificate:
-        return PeerAccess(cluster.name, secret)
-    return PeerAccess(
+        return PeerCredentials(cluster.name, secret)
+    return PeerCredentials(
         cluster.name, secret, *_create_context("cluster.tls", make_node_contexts, tls)
     )
 
@@ -188,15 +188,15 @@ class ClusterService:
         self._joined = anyio.Event()
         self._join_refusal = ""
         self._logged_members = ""
-        runner.after_turn = self._on_turn_end
+        runner.after_turn_callback = self._on_turn_end
 
     async def run(self) -> None:
         """Accept peers and synchronize the register until cancelled."""
         try:
-            await self._peers.listen(self._local_node.bound)
+            await self._peers.listen(self._local_node.bound_socket)
             await self._coordination.run()
         finally:
-            self._runner.after_turn = None
+            self._runner.after_turn_callback = None
             self._peers.close()
 
     async def join(self, stop: anyio.Event) -> bool:
@@ -220,9 +220,9 @@ class ClusterService:
     def apply_register(self, register: Register, now: float) -> None:
         """Apply a register that was read from the coordinator, and log membership changes."""
         cluster = self._cluster
-        cluster.register_read(register, now)
-        if cluster.has_founded:
-            cluster.has_founded = False
+        cluster.on_register_read(register, now)
+        if cluster.has_founded_cluster:
+            cluster.has_founded_cluster = False
             if self._config.definitions.file:
                 # Import the definitions in the same journal batch that creates the cluster, so that
                 # a crash cannot leave a cluster without them.
@@ -243,11 +243,14 @@ class ClusterService:
         if self._joined.is_set():
             self._check_isolation()
             return
-        self._join_refusal = self._cluster.refusal or self._coordination.join_error
+        self._join_refusal = self._cluster.refusal_reason or self._coordination.join_error
         if self._join_refusal:
             self._joined.set()
         elif self._cluster.nodes.is_ready and self._cluster.election.is_member():
-            member, incarnation = self._cluster.election.me, self._local_node.identity.incarnation
+            member, incarnation = (
+                self._cluster.election.own_member,
+                self._local_node.identity.incarnation,
+            )
             first = (member.number << NODE_NUMBER_SHIFT) | (
                 (incarnation & INCARNATION_MASK) << INCARNATION_SHIFT
             )
@@ -271,8 +274,8 @@ class ClusterService:
         The clients then fail over to other nodes.
         """
         runner = self._runner
-        if self._cluster.refusal and self._cluster.refusal != self._join_refusal:
-            self._join_refusal = self._cluster.refusal
+        if self._cluster.refusal_reason and self._cluster.refusal_reason != self._join_refusal:
+            self._join_refusal = self._cluster.refusal_reason
             logger.error("the other nodes of the cluster refuse this node: %s", self._join_refusal)
         must_close = self._cluster.election.must_close_clients(runner.now)
         if must_close == runner.refuses_clients:

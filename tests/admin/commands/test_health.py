@@ -103,7 +103,7 @@ def test_an_isolated_node_is_live_but_not_ready():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
         life = nodes._nodes[1]
-        port = life.wait().http[0]["port"]
+        port = life.wait().http_listeners[0]["port"]
         assert get(port, "/health/ready") == OK
         nodes._coordinator_state.is_unavailable = True
         nodes.pause(0)

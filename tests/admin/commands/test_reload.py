@@ -14,9 +14,9 @@ import pytest
 from pamqp import commands as amqp
 
 from amqbroker.config import environment_variables, load
-from amqbroker.config.changes import NEEDS_RESTART
+from amqbroker.config.changes import SETTINGS_NEEDING_RESTART
 from amqbroker.config.display import redacted_settings
-from amqbroker.redaction import HIDDEN, SECRETS
+from amqbroker.redaction import HIDDEN, SECRET_FIELDS
 from tests.admin.commands.test_queues import ask, error_of, rows
 from tests.server.certificates import Authority
 from tests.server.process import BrokerProcess, broker_process, wait_until
@@ -302,12 +302,12 @@ def test_every_setting_holds_or_is_named_and_what_is_shown_is_what_holds(tmp_pat
     with started(tmp_path) as (process, file):
         before = ask(process, "environment")["result"]
         file.write_text(json.dumps(tree(given)))
-        restart = sorted(key for key in given if key in NEEDS_RESTART)
-        changed = sorted(key for key in given if key not in NEEDS_RESTART)
+        restart = sorted(key for key in given if key in SETTINGS_NEEDING_RESTART)
+        changed = sorted(key for key in given if key not in SETTINGS_NEEDING_RESTART)
         assert reload(process) == {"changed": changed, "needs_restart": restart}
         after = ask(process, "environment")["result"]
         for key in changed:
-            hidden = key.split(".")[-1] in SECRETS
+            hidden = key.split(".")[-1] in SECRET_FIELDS
             assert at(after, key) == (HIDDEN if hidden else at(new, key)), key
             assert hidden or at(after, key) != at(before, key), key
         for key in restart:

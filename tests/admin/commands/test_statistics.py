@@ -7,7 +7,7 @@ import pytest
 
 from amqbroker.admin.commands import statistics
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.traffic import SAMPLE_S
+from amqbroker.traffic import SAMPLE_INTERVAL_S
 from tests.core.house import House, core
 
 START_S = 1_800_000_002.5
@@ -44,14 +44,14 @@ def test_no_moment_comes_twice(monkeypatch):
     broker.turn.clock = clock.time
     monkeypatch.setattr(statistics, "time", clock)
     monkeypatch.setattr(statistics.anyio, "sleep", clock.sleep)
-    kept = statistics.Sampling
+    kept = statistics.SamplingPass
 
     def sampling(broker):
         found = kept(broker)
-        moments.append((int(broker.turn.sample_number), clock.now // SAMPLE_S))
+        moments.append((int(broker.turn.sample_number), clock.now // SAMPLE_INTERVAL_S))
         return found
 
-    monkeypatch.setattr(statistics, "Sampling", sampling)
+    monkeypatch.setattr(statistics, "SamplingPass", sampling)
     admin = NodeCommands(house.node, None, Path("data"), None, None)
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(statistics.Statistics(Runner(house.node), admin).run())

@@ -6,11 +6,13 @@ import json
 
 from amqbroker.cli.rabbitmq.lists import UNTRACKED_COLUMNS
 from amqbroker.management import listing
-from amqbroker.management.access_listing import ACCESS_KINDS
+from amqbroker.management.access_listing import ACCESS_LISTINGS
 from amqbroker.testing import Broker
 from tests.cli.rabbitmq.commands import invoke
 
-KINDS = {f"list_{kind.name}": kind for kind in (listing.QUEUES, listing.CONNECTIONS, *ACCESS_KINDS)}
+KINDS = {
+    f"list_{kind.name}": kind for kind in (listing.QUEUES, listing.CONNECTIONS, *ACCESS_LISTINGS)
+}
 
 
 def test_what_is_counted_is_shown() -> None:

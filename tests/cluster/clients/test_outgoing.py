@@ -159,10 +159,10 @@ def test_what_is_kept_is_counted_in_bytes(publishing):
     costs = [publishing.kept[publishing.publish(name)].message.cost for name in "qrqrq"]
     outgoing, q = publishing.outgoing, publishing.queues["q"]
     assert outgoing.bytes == sum(costs)
-    other.put(outgoing.take({int(q.id): q}))
-    assert [kept.number for kept in other.pending] == [1, 3, 5]
+    other.adopt_publishes(outgoing.take({int(q.id): q}))
+    assert [kept.number for kept in other.publishes] == [1, 3, 5]
     assert (outgoing.bytes, other.bytes) == (costs[1] + costs[3], costs[0] + costs[2] + costs[4])
-    outgoing.put(other.take({int(q.id): q}))
+    outgoing.put(other.take_publishes({int(q.id): q}))
     assert [kept.number for kept in outgoing.pending] == [1, 2, 3, 4, 5]
     assert (outgoing.bytes, other.bytes) == (sum(costs), 0)
     outgoing.mark_refused(publishing.link, 1, q.id, 6)

@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Channel
 
-from amqbroker.cluster.membership.election import CUT_OFF_S
+from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
 from amqbroker.management.policies import set_policy
 from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
@@ -141,7 +141,7 @@ def test_others_get_the_messages_of_a_node_that_stays_away(has_zookeeper):
     cluster, _, second, _ = workers(QUORUM | GROUPS)
     cluster.register_is_away = not has_zookeeper
     cluster.nodes["c"].stop()
-    cluster.advance(0.5 if has_zookeeper else CUT_OFF_S + 0.5)
+    cluster.advance(0.5 if has_zookeeper else CUT_OFF_TIMEOUT_S + 0.5)
     assert queue(cluster, "b").consumers.all[0].tag == "second"
     assert len(queue(cluster, "b").consumers.all) == 1
     cluster.register_is_away = False
@@ -206,7 +206,7 @@ def test_consumers_are_not_forgotten_by_a_leader_that_never_began_to_serve(is_de
     handovers = broker(cluster, "a").cluster.handovers
     handovers.move(queue(cluster, "a"), "b")
     cluster.advance(0.5)
-    assert broker(cluster, "b").cluster.new_leader.starting
+    assert broker(cluster, "b").cluster.new_leader.takeovers
     if is_deleted:
         home = broker(cluster, "a")
         home.delete_queue(home.vhosts["/"], queue(cluster, "a"))

@@ -13,7 +13,7 @@ def replace_controller(cluster):
     members = cluster.register.members
     cluster.register = cluster.register.next(members, "b", cluster.nodes["b"].life)
     for each in cluster.up():
-        each.node.cluster.election.request_read()
+        each.node.cluster.election.request_register_read()
     cluster.run()
     cluster.late = set()
     cluster.advance(3.0)

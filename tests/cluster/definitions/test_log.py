@@ -5,7 +5,7 @@ import pytest
 from amqbroker.cluster.definitions.commit import ControllerState, MemberProgress
 from amqbroker.cluster.definitions.log import (
     NONE,
-    TAIL_MAX,
+    RECENT_ENTRIES_MAX,
     Change,
     DefinitionLog,
     Definitions,
@@ -37,7 +37,7 @@ class Values(Definitions):
     def replace(self, changes):
         self.values = {change.key: change.value for change in changes}
 
-    def all(self):
+    def snapshot(self):
         return [Change(key, value, False) for key, value in self.values.items()]
 
     def write_local_record(self, name, value, can_wait=False):
@@ -103,13 +103,13 @@ def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, valu
     for number in range(2, 13):
         member.append(Version(1, number - 1), pending(Version(1, number), b=str(number)))
     again = DefinitionLog.recover(values, dict(values.records))
-    assert str(again.newest) == "1.12"
-    assert str(again.applied) == "1.1"
+    assert str(again.newest_version) == "1.12"
+    assert str(again.applied_version) == "1.1"
     assert again.known_version().is_same(NONE)
     assert again.append(Version(1, 12), pending(Version(1, 13), b="no")) == -1
     again.begin_epoch(2)
     assert values.doubted == {b"b": b"12"}
-    assert str(again.newest) == "2.13"
+    assert str(again.newest_version) == "2.13"
     assert not [name for name in values.records if name.startswith("cluster.pending")]
 
 
@@ -131,7 +131,7 @@ def controller(values, epoch=1):
 def change(definition_log, values, **named):
     """The controller carries it out at once."""
     values.apply(changes(**named))
-    return definition_log.log_applied(changes(**named))
+    return definition_log.log_applied_changes(changes(**named))
 
 
 def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
@@ -162,11 +162,11 @@ def test_a_new_controller_begins_with_all_definitions_for_those_who_missed_some(
 
 def test_old_changes_are_forgotten(values):
     definition_log = controller(values)
-    for number in range(TAIL_MAX + 1):
+    for number in range(RECENT_ENTRIES_MAX + 1):
         change(definition_log, values, a=str(number))
-    assert len(definition_log.tail) == TAIL_MAX
+    assert len(definition_log.tail) == RECENT_ENTRIES_MAX
     assert definition_log.since(Version(1, 1))[0][1].is_snapshot
-    assert len(definition_log.since(Version(1, 2))) == TAIL_MAX
+    assert len(definition_log.since(Version(1, 2))) == RECENT_ENTRIES_MAX
 
 
 def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
@@ -201,7 +201,7 @@ def test_a_plan_for_what_is_deleted_meanwhile_comes_to_nothing(values):
 def test_a_controller_knows_whether_an_operator_gave_definitions_up(values, epochs):
     definition_log = controller(values, 7)
     definition_log.begin_epoch(7 + epochs)
-    assert definition_log.was_forced == (epochs == TAKEOVER_EPOCH_SKIP)
+    assert definition_log.was_takeover_forced == (epochs == TAKEOVER_EPOCH_SKIP)
 
 
 def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
@@ -209,7 +209,7 @@ def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
     definition_log.mark_diverged()
     assert not definition_log.newest.is_same(NONE)
     assert definition_log.known_version().is_same(NONE)
-    assert not DefinitionLog.recover(values, dict(values.records)).newest.is_same(NONE)
+    assert not DefinitionLog.recover(values, dict(values.records)).newest_version.is_same(NONE)
 
 
 # Who must have a change, and when it is committed.
@@ -218,11 +218,11 @@ def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
 def test_whom_the_authority_was_asked_for_counts_until_its_next_version():
     in_sync = InSyncSet(3, frozenset("ab"))
     in_sync.propose(frozenset("ac"))
-    assert in_sync.all() == frozenset("abc")
+    assert in_sync.all_nodes() == frozenset("abc")
     assert not in_sync.update(3, frozenset("a"))
-    assert in_sync.all() == frozenset("abc")
+    assert in_sync.all_nodes() == frozenset("abc")
     assert in_sync.update(4, frozenset("a"))
-    assert in_sync.all() == frozenset("a")
+    assert in_sync.all_nodes() == frozenset("a")
 
 
 def test_a_change_is_committed_when_all_who_count_have_it():
@@ -231,13 +231,13 @@ def test_a_change_is_committed_when_all_who_count_have_it():
         "a": MemberProgress(Version(2, 5), NONE),
         "b": MemberProgress(Version(2, 4), NONE),
     }
-    assert str(controller.newest_committed("ab")) == "2.4"
-    assert str(controller.newest_committed("a")) == "2.5"
-    assert controller.newest_committed("abc").is_same(NONE)
-    controller.members["b"].stored = Version(1, 9)
-    assert controller.newest_committed("ab").is_same(NONE)
-    controller.committed = Version(2, 6)
-    assert str(controller.newest_committed("a")) == "2.6"
+    assert str(controller.newest_committable_version("ab")) == "2.4"
+    assert str(controller.newest_committable_version("a")) == "2.5"
+    assert controller.newest_committable_version("abc").is_same(NONE)
+    controller.members["b"].stored_version = Version(1, 9)
+    assert controller.newest_committable_version("ab").is_same(NONE)
+    controller.committed_version = Version(2, 6)
+    assert str(controller.newest_committable_version("a")) == "2.6"
 
 
 def test_a_client_is_told_when_all_who_count_have_applied_a_change():
@@ -246,16 +246,18 @@ def test_a_client_is_told_when_all_who_count_have_applied_a_change():
         "a": MemberProgress(NONE, Version(2, 5)),
         "b": MemberProgress(NONE, Version(2, 4)),
     }
-    controller.waiting.extend([(Version(2, 4), 10), (Version(2, 5), 11), (Version(2, 6), 12)])
+    controller.unapplied_changes.extend(
+        [(Version(2, 4), 10), (Version(2, 5), 11), (Version(2, 6), 12)]
+    )
     controller.drop_applied("ab")
     assert controller.applied_up_to() == 10
     controller.drop_applied("abc")
     assert controller.applied_up_to() == 10
     controller.drop_applied("a")
     assert controller.applied_up_to() == 11
-    controller.members["a"].applied = Version(3, 1)
+    controller.members["a"].applied_version = Version(3, 1)
     controller.drop_applied("a")
     assert controller.applied_up_to() == 11
-    controller.members["a"].applied = Version(2, 6)
+    controller.members["a"].applied_version = Version(2, 6)
     controller.drop_applied("a")
     assert controller.applied_up_to() == -1

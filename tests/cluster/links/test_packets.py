@@ -25,7 +25,7 @@ def test_packets_come_whole_and_in_order(turns, data):
         sent = sent[size:]
     assert [packet.messages for packet in found] == turns
     assert [packet.position for packet in found] == list(range(1, len(turns) + 1))
-    assert all(packet.done == packet.position + 3 for packet in found)
+    assert all(packet.done_position == packet.position + 3 for packet in found)
 
 
 @pytest.mark.parametrize("data", [b"\0" * 40, b"\xff" * 40, b"\0\0\0\x22" + b"\0" * 32 + b"\1\2"])

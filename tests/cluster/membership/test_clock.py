@@ -41,7 +41,7 @@ def test_an_answer_from_before_the_last_greeting_is_ignored():
     assert clock.correction_s(old, 10.0, 20.0) == 0
     clock.start_request(20.0)
     assert clock.correction_s(old, 10.0, 20.0) == 0
-    assert not clock.is_due()
+    assert not clock.is_request_due()
 
 
 @pytest.mark.parametrize(("round_trip_s", "questions"), [(0.001, 1), (0.5, REQUESTS_MAX)])
@@ -49,7 +49,7 @@ def test_a_node_asks_until_an_answer_comes_quickly(round_trip_s, questions):
     clock = ClockComparison()
     clock.restart()
     asked = 0
-    while clock.is_due():
+    while clock.is_request_due():
         clock.correction_s(clock.start_request(1.0), 1.0, 1.0 + round_trip_s)
         asked += 1
     assert asked == questions

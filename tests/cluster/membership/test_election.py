@@ -136,14 +136,14 @@ def test_a_node_joins_once_it_has_all_definitions_unless_it_is_to_leave():
     # From now on they count, whatever becomes of the question.
     assert node.in_sync.all() == frozenset("abc")
     other = election(A, register(A))
-    other.leaving["b"] = True
+    other.leaving_nodes["b"] = True
     other.tick(100.0, ready(other, B, C))
     assert set(other.proposal.members) == {"a", "c"}
 
 
 def test_a_member_that_must_leave_is_taken_out_and_forgotten():
     node = election(A, register(A, B, away=[C]))
-    node.leaving = {"b": True, "c": True}
+    node.leaving_nodes = {"b": True, "c": True}
     node.tick(100.0, {})
     assert (set(node.proposal.members), set(node.proposal.absent)) == ({"a"}, set())
 
@@ -304,26 +304,26 @@ def test_the_first_node_makes_the_register():
     assert (made.controller, made.incarnation, made.next_number) == ("a", 1, 2)
     node.on_register_read(made, 100.0)
     assert node.is_controller()
-    assert (node.cluster_id, node.me.number) == ("c1", 1)
+    assert (node.cluster_id, node.own_member.number) == ("c1", 1)
 
 
 def test_the_register_is_read_more_often_while_somebody_waits_to_be_let_in():
     node = election(A, register(A))
     node.tick(100.0, {})
-    assert not node.wants_read(100.01 + FAST_POLL_INTERVAL_S)
-    assert node.wants_read(100.0 + POLL_INTERVAL_S)
+    assert not node.is_register_read_due(100.01 + FAST_POLL_INTERVAL_S)
+    assert node.is_register_read_due(100.0 + POLL_INTERVAL_S)
     ready(node, B)
     node.tick(100.0, {})
-    assert node.wants_read(100.01 + FAST_POLL_INTERVAL_S)
+    assert node.is_register_read_due(100.01 + FAST_POLL_INTERVAL_S)
     node.on_register_read(register(A, B, count=8), 200.0)
     node.tick(200.0, {})
-    assert not node.wants_read(200.01 + FAST_POLL_INTERVAL_S)
-    node.request_read()
-    assert node.wants_read(200.0)
+    assert not node.is_register_read_due(200.01 + FAST_POLL_INTERVAL_S)
+    node.request_register_read()
+    assert node.is_register_read_due(200.0)
     # And by a node that was left out.
     node.on_register_read(register(B, controller="b", count=9), 200.0)
     node.tick(200.0, {})
-    assert node.wants_read(200.01 + FAST_POLL_INTERVAL_S)
+    assert node.is_register_read_due(200.01 + FAST_POLL_INTERVAL_S)
 
 
 def test_of_members_that_do_not_hear_each_other_the_fewest_are_taken_out():
@@ -362,7 +362,7 @@ def test_who_is_no_member_wants_nothing():
     node = election(C, register(A, B))
     node.tick(200.0, {})
     assert node.proposal is None
-    assert node.wants_read(100.0 + 2 * FAST_POLL_INTERVAL_S)
+    assert node.is_register_read_due(100.0 + 2 * FAST_POLL_INTERVAL_S)
 
 
 def test_a_node_says_whom_it_does_not_hear():
@@ -374,7 +374,7 @@ def test_a_node_says_whom_it_does_not_hear():
 
 def test_a_register_that_is_not_there_is_looked_for_from_time_to_time():
     node = election(A)
-    assert node.wants_read(100.0)
+    assert node.is_register_read_due(100.0)
     node.on_register_missing(100.0)
-    assert not node.wants_read(100.01)
-    assert node.wants_read(100.0 + POLL_INTERVAL_S)
+    assert not node.is_register_read_due(100.01)
+    assert node.is_register_read_due(100.0 + POLL_INTERVAL_S)

@@ -12,7 +12,7 @@ def test_of_two_nodes_with_one_name_the_running_one_is_meant_or_the_other():
     nodes = cluster.nodes["b"].node.cluster.nodes
     register = nodes.election.register
     for old in ("0", "z"):
-        register.absent = {old: Member(old, "node-a", old, 0)}
+        register.absent_members = {old: Member(old, "node-a", old, 0)}
         assert nodes.member_named("node-a", is_running=True) == "a"
         assert nodes.member_named("node-a", is_running=False) == old
         assert nodes.name_of(old) == "node-a"

@@ -13,7 +13,7 @@ MEMBERS = {"i1": Member("i1", "one", "host:1", 1), "i2": Member("i2", "two", "ho
 def test_a_register_comes_back():
     found = decode(Register(7, "c", 3, "i2", 9, MEMBERS, 3).encode(), 7)
     assert (found.version, found.cluster_id, found.epoch) == (7, "c", 3)
-    assert (found.controller, found.incarnation, found.next_number) == ("i2", 9, 3)
+    assert (found.controller, found.incarnation, found.next_member_number) == ("i2", 9, 3)
     assert [(each.id, each.name, each.address) for each in found.members.values()] == [
         ("i1", "one", "host:1"),
         ("i2", "two", "host:2"),
@@ -48,15 +48,15 @@ def test_who_was_a_member_is_known_until_it_is_forgotten():
     after = Register(7, "c", 3, "i2", 9, MEMBERS, 3).next(alone)
     found = decode(after.encode(), 8)
     assert [each.name for each in found.known_nodes()] == ["one", "two"]
-    assert list(found.absent) == ["i1"]
-    assert found.next(MEMBERS).absent == {}
-    assert found.next(alone, forgotten=["i1"]).absent == {}
+    assert list(found.absent_members) == ["i1"]
+    assert found.next(MEMBERS).absent_members == {}
+    assert found.next(alone, forgotten=["i1"]).absent_members == {}
 
 
 def test_a_lost_member_has_no_number():
     lost = {"i3": Member("i3", "three", "host:3", 0)}
     found = decode(Register(7, "c", 3, "i2", 9, MEMBERS, 3, 7, lost).encode(), 7)
-    assert found.absent["i3"].number == 0
+    assert found.absent_members["i3"].number == 0
 
 
 @pytest.mark.parametrize(

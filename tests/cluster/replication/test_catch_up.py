@@ -9,8 +9,8 @@ from amqbroker.cluster.links.packets import PacketReader
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.catch_up import (
     IN_FLIGHT_BYTES_MAX,
-    STEP_BYTES,
-    IdTransfer,
+    STEP_BYTES_MAX,
+    DeduplicationIdTransfer,
     MissingMessages,
 )
 from amqbroker.management.policies import set_policy
@@ -51,7 +51,7 @@ def fed(cluster, *ranges):
 
 def appends(cluster, *ranges):
     """The messages that the mirror on `c` gets if it lacks these, and is there to get them."""
-    led = broker(cluster, "b").cluster.led
+    led = broker(cluster, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     copy = queue(cluster, "b").line.log.observer
     missing = [(cluster.first + begin, cluster.first + end) for begin, end in ranges]
@@ -77,7 +77,7 @@ def appends(cluster, *ranges):
     ],
 )
 def test_a_mirror_gets_what_it_lacks_in_order(leader, ranges):
-    assert queue(leader, "b").line.ready.on_disk > 0
+    assert queue(leader, "b").line.ready.on_disk_count > 0
     expected = [number for begin, end in ranges for number in range(begin, end + 1)]
     assert fed(leader, *ranges) == expected
 
@@ -97,7 +97,7 @@ def test_a_mirror_learns_how_often_messages_came_back(leader):
 
 
 def test_a_mirror_that_left_gets_nothing(leader):
-    led = broker(leader, "b").cluster.led
+    led = broker(leader, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
     copy = queue(leader, "b").line.log.observer
@@ -109,16 +109,16 @@ def test_a_mirror_that_left_gets_nothing(leader):
 
 
 def test_only_so_much_is_under_way_to_one_node(leader):
-    led = broker(leader, "b").cluster.led
+    led = broker(leader, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
     catch_ups = led.catch_ups
-    position = mirror.link.peer_stored + 1
+    position = mirror.link.peer_stored_position + 1
     catch_ups._in_flight["c"] = deque([(int(position), IN_FLIGHT_BYTES_MAX - 1)])
     assert catch_ups._has_capacity(mirror)
     catch_ups._in_flight["c"].append((int(position) + 1, 1))
     assert not catch_ups._has_capacity(mirror)
-    mirror.link.peer_stored = position
+    mirror.link.peer_stored_position = position
     assert catch_ups._has_capacity(mirror)
     mirror.link.is_socket_full = True
     assert not catch_ups._has_capacity(mirror)
@@ -250,9 +250,9 @@ def test_a_mirror_lets_go_of_a_priority_that_its_leader_does_not_know():
 def test_remembered_ids_go_to_a_mirror_in_pieces():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    (lead,) = broker(cluster, "b").cluster.led.queues.values()
-    feed = IdTransfer(lead.mirrors["c"], [bytes(STEP_BYTES // 2)] * 5)
+    (lead,) = broker(cluster, "b").cluster.queue_leaders.queues.values()
+    feed = DeduplicationIdTransfer(lead.mirrors["c"], [bytes(STEP_BYTES_MAX // 2)] * 5)
     sizes = []
     while not feed.is_done():
-        sizes.append(feed.step() // (STEP_BYTES // 2))
+        sizes.append(feed.step() // (STEP_BYTES_MAX // 2))
     assert sizes == [2, 2, 1]

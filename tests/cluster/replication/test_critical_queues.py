@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.replication.critical_queues import endangered_queues
+from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import QUORUM
@@ -12,7 +12,7 @@ from tests.cluster.test_sessions import broker, channel
 def endangered(cluster, *, can_change):
     """The queues that need `b`."""
     found = broker(cluster, "b")
-    queues = endangered_queues(found, found.cluster.nodes, can_change=can_change)
+    queues = queues_depending_on_node(found, found.cluster.nodes, can_change=can_change)
     return sorted(each.name for each in queues)
 
 

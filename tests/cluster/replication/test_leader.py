@@ -10,24 +10,24 @@ from tests.cluster.test_sessions import broker
 def test_messages_are_confirmed_up_to_the_slowest_disk():
     cluster = MemoryCluster()
     declared(cluster, "b")
-    led = broker(cluster, "b").cluster.led
+    led = broker(cluster, "b").cluster.queue_leaders
     assert led.confirmed_up_to() == -1
     first, second = led.nodes.links.values()
     first.required_position, second.required_position = (
-        first.peer_stored + 5,
-        second.peer_stored + 9,
+        first.peer_stored_position + 5,
+        second.peer_stored_position + 9,
     )
-    assert led.confirmed_up_to() == min(first.peer_stored, second.peer_stored)
-    first.peer_stored = first.required_position
-    assert led.confirmed_up_to() == second.peer_stored
+    assert led.confirmed_up_to() == min(first.peer_stored_position, second.peer_stored_position)
+    first.peer_stored_position = first.required_position
+    assert led.confirmed_up_to() == second.peer_stored_position
     (queue,) = led.queues.values()
-    assert queue.has_stored(second.peer_stored)
+    assert queue.has_stored(second.peer_stored_position)
     assert not queue.has_stored(second.required_position)
-    second.peer_stored = second.required_position
+    second.peer_stored_position = second.required_position
     assert queue.has_stored(second.required_position)
-    queue.missing_since = 3
+    queue.first_missing_position = 3
     assert not queue.has_stored(second.required_position)
-    led.incomplete[queue.queue.id] = queue
+    led.lagging_queues[queue.queue.id] = queue
     assert led.confirmed_up_to() == 2
 
 
@@ -65,7 +65,7 @@ def test_a_mirror_keeps_a_message_until_its_disk_has_the_one_that_pushed_it_out(
 
 def test_a_node_that_is_drained_waits_for_no_queue_that_it_alone_has():
     cluster = MemoryCluster()
-    led = broker(cluster, "b").cluster.led
+    led = broker(cluster, "b").cluster.queue_leaders
     declared(cluster, "b", "own", **{"x-quorum-initial-group-size": 1})
     assert not led.has_in_sync_mirrors()
     declared(cluster, "b")

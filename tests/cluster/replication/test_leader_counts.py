@@ -75,15 +75,15 @@ def test_time_has_work_only_with_queues_that_lack_copies():
     ch = channel(cluster, "a")
     for number in range(5):
         ch.declare_queue(f"q{number}", durable=True, arguments=QUORUM)
-    led = broker(cluster, "a").cluster.led
+    led = broker(cluster, "a").cluster.queue_leaders
     led.queues = Watched(led.queues)
     cluster.advance(2.0)
     # The log tells of copies that are late, after a look once a second.
-    assert (len(led.queues), len(led.under_replicated)) == (5, 0)
+    assert (len(led.queues), len(led.under_replicated_queues)) == (5, 0)
     assert led.queues.looks <= 2
     cluster.nodes["c"].stop()
     cluster.advance(5.0)
-    assert len(led.under_replicated) == 5
+    assert len(led.under_replicated_queues) == 5
     cluster.nodes["c"].start()
     cluster.advance(5.0)
-    assert len(led.under_replicated) == 0
+    assert len(led.under_replicated_queues) == 0

@@ -49,7 +49,9 @@ def test_a_mirror_that_was_asked_twice_knows_all_publishes(cluster):
     copied = queue(cluster, "c")
     cluster.slow_disks = set()
     cluster.until(lambda: not _is_settling(copied))
-    broker(cluster, "c").cluster.mirrored.on_follow("b", Unpacker(pack_integers(copied.id, 0)))
+    broker(cluster, "c").cluster.mirrored_queues.on_follow(
+        "b", Unpacker(pack_integers(copied.id, 0))
+    )
     channel(cluster, "b").fill("q", b"3")
     cluster.advance(1.0)
     ch = channel(cluster, "a")
@@ -69,7 +71,7 @@ def test_a_mirror_that_has_lost_its_messages_is_not_in_sync_until_it_has_them_ag
     cluster.cuts = {frozenset("bc")}
     cluster.run()
     copied.line.log.observer.clear()
-    broker(cluster, "c").cluster.mirrored.mark_replica_lost(copied)
+    broker(cluster, "c").cluster.mirrored_queues.mark_replica_lost(copied)
     cluster.advance(0.2)
     assert in_sync(cluster) == "ab"
     cluster.cuts = set()

@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.admin.commands.cluster import refusal_warning
+from amqbroker.admin.commands.cluster import refused_publishes_warning
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import ClusterNode, MemoryCluster
@@ -162,7 +162,7 @@ def test_an_operator_lets_the_last_node_confirm(remedy):
     ch.declare_queue("classic", durable=True)
     lose(cluster, "bc")
     home = broker(cluster, "a")
-    warning = refusal_warning(home, "a")
+    warning = refused_publishes_warning(home, "a")
     assert "1 queues (q) and 1 delayed-message exchanges (later) refuse publishes" in warning
     if remedy == "forget":
         for node in "bc":
@@ -172,7 +172,11 @@ def test_an_operator_lets_the_last_node_confirm(remedy):
     cluster.advance(2.0)
     assert is_confirmed(cluster)
     if remedy == "forget":
-        assert (copy_nodes(cluster), lacking(cluster), refusal_warning(home, "a")) == ("a", 0, "")
+        assert (copy_nodes(cluster), lacking(cluster), refused_publishes_warning(home, "a")) == (
+            "a",
+            0,
+            "",
+        )
 
 
 def test_a_node_that_joins_takes_the_place_of_an_absent_one():

@@ -50,14 +50,14 @@ def test_each_publish_comes_in_once_whatever_comes_between():
     last = {}
     for number in range(1, 300):
         place = (random.randrange(3), random.randrange(3))
-        assert not numbers.has(*place, number)
+        assert not numbers.has_received(*place, number)
         numbers.record(*place, number)
         last[place] = number
         if random.random() < 0.1:
             numbers.flush()
         place = random.choice(list(last))
-        assert numbers.has(*place, last[place])
-        assert not numbers.has(*place, last[place] + 1)
+        assert numbers.has_received(*place, last[place])
+        assert not numbers.has_received(*place, last[place] + 1)
 
 
 def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
@@ -65,10 +65,10 @@ def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
     numbers.begin_catch_up(QUEUE)
     numbers.record_replicated(QUEUE, SOURCE, 9, is_catch_up=False)
     numbers.record_replicated(QUEUE, SOURCE, 5, is_catch_up=True)
-    assert [number for number in range(10) if numbers.has(QUEUE, SOURCE, number)] == [0, 5]
+    assert [number for number in range(10) if numbers.has_received(QUEUE, SOURCE, number)] == [0, 5]
     numbers.replace(QUEUE, {SOURCE: 9}, is_complete=True)
     numbers.record_replicated(QUEUE, SOURCE, 10, is_catch_up=False)
-    assert numbers.has(QUEUE, SOURCE, 10)
+    assert numbers.has_received(QUEUE, SOURCE, 10)
 
 
 @pytest.mark.parametrize("leaders_numbers", [{}, {SOURCE: 4}])
@@ -87,7 +87,7 @@ def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders
         journal.retry(tries_all=False)
     disk.write(journal.take_batch())
     journal, recovered = disk.open()
-    assert not PublishNumbers(journal, recovered.numbers).has(QUEUE, SOURCE, 5)
+    assert not PublishNumbers(journal, recovered.numbers).has_received(QUEUE, SOURCE, 5)
 
 
 def test_two_replacements_before_a_batch_both_reach_the_disk():

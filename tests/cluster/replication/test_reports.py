@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.replication.critical_queues import endangered_queues
+from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel
@@ -35,7 +35,9 @@ def said(cluster, node="b"):
 
 def needed(cluster, node, **how):
     """The queues that need this node."""
-    found = endangered_queues(broker(cluster, node), broker(cluster, node).cluster.nodes, **how)
+    found = queues_depending_on_node(
+        broker(cluster, node), broker(cluster, node).cluster.nodes, **how
+    )
     return sorted(queue.name for queue in found)
 
 

@@ -65,7 +65,7 @@ def test_a_pattern_that_cannot_be_read_keeps_nothing_else_out() -> None:
         "parenthesis at character 1"
     )
     user = core(house.node).users.users["u"]
-    assert [user.may(right, QUEUE, "a", "/") for right in (CONFIGURE, WRITE, READ)] == [
+    assert [user.has_permission(right, QUEUE, "a", "/") for right in (CONFIGURE, WRITE, READ)] == [
         *(True, False, True)
     ]
     assert not user.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")

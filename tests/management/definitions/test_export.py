@@ -11,8 +11,8 @@ from amqbroker.core.broker import Broker
 from amqbroker.management import parameters, policies, users, vhosts
 from amqbroker.management.definitions.export import (
     SECTIONS,
+    export_items,
     format_counts,
-    items,
     read_document,
     version_fields,
 )
@@ -23,7 +23,7 @@ from tests.core.house import House, core
 def document_of(broker: Broker) -> dict[str, list[dict[str, object]]]:
     """A whole file."""
     document: dict[str, list[dict[str, object]]] = {name: [] for name in SECTIONS}
-    for section, item in items(broker):
+    for section, item in export_items(broker):
         document[section].append(item)
     found = json.loads(json.dumps(document))
     assert isinstance(found, dict)

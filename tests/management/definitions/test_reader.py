@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from amqbroker.management.definitions.reader import Reader
+from amqbroker.management.definitions.reader import EntryReader
 
 
 def problems_of(entry: object, *reads: tuple[str, tuple[object, ...]]) -> list[str]:
     """What is said when these are read."""
     problems: list[str] = []
-    reader = Reader(entry, "queues[3]", problems)
+    reader = EntryReader(entry, "queues[3]", problems)
     for method, arguments in reads:
         getattr(reader, method)(*arguments)
     return problems
@@ -25,7 +25,7 @@ def test_values_of_each_kind() -> None:
         "value": None,
     }
     problems: list[str] = []
-    reader = Reader(entry, "x", problems)
+    reader = EntryReader(entry, "x", problems)
     assert reader.text("name") == "q"
     assert reader.text("vhost", "/") == "/"
     assert (reader.flag("durable", True), reader.flag("auto_delete", True)) == (False, True)
@@ -34,7 +34,7 @@ def test_values_of_each_kind() -> None:
     assert reader.pairs("limits") == {"max-queues": 7}
     assert reader.pairs("arguments") == {"a": 1}
     assert (reader.string_list("tags"), reader.string_list("other")) == (["a", "b"], [])
-    assert Reader({"tags": ["", "a"]}, "x", problems).string_list("tags") == ["a"]
+    assert EntryReader({"tags": ["", "a"]}, "x", problems).string_list("tags") == ["a"]
     assert reader.value("value") is None
     assert problems == []
 

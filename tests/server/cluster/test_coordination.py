@@ -35,7 +35,9 @@ class Runner:
 def made(runner, shelf):
     """Coordination with what this shelf has."""
     cluster = runner.node.cluster
-    return Coordination(runner, cluster, InMemoryCoordinator(shelf), "east", cluster.register_read)
+    return Coordination(
+        runner, cluster, InMemoryCoordinator(shelf), "east", cluster.on_register_read
+    )
 
 
 async def ask(each, times=1):
@@ -147,7 +149,7 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
         assert after.cluster_id == before.cluster_id
         # Others may know later ones.
         assert after.epoch > before.epoch + 1000
-        assert after.count > before.count + 1000
+        assert after.write_count > before.write_count + 1000
         assert shelf.value.version == 1
         assert not each.renew()
         # A change that was meant for the one that is lost replaces no other.

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.server.cluster.identity import ID_NAME, node_id
+from amqbroker.server.cluster.identity import ID_FILE_NAME, node_id
 
 
 def test_a_folder_keeps_its_id_until_it_is_damaged(tmp_path):
@@ -16,7 +16,7 @@ def test_a_folder_keeps_its_id_until_it_is_damaged(tmp_path):
 
 @pytest.mark.parametrize("text", ["", "\n", "no id\n", "\xff"])
 def test_what_is_no_id_is_replaced(tmp_path, text):
-    (tmp_path / ID_NAME).write_text(text, encoding="latin-1")
+    (tmp_path / ID_FILE_NAME).write_text(text, encoding="latin-1")
     made = node_id(tmp_path, is_damaged=False)
     assert made.isalnum()
     assert node_id(tmp_path, is_damaged=False) == made

@@ -10,7 +10,7 @@ import pytest
 from amqbroker.cluster.links.packing import PacketError
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster import peers
-from amqbroker.server.cluster.peers import PeerAccess, Peers
+from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from tests.ports import free_port
 
 
@@ -86,7 +86,7 @@ class Node:
     def __init__(self, name, secret=b"secret"):
         self.runner = Runner(name)
         self.cluster = self.runner.cluster
-        self.peers = Peers(self.runner, PeerAccess("east", secret))
+        self.peers = Peers(self.runner, PeerCredentials("east", secret))
         self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
 

@@ -56,7 +56,7 @@ class Faults:
         return len(self.cluster.register.members) == len(nodes) and all(
             len(node.node.cluster.links) == len(nodes) - 1
             and not node.node.broker.cluster.is_cut_off()
-            and not node.node.broker.cluster.led.under_replicated
+            and not node.node.broker.cluster.queue_leaders.under_replicated_queues
             for node in nodes
         )
 

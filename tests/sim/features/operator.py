@@ -31,7 +31,9 @@ class Operator:
     def begin(self, node, command, queue, **arguments):
         if node is not None:
             self.hand, known = commands_of(node)
-            self.running = known.run_here(command, {"vhost": "/", "name": queue.name, **arguments})
+            self.running = known.run_locally(
+                command, {"vhost": "/", "name": queue.name, **arguments}
+            )
             self.go_on()
 
     def go_on(self):
