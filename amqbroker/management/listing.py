@@ -346,7 +346,7 @@ def memory_of(queue: Queue) -> int:
     """Return the memory used by a queue and its ready messages, in bytes."""
     lines = queue.lines()
     own = QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0)
-    return sum(own + int(line.ready.head_cost() + line.ready.tail_cost()) for line in lines)
+    return sum(own + int(line.ready.head_memory_bytes() + line.ready.tail_cost()) for line in lines)
 
 
 def oldest_ready_s(queue: Queue) -> float:

@@ -329,8 +329,8 @@ def demote_marker(header: bytes) -> bytes:
 def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
     """Return the encoded `x-death` entries of a message.
 
-    Entries sent by a publisher are kept only if they are trusted and well-formed, and at most one
-    per queue and reason.
+    Entries sent by a publisher are kept only if they are trusted and well-formed. At most one
+    entry is kept for each pair of queue and reason.
     """
     if has_dead_letter_marker(header):
         return x_death_entries(header)

@@ -447,7 +447,7 @@ class Line:
             # delivered from memory.
             backlog.seal()
         self.next_read_bytes = SMALL_READ_BYTES
-        before = ready.head_cost()
+        before = ready.head_memory_bytes()
         taken = ready.cut_head()
         not_evicted = backlog.evict(taken)
         counts_deliveries = self.queue.rules.counts_deliveries
@@ -461,7 +461,7 @@ class Line:
                 self.memory.release(entry.message)
         kept = self._page_out_requeued(not_evicted, bounds) if can_write else not_evicted
         ready.restore_head_entries(kept, backlog.next_index)
-        return before - ready.head_cost()
+        return before - ready.head_memory_bytes()
 
     def _page_out_requeued(self, entries: list[Entry], bounds: list[int]) -> list[Entry]:
         """Write requeued entries to new segments, and return those that stay in memory."""

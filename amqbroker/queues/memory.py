@@ -367,7 +367,7 @@ def evictable_head_cost(line: Line) -> int:
     Return 0 if these messages are small in total and are needed by consumers, expiry or a length
     limit, because they would be read back at once.
     """
-    cost = line.ready.head_cost()
+    cost = line.ready.head_memory_bytes()
     queue = line.queue
     if queue.needs_message_checks or queue.consumers.waiting_gets or queue.consumers.can_any_take():
         return cost if cost > HEAD_BYTES_MAX else 0

@@ -259,7 +259,7 @@ class ReadyList:
         self.on_disk_count += len(taken)
         return taken
 
-    def head_cost(self) -> i64:
+    def head_memory_bytes(self) -> i64:
         """Return the memory used by read-ahead and requeued messages."""
         count: i64 = len(self._requeued) + len(self._unsorted_requeued)
         cost = self._requeued_bytes + count * ENTRY_OVERHEAD_BYTES

@@ -61,7 +61,7 @@ def watch_consumer(consumer: ChannelConsumer) -> None:
     _start_watch(channel, consumer.queue, consumer)
 
 
-def watch_get(channel: Channel, queue: Queue) -> None:
+def track_basic_get_timeout(channel: Channel, queue: Queue) -> None:
     """Start timeout tracking for the channel's basic.get deliveries from this queue."""
     for watch in channel.ack_watches:
         if watch.consumer is None and watch.queue is queue:
@@ -76,7 +76,7 @@ def watch_restored_deliveries(
     if consumer is not None:
         watch_consumer(consumer)
     elif channel.unacked.count > 0:
-        watch_get(channel, queue)
+        track_basic_get_timeout(channel, queue)
 
 
 def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:

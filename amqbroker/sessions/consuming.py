@@ -19,7 +19,11 @@ from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import check_consumer_arguments, value_error
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
-from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT, watch_consumer, watch_get
+from amqbroker.sessions.ack_timeouts import (
+    TIMEOUT_ARGUMENT,
+    watch_consumer,
+    track_basic_get_timeout,
+)
 from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -264,7 +268,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
         entry.consumer = None
         queue.add_unacked(entry)
         channel.unacked.add(entry)
-        watch_get(channel, queue)
+        track_basic_get_timeout(channel, queue)
     if channel.vhost.is_traced:
         # Trace last, because the trace copy may trigger another delivery on this channel.
         trace_delivery(channel, queue.name, original, entry.redelivered)

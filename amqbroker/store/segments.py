@@ -86,7 +86,7 @@ class SegmentWriter:
         # Latest expiry time of the messages added since `begin`, or 0 if any never expires.
         self.expires_until: i64 = 0
         self._file_crc = 0
-        self._records = BytesWriter()  # the open block's data after the chunks in `_parts`
+        self._records = BytesWriter()  # the tail of the open block; `_parts` has its earlier data
         self._parts: list[bytes] = []
         self._part_bytes: i64 = 0
         self._record_count: i64 = 0

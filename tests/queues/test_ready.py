@@ -146,7 +146,7 @@ class Pair:
         assert self.ready.first(3)[:3] == loaded[:3]
         assert self.ready.body_bytes == sum(len(entry.message.body) for entry in loaded)
         cost = sum(entry.message.cost + ENTRY_OVERHEAD_BYTES for entry in loaded)
-        assert self.ready.tail_cost() + self.ready.head_cost() == cost
+        assert self.ready.tail_cost() + self.ready.head_memory_bytes() == cost
         empty = sum(entry is None for entry in self.ready._entries)
         assert empty <= max(COMPACT_MIN, len(self.ready._entries) // 2)
 

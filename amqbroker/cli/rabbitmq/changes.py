@@ -128,7 +128,7 @@ PRE_HASHED_OPTION: Final = click.Option(
     help="Treat the password as a hash, in the format of definitions files.",
 )
 
-USERS: Final = (
+USER_COMMANDS: Final = (
     Command(
         "add_user",
         "Add a user. The user starts with no permissions. An empty password disables password "
@@ -196,7 +196,7 @@ def _set_permissions_globally(call: Call, **given: str) -> None:
         _request(call, "set_permissions", vhost=row[0], **given)
 
 
-PERMISSIONS: Final = (
+PERMISSION_COMMANDS: Final = (
     Command(
         "set_permissions_globally",
         "Set a user's permissions in all virtual hosts.",
@@ -254,7 +254,7 @@ METADATA: Final = (
     click.Option(["--default-queue-type"], help="classic or quorum."),
 )
 
-VHOSTS: Final = (
+VHOST_COMMANDS: Final = (
     _change_command(
         "add_vhost", "Add a virtual host.", 'Adding vhost "{name}" ...', "name", *METADATA
     ),
@@ -469,7 +469,7 @@ FORMAT: Final = click.Option(
     ["--format"], type=click.Choice(["json", "JSON"]), help="Only JSON is supported."
 )
 
-DEFINITIONS: Final = (
+DEFINITION_COMMANDS: Final = (
     Command(
         "export_definitions",
         "Export definitions to a file. Use - for standard output.",
@@ -490,10 +490,10 @@ DEFINITIONS: Final = (
 )
 
 CHANGE_COMMANDS: Final = (
-    *USERS,
-    *PERMISSIONS,
-    *VHOSTS,
+    *USER_COMMANDS,
+    *PERMISSION_COMMANDS,
+    *VHOST_COMMANDS,
     *POLICY_AND_PARAMETER_COMMANDS,
     *OPERATION_COMMANDS,
-    *DEFINITIONS,
+    *DEFINITION_COMMANDS,
 )

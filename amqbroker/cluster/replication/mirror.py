@@ -122,7 +122,7 @@ class MirroredQueues:
             # that a resent message is written after the removal of its old copy.
             self._deferred_follows[queue_id] = (node, int(term), since)
             return
-        # The leader uses only one reply, so drop any deferred FOLLOW request.
+        # This FOLLOW request supersedes a deferred one: the leader processes one reply per queue.
         self._deferred_follows.pop(queue_id, None)
         self._followed_leaders[queue_id] = node
         self._publish_numbers.begin_catch_up(queue_id)
