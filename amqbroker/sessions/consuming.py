@@ -21,8 +21,8 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions
 from amqbroker.sessions.ack_timeouts import (
     TIMEOUT_ARGUMENT,
-    watch_consumer,
     track_basic_get_timeout,
+    watch_consumer,
 )
 from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.commit_wait import defer_until_committed
