@@ -6,6 +6,7 @@ stops them and deletes their data.
 
 import os
 import re
+import secrets
 import signal
 import subprocess
 import sys
@@ -26,12 +27,17 @@ AWAY_S = 5.0
 class Node:
     """A node process whose log is copied to standard output."""
 
-    def __init__(self, name, folder, hosts):
+    def __init__(self, name, folder, hosts, secret):
         self.name = name
         self.address = f"127.0.0.1:{free_port()}"
+        self.http_address = f"127.0.0.1:{free_port()}"
+        self.metrics_address = f"127.0.0.1:{free_port()}"
         self._environment = os.environ | {
             "AMQBROKER_DATA_DIR": str(folder),
             "AMQBROKER_LISTENERS": self.address,
+            "AMQBROKER_MANAGEMENT_LISTENERS": self.http_address,
+            "AMQBROKER_MANAGEMENT_METRICS_LISTENERS": self.metrics_address,
+            "AMQBROKER_CLUSTER_SECRET": secret,
             "AMQBROKER_CLUSTER_NODE": name,
             "AMQBROKER_CLUSTER_BIND": f"127.0.0.1:{free_port()}",
             "AMQBROKER_CLUSTER_ZOOKEEPER_HOSTS": hosts,
@@ -72,12 +78,14 @@ class Node:
 
 
 def show(nodes, folder):
-    """Print the client addresses and some commands to try."""
+    """Print the nodes' addresses and some commands to try."""
     print("\nOne broker, three addresses; user guest, password guest:\n")
     for node in nodes:
         print(
             f"  amqp://guest:guest@{node.address}/    node {node.name}, process {node.process.pid}"
         )
+        print(f"    web UI   http://{node.http_address}/")
+        print(f"    metrics  http://{node.metrics_address}/metrics")
     print(f"\nCommands:  amqbroker ctl --data-dir {folder}/a list_queues")
     print(f"Try:       kill -9 {nodes[0].process.pid}    it is started again after {AWAY_S:.0f} s")
     print("Ctrl-C ends all of it.\n", flush=True)
@@ -112,7 +120,8 @@ def main():
         nodes = []
         try:
             zookeeper.start_all()
-            nodes = [Node(name, folder / name, zookeeper.hosts) for name in "abc"]
+            secret = secrets.token_hex(32)
+            nodes = [Node(name, folder / name, zookeeper.hosts, secret) for name in "abc"]
             return serve(nodes, folder, stopped)
         finally:
             for node in nodes:
