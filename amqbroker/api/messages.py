@@ -292,6 +292,8 @@ def _format_message(row: Item, remaining: int, encoding: str) -> Item:
         "payload": payload,
         "payload_encoding": kind,
     }
+    if row["delivery_count"]:
+        message["delivery_count"] = row["delivery_count"]
     if "token" in row:
         message["token"] = row["token"]
     return message

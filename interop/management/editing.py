@@ -1,4 +1,4 @@
-"""Opening a form and saving it changes nothing, whatever values the broker has."""
+"""Forms change only what the user edits, and ask before they discard messages."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from selenium.webdriver.common.keys import Keys
 
 from interop.management.api import Api
 from interop.management.browser import Page
+from interop.management.states import publish
 
 # Values that a plain form field would drop, round or refuse.
 POLICIES: Final[dict[str, dict[str, object]]] = {
@@ -128,9 +129,69 @@ def options_editor(page: Page, api: Api) -> None:
     }
 
 
+def existing_names(page: Page, api: Api) -> None:
+    """An Add form refuses a name that is in use, and leaves the existing object unchanged."""
+    policy = {"pattern": "^taken$", "definition": {"max-length": 5}}
+    forms: dict[str, tuple[str, dict[str, object]]] = {
+        "user": ("users/taken", {"password": "secret", "tags": "monitoring"}),
+        "virtual host": ("vhosts/taken", {"description": "in use"}),
+        "queue": ("queues/%2F/taken", {"durable": True}),
+        "exchange": ("exchanges/%2F/taken", {"type": "direct", "durable": True}),
+        "policy": ("policies/%2F/taken", policy),
+        "operator policy": ("operator-policies/%2F/taken", policy),
+    }
+    for noun, (path, document) in forms.items():
+        api.put(path, document)
+        settings = f"{path}?columns=tags,description,arguments,pattern"
+        before = stored(api, settings)
+        page.show(path.partition("/")[0].removeprefix("operator-"))
+        page.press(f"Add {noun}")
+        page.fill(**{"Username": "taken", "Password": "x"} if noun == "user" else {"Name": "taken"})
+        page.press("Save" if document is policy else f"Add {noun}")
+        page.see(f"{noun.capitalize()} taken already exists.", ".field .error")
+        page.press("Cancel")
+        assert stored(api, settings) == before
+        api.ask("DELETE", path)
+
+
+def discarding_policy(page: Page, api: Api) -> None:
+    """The policy form names the matching queues, and asks before it discards their messages."""
+    for name in ("reports", "reports-empty", "Reports"):
+        api.put(f"queues/%2F/{name}", {"durable": True})
+    for _ in range(3):
+        publish(api, "reports", "body")
+    page.show("policies/new")
+    page.fill(Name="cap", Pattern="^reports(")
+    page.see("Cannot list the matching queues")
+    page.fill(Pattern="^reports")
+    page.see("Matches 2 queues: reports, reports-empty")
+    # Neither a limit that the queue meets nor a message TTL affects queued messages.
+    page.add_option("max-length", "3")
+    page.add_option("message-ttl", "0")
+    page.press("Save")
+    page.see("max-length: 3", "td")
+    page.show("policies/%2F/cap")
+    page.see("Matches 2 queues")
+    page.fill(**{"max-length": "1"})
+    page.add_option("max-length-bytes", "11")
+    page.add_option("expires", "600000")
+    page.press("Save")
+    page.see("Over max-length-bytes 11: reports (3 ready).", "dialog")
+    page.see("Without consumers: reports (3 ready).", "dialog")
+    page.press("Cancel")
+    assert api.ask("GET", "queues/%2F/reports").document["messages_ready"] == 3
+    page.press("Save")
+    page.confirm("Over max-length 1: reports (3 ready).", "Save anyway")
+    page.see("max-length: 1", "td")
+    assert api.ask("GET", "queues/%2F/reports").document["messages_ready"] == 1
+    api.ask("DELETE", "policies/%2F/cap")
+
+
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     saved_policies,
     saved_arguments,
     saved_user,
     options_editor,
+    existing_names,
+    discarding_policy,
 )

@@ -124,6 +124,43 @@ def dead_celery_task(page: Page, api: Api) -> None:
     assert api.ask("GET", "queues/%2F/mail").document["messages_ready"] == 1
 
 
+def requeued_celery_task(page: Page, api: Api) -> None:
+    """A requeued task shows the broker's delivery count beside Celery's retries."""
+    api.put("queues/%2F/flaky", {"durable": True, "arguments": {"x-delivery-limit": 5}})
+    body, properties = celery_task("mail.send", [], {})
+    publish(api, "flaky", body, **properties["headers"])
+    for _ in range(2):
+        take(api, "flaky", 1, "requeue")
+    page.show("queues/%2F/flaky?tab=messages")
+    page.browser.find_element(By.CSS_SELECTOR, ".message summary").click()
+    page.wait("/Celery retries\\s+0\\s+Broker delivery count\\s+2/.test(document.body.innerText)")
+
+
+def filtered_replay(page: Page, api: Api) -> None:
+    """A replay can be limited to one original queue and to header values."""
+    dead_letter = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "shared.dead"}
+    api.put("queues/%2F/shared.dead", {})
+    for name in ("east", "west"):
+        api.put(f"queues/%2F/{name}", {"arguments": dead_letter})
+        for task in ("fixed", "poison"):
+            publish(api, name, "m", task=task)
+        take(api, name, 2, "reject")
+    page.show("queues/%2F/shared.dead")
+    page.press("Move or replay")
+    page.fill(Only_dead_letters_from_queue="east", Only_messages_with_headers="task: fixed")
+    page.press("Move")
+    page.see("Done", "td")
+    for name, ready in {"east": 1, "west": 0, "shared.dead": 3}.items():
+        assert api.ask("GET", f"queues/%2F/{name}").document["messages_ready"] == ready, name
+
+
+def trend_label(page: Page, api: Api) -> None:
+    """A sparkline's label gives the minimum, the maximum and the current value."""
+    api.put("queues/%2F/flat", {})
+    page.show("queues?name=flat")
+    page.wait("document.querySelector('.sparkline')?.ariaLabel.endsWith('min 0, max 0, now 0')")
+
+
 def unusual_messages(page: Page, api: Api) -> None:
     """Celery's protocol 1 is decoded, and headers of unexpected types are shown as they are."""
     api.put("queues/%2F/unusual", {})
@@ -142,5 +179,8 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     message_counts,
     blocked_groups,
     dead_celery_task,
+    requeued_celery_task,
+    filtered_replay,
+    trend_label,
     unusual_messages,
 )

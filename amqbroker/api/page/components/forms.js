@@ -36,7 +36,7 @@ async function handleSubmit(event, submit) {
   }
 }
 
-const valuesOf = (element) =>
+export const valuesOf = (element) =>
   Object.fromEntries([...element.elements].filter((input) => input.name).map((input) => [input.name, valueOf(input)]));
 
 // A single-line input strips line breaks from its value. Keep them unless the user has edited it.
@@ -88,6 +88,9 @@ function selectOptions(choices, selected) {
   if (selected !== "" && !entries.some(([value]) => value === selected)) entries.push([selected, selected]);
   return entries.map(([value, label]) => h("option", { value, selected: value === selected }, label));
 }
+
+// The name of a new object. It shows the error of checkAbsent().
+export const NAME_FIELD = { name: "name", label: "Name", required: true, errors: /already exists/ };
 
 export const vhostField = (vhosts, value = vhosts.includes("/") ? "/" : "") => ({
   name: "vhost",

@@ -66,6 +66,17 @@ export const get = (path, options) => request("GET", path, undefined, options);
 // For a document that will be sent back: every number keeps its exact spelling.
 export const getVerbatim = async (path) => parse(await requestText("GET", path), true);
 
+// A PUT replaces an existing object, so forms that add one call this first.
+export async function checkAbsent(path, description) {
+  try {
+    await get(`${path}?columns=name`);
+  } catch (error) {
+    if (error.status === 404) return;
+    throw error;
+  }
+  throw new Error(`${description} already exists.`);
+}
+
 export async function logIn(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
   session.credentials = btoa(String.fromCharCode(...bytes));

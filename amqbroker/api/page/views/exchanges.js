@@ -2,10 +2,10 @@
 
 import { confirmAction, dialogButton } from "../components/dialogs.js";
 import { badge, badges, button, card, count, link, pairs, stats } from "../components/elements.js";
-import { vhostField } from "../components/forms.js";
+import { NAME_FIELD, vhostField } from "../components/forms.js";
 import { list } from "../components/list.js";
 import { VHOST_COLUMN } from "../components/table.js";
-import { get, request } from "../lib/api.js";
+import { checkAbsent, get, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, rate } from "../lib/format.js";
 import { parseInput } from "../lib/json.js";
@@ -56,7 +56,7 @@ async function addExchangeDialog() {
     title: "Add exchange",
     label: "Add exchange",
     fields: [
-      { name: "name", label: "Name", required: true },
+      NAME_FIELD,
       vhostField(vhosts),
       { name: "type", label: "Type", choices: types.map(({ name }) => name), half: true, errors: /type/ },
       {
@@ -69,6 +69,7 @@ async function addExchangeDialog() {
       ARGUMENTS_FIELD,
     ],
     async submit({ vhost, name, type, durable, json }) {
+      await checkAbsent(`exchanges/${path(vhost, name)}`, `Exchange ${name}`);
       await request("PUT", `exchanges/${path(vhost, name)}`, { type, durable, arguments: parseInput(json) });
       navigate("exchanges", vhost, name);
     },

@@ -75,13 +75,14 @@ const section = (title, ...content) => h("section", {}, h("h2", {}, title), cont
 const collapsed = (title, ...content) => h("details", {}, h("summary", {}, title), content);
 const valueList = (entries) => properties(entries.map(([name, value]) => [name, code(value)]));
 
-function taskSection(task) {
+function taskSection(task, deliveryCount) {
   const entries = [
     ["Name", task.task],
     ["ID", task.id],
     ["Arguments", task.args],
     ["Keyword arguments", task.kwargs],
-    ["Retries", task.retries],
+    ["Celery retries", task.retries],
+    ["Broker delivery count", deliveryCount],
     ["ETA", task.eta],
     ["Expires", task.expires],
     ["Parent ID", task.parent_id],
@@ -111,12 +112,14 @@ function deathItem(death, vhost) {
 
 function details(message, vhost) {
   const { task, deaths, body } = message;
+  const deliveryCount = message.delivery_count ?? message.headers["x-delivery-count"];
   const headers = Object.entries(message.headers).filter(([name]) => !deaths.length || !DEATH_HEADERS.test(name));
   // A task's summary already covers most of its payload and headers.
   const raw = task ? collapsed : section;
   const routing = [
     ["exchange", message.exchange],
     ["routing_key", message.routing_key],
+    ...(!task && message.delivery_count ? [["delivery_count", message.delivery_count]] : []),
   ];
   return h(
     "div",
@@ -124,7 +127,7 @@ function details(message, vhost) {
     h(
       "div",
       { class: "stack" },
-      task && taskSection(task),
+      task && taskSection(task, deliveryCount),
       raw(
         "Payload",
         h("pre", { tabindex: 0 }, body.text),

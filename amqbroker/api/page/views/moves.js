@@ -8,6 +8,7 @@ import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number } from "../lib/format.js";
 import { waitingCount } from "./message-states.js";
+import { parseHeaders } from "./publish.js";
 
 const TONES = { running: "info", waiting: "warning", done: "ok", failed: "critical" };
 
@@ -55,6 +56,15 @@ const moveDialog = (queue, resource) => ({
         ["delivery_limit", "Dead letters: delivery limit exceeded"],
       ],
     },
+    { name: "origin", label: "Only dead letters from queue", placeholder: "Any queue", half: true },
+    {
+      name: "headers",
+      label: "Only messages with headers",
+      hint: "One header per line. Values are parsed as JSON if possible. Celery tasks have the headers task and id.",
+      type: "textarea",
+      placeholder: "task: mail.send",
+      errors: /\bheaders?\b/,
+    },
     {
       name: "rate",
       label: "Rate limit (messages per second)",
@@ -65,12 +75,18 @@ const moveDialog = (queue, resource) => ({
       errors: /\brate\b/,
     },
   ],
-  async submit({ destination, rate, reason }) {
+  async submit({ destination, rate, reason, origin, headers }) {
+    const required = parseHeaders(headers);
+    const where = {
+      ...(reason && { reason }),
+      ...(origin && { died_in: origin }),
+      ...(required.length && { headers: Object.fromEntries(required) }),
+    };
     await request("POST", `${resource}/move`, {
       destination,
       wait: false,
       ...(rate && { rate: Number(rate) }),
-      ...(reason && { where: { reason } }),
+      ...(Object.keys(where).length && { where }),
     });
     return "Move started.";
   },

@@ -2,15 +2,17 @@
 
 import { confirmAction } from "../components/dialogs.js";
 import { button, card, code, link, pairs } from "../components/elements.js";
-import { form, vhostField } from "../components/forms.js";
+import { NAME_FIELD, form, valuesOf, vhostField } from "../components/forms.js";
 import { optionsEditor, policyKeys, readOptions } from "../components/options.js";
 import { VHOST_COLUMN, table } from "../components/table.js";
 import { showSuccess } from "../components/toasts.js";
-import { get, getVerbatim, hasRole, isAdmin, request } from "../lib/api.js";
+import { checkAbsent, get, getVerbatim, hasRole, isAdmin, request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
 import { capitalize } from "../lib/format.js";
 import { display, parseNumber } from "../lib/json.js";
 import { path } from "../lib/paths.js";
 import { navigate } from "../lib/router.js";
+import { lossWarnings, matchPreview } from "./policy-preview.js";
 import { vhostNames } from "./vhosts.js";
 
 // `route` is the first path segment both in the UI and in the API.
@@ -62,16 +64,33 @@ export const policies = async () => ({
   body: await Promise.all([POLICY, OPERATOR_POLICY].map(policiesCard)),
 });
 
-async function policyForm({ route, noun, accepts }, current) {
-  const [options, vhosts] = await Promise.all([policyKeys(), vhostNames()]);
-  const save = async ({ vhost, name, pattern, target, priority }, element) => {
-    const body = { pattern, definition: readOptions(element), priority: parseNumber(priority), "apply-to": target };
-    await request("PUT", `${route}/${path(vhost, name)}`, body);
-    showSuccess(`${capitalize(noun)} ${name} saved.`);
+async function savePolicy({ route, noun }, current, values, definition) {
+  const { vhost, name, pattern, target, priority } = values;
+  const resource = `${route}/${path(vhost, name)}`;
+  const body = { pattern, definition, priority: parseNumber(priority), "apply-to": target };
+  if (vhost !== current.vhost || name !== current.name) await checkAbsent(resource, `${capitalize(noun)} ${name}`);
+  const submit = async () => {
+    await request("PUT", resource, body);
     navigate("policies");
+    return `${capitalize(noun)} ${name} saved.`;
   };
+  const warnings = await lossWarnings(values, definition);
+  if (!warnings.length) return showSuccess(await submit());
+  confirmAction({
+    title: `Save ${noun}`,
+    text: `This ${noun} may discard queued messages, unless another one takes precedence. This cannot be undone.`,
+    fields: warnings.map((warning) => h("p", {}, warning)),
+    label: "Save anyway",
+    submit,
+  });
+}
+
+async function policyForm(kind, current) {
+  const [options, vhosts] = await Promise.all([policyKeys(), vhostNames()]);
+  const save = (values, element) => savePolicy(kind, current, values, readOptions(element));
+  const [preview, updatePreview] = matchPreview();
   const fields = [
-    { name: "name", label: "Name", value: current.name, required: true, half: true },
+    { ...NAME_FIELD, value: current.name, half: true },
     vhostField(vhosts, current.vhost),
     {
       name: "pattern",
@@ -81,6 +100,7 @@ async function policyForm({ route, noun, accepts }, current) {
       class: "mono",
       errors: /pattern|regular expression/,
     },
+    preview,
     { name: "target", label: "Applies to", choices: [...TARGETS], value: current["apply-to"], half: true },
     {
       name: "priority",
@@ -91,9 +111,14 @@ async function policyForm({ route, noun, accepts }, current) {
       half: true,
       errors: /priority/,
     },
-    optionsEditor("Definition", options.filter(accepts), current.definition),
+    optionsEditor("Definition", options.filter(kind.accepts), current.definition),
   ];
-  return card("", form(fields, "Save", save, { cancel: button("Cancel", () => navigate("policies")) }));
+  const element = form(fields, "Save", save, { cancel: button("Cancel", () => navigate("policies")) });
+  const update = () => updatePreview(valuesOf(element));
+  for (const event of ["input", "change"]) element.addEventListener(event, update);
+  // Every refresh builds another form, which render() discards. Only the first one needs a preview.
+  if (!document.getElementById(preview.id)) update();
+  return card("", element);
 }
 
 const confirmDelete = ({ noun }, name, resource) =>

@@ -27,11 +27,15 @@ function parseHeader(line) {
   }
 }
 
-function propertiesOf(values) {
-  const headers = values.headers
+// Return a [name, value] pair for each line.
+export const parseHeaders = (text) =>
+  text
     .split("\n")
     .filter((line) => line.trim())
     .map(parseHeader);
+
+function propertiesOf(values) {
+  const headers = parseHeaders(values.headers);
   const entries = PROPERTIES.filter(({ name }) => values[name]).map(({ name }) => [
     name,
     name === "priority" ? Number(values[name]) : values[name],

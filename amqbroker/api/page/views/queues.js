@@ -3,11 +3,11 @@
 import { sparkline } from "../components/charts.js";
 import { dialogButton } from "../components/dialogs.js";
 import { badges, count, link } from "../components/elements.js";
-import { vhostField } from "../components/forms.js";
+import { NAME_FIELD, vhostField } from "../components/forms.js";
 import { list, querySelect } from "../components/list.js";
 import { optionsEditor, queueArguments, readOptions } from "../components/options.js";
 import { VHOST_COLUMN } from "../components/table.js";
-import { request } from "../lib/api.js";
+import { checkAbsent, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, capitalize, number, rate } from "../lib/format.js";
 import { path } from "../lib/paths.js";
@@ -22,10 +22,9 @@ const TREND_SAMPLES = { lengths_age: 300, lengths_incr: 10 };
 
 function trend(queue) {
   const values = queue.messages_ready_details?.samples?.map(({ sample }) => sample);
-  return (
-    values &&
-    sparkline(values, `Ready messages in the last 5 minutes: from ${number(values.at(-1))} to ${number(values[0])}`)
-  );
+  if (!values?.length) return null;
+  const [min, max] = [Math.min(...values), Math.max(...values)].map(number);
+  return sparkline(values, `Ready messages in the last 5 minutes: min ${min}, max ${max}, now ${number(values[0])}`);
 }
 
 const countColumn = (title, key, format) => ({ title, key, numeric: true, cell: (queue) => count(queue[key], format) });
@@ -75,7 +74,7 @@ const addQueueDialog = async (current) => ({
   title: "Add queue",
   label: "Add queue",
   fields: [
-    { name: "name", label: "Name", required: true },
+    NAME_FIELD,
     vhostField(await vhostNames(), current),
     { name: "type", label: "Type", choices: [["", "Virtual host default"], ...QUEUE_TYPES], half: true },
     { name: "durable", label: "Durable", hint: "The queue survives a broker restart.", type: "checkbox", value: true },
@@ -86,6 +85,7 @@ const addQueueDialog = async (current) => ({
   ],
   async submit({ vhost, name, durable, type }, form) {
     const declared = { ...readOptions(form), ...(type && { [TYPE_ARGUMENT]: type }) };
+    await checkAbsent(`queues/${path(vhost, name)}`, `Queue ${name}`);
     await request("PUT", `queues/${path(vhost, name)}`, { durable, arguments: declared });
     navigate("queues", vhost, name);
   },

@@ -2,9 +2,9 @@
 
 import { confirmAction, dialogButton } from "../components/dialogs.js";
 import { badge, badges, button, card, code, link } from "../components/elements.js";
-import { vhostField } from "../components/forms.js";
+import { NAME_FIELD, vhostField } from "../components/forms.js";
 import { actionsColumn, table } from "../components/table.js";
-import { get, request } from "../lib/api.js";
+import { checkAbsent, get, request } from "../lib/api.js";
 import { capitalize } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 import { navigate } from "../lib/router.js";
@@ -31,11 +31,12 @@ const addUserDialog = () => ({
   title: "Add user",
   label: "Add user",
   fields: [
-    { name: "name", label: "Username", required: true, half: true },
+    { ...NAME_FIELD, label: "Username", half: true },
     { ...PASSWORD_FIELD, required: true, half: true },
     TAGS_FIELD,
   ],
   async submit({ name, password, tags }) {
+    await checkAbsent(`users/${path(name)}`, `User ${name}`);
     await request("PUT", `users/${path(name)}`, { password, tags });
     navigate("users", name);
     return `User ${name} added.`;

@@ -2,8 +2,9 @@
 
 import { confirmAction, dialogButton } from "../components/dialogs.js";
 import { button, card, count, link } from "../components/elements.js";
+import { NAME_FIELD } from "../components/forms.js";
 import { actionsColumn, table } from "../components/table.js";
-import { get, isAdmin, request } from "../lib/api.js";
+import { checkAbsent, get, isAdmin, request } from "../lib/api.js";
 import { capitalize } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 
@@ -26,11 +27,12 @@ const addVhostDialog = () => ({
   title: "Add virtual host",
   label: "Add virtual host",
   fields: [
-    { name: "name", label: "Name", required: true, half: true },
+    { ...NAME_FIELD, half: true },
     { name: "type", label: "Default queue type", choices: QUEUE_TYPES, half: true },
     { name: "description", label: "Description" },
   ],
   async submit({ name, description, type }) {
+    await checkAbsent(`vhosts/${path(name)}`, `Virtual host ${name}`);
     await request("PUT", `vhosts/${path(name)}`, { description, default_queue_type: type });
     return `Virtual host ${name} added.`;
   },
