@@ -59,7 +59,7 @@ def test_a_pattern_is_read_as_rabbitmq_reads_it(pattern: str, found: str, not_fo
     assert not compiled.matches(not_found)
 
 
-def test_a_character_is_one_of_unicode() -> None:
+def test_patterns_match_unicode_characters() -> None:
     assert Pattern("^.$").matches("ü")
     assert Pattern("^\\p{L}{3}$").matches("für")
 
@@ -84,7 +84,7 @@ def test_what_is_no_pattern(pattern: str, reason: str, position: int) -> None:
 @pytest.mark.parametrize(
     "pattern", ["(a+)+$", "^(a|aa)+$", "(x+x+)+y", "^(([a-z])+.)+[A-Z]([a-z])+$", ".*.*.*.*.*.*=$"]
 )
-def test_a_search_that_would_take_for_ever_finds_nothing(pattern: str) -> None:
+def test_catastrophic_backtracking_counts_as_no_match(pattern: str) -> None:
     for letter in "ax":
         assert not Pattern(pattern).matches(letter * 254 + "!")
 

@@ -58,7 +58,7 @@ def test_a_packed_body_is_unpacked(api, packing, window):
     assert api.get(name)["arguments"] == arguments
 
 
-def test_a_body_that_is_too_long_once_it_is_unpacked(api):
+def test_oversized_decompressed_body_is_rejected(api):
     body = bomb((BODY_BYTES_MAX >> 20) + 1)
     assert api.ask("PUT", "queues/%2F/bomb", body, Content_Encoding="gzip")[0] == 413
 
@@ -78,7 +78,7 @@ def test_a_body_that_cannot_be_unpacked(api, body, packing, status):
 
 
 @pytest.mark.parametrize("port", ["api", "metrics"])
-def test_a_packed_body_without_a_password_is_not_unpacked(api, metrics_url, port):
+def test_unauthenticated_body_is_not_decompressed(api, metrics_url, port):
     number = api.port if port == "api" else int(metrics_url.rpartition(":")[2])
     body = bomb(256)
     head = (

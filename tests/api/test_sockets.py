@@ -18,7 +18,7 @@ def whole(sock):
     return b"".join(iter(lambda: sock.recv(65536), b""))
 
 
-def test_silent_connections_keep_nobody_out(api):
+def test_idle_connections_do_not_block_new_ones(api):
     with ExitStack() as stack:
         silent = [connected(api, stack) for _ in range(CONNECTIONS_MAX)]
         for _ in range(3):

@@ -25,7 +25,7 @@ def said(cluster, node):
     return [line for line in cluster.nodes[node].log_lines if "publishers" in line]
 
 
-def test_who_waits_for_the_full_disk_of_another_node_is_told(cluster):
+def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
     """Also once the cluster has gone on without that node: nobody else has the queue."""
     channel(cluster, "b").declare_queue("q", durable=True)
     publisher, committer = channel(cluster, "a"), channel(cluster, "c")

@@ -69,7 +69,7 @@ def known(cluster):
     return [queue(cluster, node.name).deduplication.count() for node in cluster.up()]
 
 
-def test_no_message_comes_in_twice_whoever_leads(cluster):
+def test_deduplication_survives_leader_changes(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
@@ -133,7 +133,7 @@ def test_a_publish_may_come_again_if_its_only_node_returns_after_two_others_have
     assert channel(cluster, leader).get_bodies("q") == [b"2", b"1"]
 
 
-def test_moved_messages_come_in_on_another_node(cluster):
+def test_moved_messages_bypass_deduplication_across_nodes(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)

@@ -299,7 +299,7 @@ def test_another_node_gets_the_copy_of_one_that_stays_away():
     assert bodies(cluster, spare) == [b"1"]
 
 
-def test_consumers_that_want_it_are_cancelled_by_a_failover(cluster):
+def test_failover_cancels_consumers_that_opted_in(cluster):
     channel(cluster, "b").declare_queue("q", durable=True)
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     cluster.advance(2.0)

@@ -90,7 +90,7 @@ def test_a_transient_queue_of_a_dead_node_is_declared_again_without_an_error(clu
     assert queue(cluster, "c", "reply").leader == "c"
 
 
-def test_who_asks_for_a_transient_queue_of_a_dead_node_finds_none(cluster):
+def test_transient_queue_of_a_dead_node_is_not_found(cluster):
     channel(cluster, "a").declare_queue("reply")
     cluster.nodes["a"].stop()
     ch = channel(cluster, "c")

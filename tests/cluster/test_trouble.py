@@ -112,7 +112,7 @@ def stands_still(cluster, arguments):
     return heard, ch.get("q", no_ack=True)
 
 
-def test_what_was_refused_and_is_there_is_marked(cluster):
+def test_nacked_but_enqueued_message_is_marked_redelivered(cluster):
     heard, message = stands_still(cluster, None)
     assert (heard, message.method.redelivered) == ([("Nack", 1)], True)
 
@@ -123,7 +123,7 @@ def test_what_a_new_leader_refused_is_not_there(cluster):
 
 
 @pytest.mark.parametrize("node", "bd")
-def test_a_confirm_waits_for_enough_copies(node):
+def test_a_confirm_waits_for_enough_replicas(node):
     """The last mirror dies before it has the message. Others do not wait for the next one."""
     cluster = MemoryCluster("abcd", front="d")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)

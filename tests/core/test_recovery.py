@@ -207,7 +207,7 @@ def test_a_queue_without_durable_messages_comes_back_empty(house: House, ch: Cha
     assert (queue.auto_delete, queue.durable, queue.line.ready.count) == (True, True, 0)
 
 
-def test_a_hash_that_would_cost_too_much_now_is_none(house: House) -> None:
+def test_expensive_stored_hash_matches_no_password(house: House) -> None:
     """An earlier version took it: the broker starts all the same."""
     broker = core(house.node)
     users.add_user(broker, "ann", rabbit_hash(b"a", b"salt"))

@@ -96,7 +96,7 @@ def test_a_deleted_user_loses_its_connections(house: Plain) -> None:
     assert [row["user"] for row in users.list_users(house.broker)] == ["guest"]
 
 
-def test_a_user_of_a_deleted_ones_name_is_another(house: Plain) -> None:
+def test_recreated_user_is_a_different_user(house: Plain) -> None:
     """What the first was allowed, and who was connected as the first, does not count for the
     second."""
     house.add("ann")

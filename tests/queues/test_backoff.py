@@ -31,7 +31,7 @@ def waits(backoff: Backoff | None, count: int = 6) -> list[int]:
         (TIME_MS_MAX, 0, 2, [TIME_MS_MAX] * 6),
     ],
 )
-def test_waits_grow_up_to_the_longest(
+def test_backoff_grows_up_to_the_maximum(
     shortest: int, longest: int, multiplier: int, expected: list[int]
 ) -> None:
     assert waits(Backoff("all", shortest, longest, multiplier)) == expected

@@ -114,7 +114,7 @@ def test_a_refused_message_leaves_no_id(ch: Channel) -> None:
     assert ch.get_bodies("q") == [b"2"]
 
 
-def test_a_dead_letter_may_return(ch: Channel) -> None:
+def test_dead_letters_bypass_deduplication(ch: Channel) -> None:
     """Its id is remembered in the queue where it died."""
     ch.declare_queue("dead", arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "back"})
     ch.declare_exchange("back", "fanout")

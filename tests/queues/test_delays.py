@@ -97,7 +97,7 @@ def test_what_a_full_queue_refuses_waits_for_room() -> None:
     assert ch.get_bodies("q") == [b"2"]
 
 
-def test_no_client_and_no_policy_finds_these_queues() -> None:
+def test_delay_queues_are_hidden_from_clients_and_policies() -> None:
     house = House()
     ch = house.channel()
     _declare(ch)

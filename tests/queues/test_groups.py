@@ -55,7 +55,7 @@ def taken(ch):
     return found
 
 
-def test_each_key_has_one_message_out(house, ch):
+def test_each_group_has_one_unacked_message(house, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1", b"a3", b"b2", b"c1")
     workers = [house.channel() for _ in range(3)]
@@ -81,7 +81,7 @@ def test_a_consumer_with_a_large_prefetch_gets_the_next_one_after_the_ack(house,
         ch.ack(message.tag)
 
 
-def test_a_limit_lets_so_many_go(house, ch):
+def test_group_limit_caps_unacked_messages(house, ch):
     declare(ch, group_limit=2)
     publish(ch, b"a1", b"a2", b"a3", b"b1", b"a4")
     ch.consume("q")

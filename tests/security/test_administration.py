@@ -43,7 +43,7 @@ def crafted(memory: int, passes: int, lanes: int = 1) -> str:
         crafted(262_145, 1),
     ],
 )
-def test_a_hash_of_too_much_work(stored: str) -> None:
+def test_an_expensive_password_hash_is_rejected(stored: str) -> None:
     broker = core(House().node)
     with pytest.raises(ManagementError, match="argon2id"):
         users.add_user(broker, "ann", stored)
@@ -91,7 +91,7 @@ BOMBS = {
 }
 
 
-def test_bombs_on_the_control_socket(tmp_path: Path) -> None:
+def test_control_socket_rejects_malicious_json(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         for name, fields in BOMBS.items():
             with socket.socket(socket.AF_UNIX) as client:
@@ -109,7 +109,7 @@ def test_bombs_on_the_control_socket(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
-def test_a_name_that_would_be_a_line_of_the_log(log_format: str) -> None:
+def test_names_cannot_forge_log_entries(log_format: str) -> None:
     stream = io.StringIO()
     logger = logging.getLogger("amqbroker")
     before = (logger.handlers[:], logger.level, logger.propagate)
@@ -138,7 +138,7 @@ def test_a_name_that_would_be_a_line_of_the_log(log_format: str) -> None:
         assert line.isprintable()
 
 
-def test_queues_beyond_a_limit_that_come_at_once() -> None:
+def test_concurrent_declares_respect_the_queue_limit() -> None:
     """All in one read, so that they are carried out in one turn."""
     house = House()
     vhosts.set_vhost_limits(core(house.node), "/", {"max-queues": 3})
@@ -153,7 +153,7 @@ def test_queues_beyond_a_limit_that_come_at_once() -> None:
     assert len(house.vhost().queues) == 3
 
 
-def test_connections_and_channels_beyond_a_limit_that_come_at_once() -> None:
+def test_concurrent_opens_respect_connection_and_channel_limits() -> None:
     house = House()
     broker = core(house.node)
     vhosts.set_vhost_limits(broker, "other", {"max-connections": 3})

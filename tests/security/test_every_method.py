@@ -223,7 +223,7 @@ def name_of(kind: type[base.Frame]) -> str:
 
 
 @pytest.mark.parametrize(("name", "need"), DENIALS)
-def test_without_a_permission_nothing_happens(attempt: Attempt, name: str, need: Need) -> None:
+def test_method_without_permission_has_no_effect(attempt: Attempt, name: str, need: Need) -> None:
     """Everything else is allowed."""
     patterns = dict.fromkeys(PERMISSIONS, ".*")
     patterns[need.permission] = f"^(?!{re.escape(need.name)}$)"
@@ -259,7 +259,7 @@ def test_no_other_permission_is_needed(attempt: Attempt, name: str) -> None:
         ch.expect_nothing()
 
 
-def test_a_passive_look_needs_no_permission(attempt: Attempt) -> None:
+def test_passive_declare_is_allowed_without_permission(attempt: Attempt) -> None:
     ch = attempt.allow(dict.fromkeys(PERMISSIONS, "^other$"))
     assert ch.exchange_exists("x")
     assert ch.queue_exists("q")
@@ -284,7 +284,7 @@ def test_a_name_that_looks_like_an_allowed_one(attempt: Attempt, name: str) -> N
 
 
 @pytest.mark.parametrize("name", ["q\n", "q\r", "\nq", "q\r\n"])
-def test_line_ends_go_before_a_name_is_looked_at(attempt: Attempt, name: str) -> None:
+def test_line_breaks_are_stripped_before_permission_checks(attempt: Attempt, name: str) -> None:
     ch = attempt.allow(dict.fromkeys(PERMISSIONS, "^q$"))
     before = attempt.state()
     ch.peer.send_raw(wire.queue_declare(ch.number, name, {}))

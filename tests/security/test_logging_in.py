@@ -54,14 +54,14 @@ def log_in(house: House, user: str, password: str, host: str = "127.0.0.1") -> P
 
 
 @pytest.mark.parametrize("host", AFAR)
-def test_guest_from_afar(house: House, host: str) -> None:
+def test_remote_guest_login_is_rejected(house: House, host: str) -> None:
     """Also once the password was right from here."""
     house.connect()
     log_in(house, "guest", "guest", host).expect_connection_close(403, REFUSED)
 
 
 @pytest.mark.parametrize("host", AFAR)
-def test_guest_from_afar_with_a_certificate(house: House, host: str) -> None:
+def test_remote_guest_certificate_login_is_rejected(house: House, host: str) -> None:
     tls = TlsPeer("TLSv1.3", "TLS_AES_256_GCM_SHA384", True, "guest", 0.1, 60.0)
     peer = Peer(house.transport(host, ("EXTERNAL",), tls))
     peer.greet()
@@ -84,7 +84,7 @@ def test_a_wrong_name_or_password(house: House, broker: Broker, user: str, passw
     assert broker.open_connections == 0
 
 
-def test_the_hash_is_no_password(house: House, broker: Broker) -> None:
+def test_stored_hash_is_rejected_as_password(house: House, broker: Broker) -> None:
     """Who has read the data folder cannot log in with what is there."""
     for name in ("argon", "rabbit"):
         stored = broker.users.password_hash(name)
@@ -92,7 +92,7 @@ def test_the_hash_is_no_password(house: House, broker: Broker) -> None:
         log_in(house, name, stored).expect_connection_close(403, REFUSED)
 
 
-def test_a_deleted_user(house: House, broker: Broker) -> None:
+def test_deleted_user_cannot_log_in(house: House, broker: Broker) -> None:
     users.set_permissions(broker, "/", "argon", ".*", ".*", ".*")
     house.connect("argon").close()
     users.delete_user(broker, "argon")
@@ -100,7 +100,7 @@ def test_a_deleted_user(house: House, broker: Broker) -> None:
 
 
 @pytest.mark.parametrize("change", ["deleted", "password"])
-def test_a_user_who_changes_while_the_password_is_checked(
+def test_login_fails_if_user_changes_during_password_check(
     house: House, broker: Broker, change: str
 ) -> None:
     house.paused = True
@@ -138,7 +138,7 @@ def test_no_method_but_start_ok_before_the_login(house: House) -> None:
     assert core(house.node).open_connections == 0
 
 
-def test_what_comes_with_a_wrong_password_is_not_carried_out(house: House) -> None:
+def test_methods_pipelined_after_a_wrong_password_are_ignored(house: House) -> None:
     peer = Peer(house.transport())
     peer.greet()
     house.paused = True
@@ -179,7 +179,7 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Work:
 
 @pytest.mark.parametrize("user", ["argon", "rabbit", "nopassword", "nobody", "guest"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "192.0.2.1"])
-def test_the_work_tells_nothing_about_a_user(
+def test_hashing_cost_does_not_reveal_whether_a_user_exists(
     house: House, broker: Broker, user: str, host: str, work: Work
 ) -> None:
     """One hash of one cost, whoever it is and wherever from; counted, for times tell nothing on a
@@ -190,7 +190,7 @@ def test_the_work_tells_nothing_about_a_user(
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "127.0.0.1"])
-def test_a_thousand_failed_logins_and_another_client(house: House, host: str) -> None:
+def test_login_flood_does_not_starve_other_addresses(house: House, host: str) -> None:
     """Those who are logged in are served at once, others after one check of each address and user;
     the thousand wait."""
     ch = house.channel()

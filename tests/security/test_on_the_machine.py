@@ -56,7 +56,7 @@ def is_answered(raw: socket.socket) -> bool:
         return False
 
 
-def test_failed_logins_hold_up_nobody(broker: BrokerProcess) -> None:
+def test_failed_logins_do_not_block_other_clients(broker: BrokerProcess) -> None:
     """While hundreds of wrong passwords wait for their hash, who is connected is served, and who
     comes from elsewhere gets in."""
     ch = broker.channel()
@@ -101,7 +101,7 @@ def test_guest_from_an_address_that_is_not_loopback() -> None:
     assert done.stdout == "192.0.2.1 refused\n127.0.0.1 let in\n", done.stderr
 
 
-def test_the_control_socket_of_another_user() -> None:
+def test_other_users_cannot_open_the_control_socket() -> None:
     """The folders above it are open here, so that it is the socket itself that says no."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder, "data")
@@ -127,7 +127,7 @@ def connect(path: Path) -> int:
         return client.connect_ex(str(path))
 
 
-def test_the_data_folder_is_for_nobody_else(broker: BrokerProcess) -> None:
+def test_other_users_cannot_read_the_data_directory(broker: BrokerProcess) -> None:
     ch = broker.channel()
     ch.declare_queue("q", durable=True)
     ch.peer.close()

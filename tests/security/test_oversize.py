@@ -68,7 +68,7 @@ def nested_arrays(depth: int) -> bytes:
 
 @pytest.mark.parametrize("size", [FRAME_MAX + 1, 16 * MIB, U32_MAX])
 @pytest.mark.parametrize("kind", [wire.METHOD, wire.HEADER, wire.BODY, wire.HEARTBEAT])
-def test_a_frame_that_announces_too_much(house: House, ch: Channel, kind: int, size: int) -> None:
+def test_oversized_frame_is_rejected(house: House, ch: Channel, kind: int, size: int) -> None:
     """It is refused by its first seven octets; what would follow is not waited for."""
     ch.peer.send_raw(struct.pack(">BHI", kind, 1, size))
     closed_with(house, ch, 501)
@@ -89,12 +89,12 @@ def test_a_large_frame_before_the_login(house: House, size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [512 * MIB + 1, 1 << 62, (1 << 64) - 1])
-def test_a_content_header_that_announces_too_much(house: House, ch: Channel, size: int) -> None:
+def test_oversized_content_header_is_rejected(house: House, ch: Channel, size: int) -> None:
     ch.peer.send_raw(wire.publish(1, "", "q") + wire.header(1, size))
     closed_with(house, ch, 501)
 
 
-def test_a_message_over_the_limit_is_counted_and_not_kept(house: House, ch: Channel) -> None:
+def test_oversized_message_body_is_discarded(house: House, ch: Channel) -> None:
     limit = 128 * MIB
     ch.peer.send_raw(wire.publish(1, "", "q") + wire.header(1, limit + 1))
     piece = wire.body(1, bytes(FRAME_MAX - 8))
@@ -127,14 +127,14 @@ def test_more_body_than_announced(house: House, ch: Channel) -> None:
     [nested(100), nested(NESTED // 10), nested_arrays(100), nested_arrays(NESTED)],
     ids=["tables", "many tables", "arrays", "many arrays"],
 )
-def test_arguments_that_are_too_deep(house: House, ch: Channel, arguments: bytes) -> None:
+def test_deeply_nested_arguments_are_rejected(house: House, ch: Channel, arguments: bytes) -> None:
     head = struct.pack(">H", 0) + wire.short_string("q") + b"\0"
     ch.peer.send_raw(wire.method(1, 50, 10, head + arguments))
     closed_with(house, ch, 502)
 
 
 @pytest.mark.parametrize("exchange", ["", "amq.headers"])
-def test_headers_of_a_message_that_are_too_deep(house: House, ch: Channel, exchange: str) -> None:
+def test_deeply_nested_headers_are_rejected(house: House, ch: Channel, exchange: str) -> None:
     ch.declare_queue("q")
     properties = struct.pack(">H", 0x2000) + nested_arrays(NESTED)
     ch.peer.send_raw(wire.publish(1, exchange, "q") + wire.content(1, properties, b"m"))
@@ -142,7 +142,7 @@ def test_headers_of_a_message_that_are_too_deep(house: House, ch: Channel, excha
 
 
 @pytest.mark.parametrize("depth", [100, 2000])
-def test_client_properties_that_are_too_deep(house: House, depth: int) -> None:
+def test_deeply_nested_client_properties_are_rejected(house: House, depth: int) -> None:
     peer = Peer(house.transport())
     peer.send_raw(PROTOCOL_HEADER)
     peer.expect(Connection.Start)
@@ -154,7 +154,7 @@ def test_client_properties_that_are_too_deep(house: House, depth: int) -> None:
     others_are_served(house)
 
 
-def test_an_amqplain_response_that_is_too_deep(house: House) -> None:
+def test_deeply_nested_amqplain_response_is_rejected(house: House) -> None:
     peer = Peer(house.transport())
     peer.send_raw(PROTOCOL_HEADER)
     peer.expect(Connection.Start)
@@ -214,7 +214,7 @@ def test_the_longest_and_oddest_names(house: House, ch: Channel, name: bytes) ->
 
 
 @pytest.mark.parametrize("name", [b"\xff" * 255, b"\xc3" * 100, b"\xed\xa0\x80"])
-def test_names_that_are_no_text(house: House, ch: Channel, name: bytes) -> None:
+def test_invalid_utf8_names_are_rejected(house: House, ch: Channel, name: bytes) -> None:
     ch.peer.send_raw(wire.method(1, 50, 10, declare(name)))
     closed_with(house, ch, 502)
 
@@ -246,7 +246,7 @@ def test_channels_that_are_not_open(house: House, ch: Channel, number: int) -> N
     closed_with(house, ch, 504)
 
 
-def test_more_channels_than_were_agreed(house: House) -> None:
+def test_negotiated_channel_limit_is_enforced(house: House) -> None:
     peer = house.connect()
     for number in range(1, 2048):
         peer.send(number, commands.Channel.Open())
@@ -258,7 +258,7 @@ def test_more_channels_than_were_agreed(house: House) -> None:
     others_are_served(house)
 
 
-def test_contents_that_are_never_finished(house: House) -> None:
+def test_partial_messages_are_discarded_on_close(house: House) -> None:
     """One on each channel: each is kept, and all go with their connection."""
     peer = house.connect()
     for number in range(1, 101):
@@ -272,7 +272,7 @@ def test_contents_that_are_never_finished(house: House) -> None:
     others_are_served(house)
 
 
-def test_a_prefetch_and_tags_as_large_as_they_get(house: House, ch: Channel) -> None:
+def test_maximum_prefetch_count_and_delivery_tags(house: House, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.qos(65_535)
     ch.consume("q", tag="t" * 255)

@@ -35,7 +35,7 @@ def stranger(house: House) -> Channel:
     return house.connect("stranger", "other").open_channel()
 
 
-def test_anothers_vhost_cannot_be_entered(house: House) -> None:
+def test_opening_a_vhost_needs_permission(house: House) -> None:
     for name in ("/", "/other", "other/", "OTHER", "other\0", "", "*", ".*"):
         peer = Peer(house.transport())
         peer.greet()
@@ -58,7 +58,9 @@ def test_anothers_vhost_cannot_be_entered(house: House) -> None:
     ],
     ids=lambda method: str(method.name),
 )
-def test_a_queue_of_another_vhost(stranger: Channel, method: Basic.Get, house: House) -> None:
+def test_a_queue_in_another_vhost_is_not_found(
+    stranger: Channel, method: Basic.Get, house: House
+) -> None:
     close = stranger.fails(method, 404)
     assert "in vhost 'other'" in close.reply_text
     assert house.queue("q").ready_count() == 1
@@ -72,7 +74,7 @@ def test_a_publish_stays_in_its_vhost(house: House, stranger: Channel) -> None:
     assert house.queue("q").ready_count() == 1
 
 
-def test_deleting_in_one_vhost_deletes_in_no_other(house: House, stranger: Channel) -> None:
+def test_deletion_does_not_affect_other_vhosts(house: House, stranger: Channel) -> None:
     assert stranger.delete_queue("q") == 0
     stranger.call(Exchange.Delete(exchange="x"), Exchange.DeleteOk)
     assert house.queue("q").ready_count() == 1
@@ -86,7 +88,7 @@ def test_a_dead_letter_stays_in_its_vhost(house: House, stranger: Channel) -> No
     assert house.queue("q").ready_count() == 1
 
 
-def test_a_queue_of_another_connection(house: House) -> None:
+def test_exclusive_queue_is_locked_to_other_connections(house: House) -> None:
     house.channel().declare_queue("mine", exclusive=True)
     thief = house.channel()
     for method in (
@@ -101,7 +103,7 @@ def test_a_queue_of_another_connection(house: House) -> None:
         thief.fails(method, 405)
 
 
-def test_a_message_of_another_channel(house: House) -> None:
+def test_delivery_tag_of_another_channel_is_rejected(house: House) -> None:
     """Delivery tags are a channel's own."""
     owner = house.channel()
     delivered = owner.must_get("q")
@@ -112,7 +114,7 @@ def test_a_message_of_another_channel(house: House) -> None:
     assert house.queue("q").unacked_count == 1
 
 
-def test_the_name_of_another_user(house: House, broker: Broker) -> None:
+def test_forged_user_id_is_rejected(house: House, broker: Broker) -> None:
     """A message says who published it, or nothing."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
@@ -131,7 +133,7 @@ def test_a_reply_address_cannot_be_guessed(house: House) -> None:
     requester.expect_nothing()
 
 
-def test_a_topic_by_wildcard(house: House, broker: Broker) -> None:
+def test_wildcards_do_not_bypass_topic_permissions(house: House, broker: Broker) -> None:
     """Who may read `news.` can bind to nothing wider."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
@@ -148,7 +150,7 @@ def test_a_topic_by_wildcard(house: House, broker: Broker) -> None:
     ch.bind("mine", "amq.topic", "news.today")
 
 
-def test_a_user_and_a_vhost_of_old_names_are_new(house: House, broker: Broker) -> None:
+def test_recreated_user_and_vhost_inherit_no_permissions(house: House, broker: Broker) -> None:
     """Who takes a name that was free again gets nothing of what went with it."""
     vhosts.delete_vhost(broker, "other")
     vhosts.add_vhost(broker, "other")

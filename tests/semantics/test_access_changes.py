@@ -46,7 +46,7 @@ def _opening(bench: Bench, user: str = "guest") -> Peer:
 
 
 @fact(34)
-def test_fact_034_a_limit_of_a_vhosts_connections(memory_bench: Bench) -> None:
+def test_fact_034_vhost_connection_limit(memory_bench: Bench) -> None:
     first = memory_bench.connect()
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-connections": 1})
     _opening(memory_bench).expect_connection_close(
@@ -60,7 +60,7 @@ def test_fact_034_a_limit_of_a_vhosts_connections(memory_bench: Bench) -> None:
 
 
 @fact(34)
-def test_fact_034_a_limit_of_a_users_connections(memory_bench: Bench) -> None:
+def test_fact_034_user_connection_limit(memory_bench: Bench) -> None:
     first = _ann(memory_bench).peer
     users.set_user_limits(_broker(memory_bench), "ann", {"max-connections": 1})
     _opening(memory_bench, "ann").expect_connection_close(
@@ -74,7 +74,7 @@ def test_fact_034_a_limit_of_a_users_connections(memory_bench: Bench) -> None:
 
 
 @fact(69)
-def test_fact_069_a_limit_of_a_users_channels(memory_bench: Bench) -> None:
+def test_fact_069_user_channel_limit(memory_bench: Bench) -> None:
     """It counts all connections of the user."""
     _ann(memory_bench)
     users.set_user_limits(_broker(memory_bench), "ann", {"max-channels": 2})
@@ -92,7 +92,7 @@ def test_fact_069_a_limit_of_a_users_channels(memory_bench: Bench) -> None:
 
 
 @fact(132)
-def test_fact_132_a_limit_of_a_vhosts_queues(memory_bench: Bench) -> None:
+def test_fact_132_vhost_queue_limit(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q1")
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-queues": 1})
@@ -107,7 +107,7 @@ def test_fact_132_a_limit_of_a_vhosts_queues(memory_bench: Bench) -> None:
 
 
 @fact(119)
-def test_fact_119_a_vhosts_default_type_where_the_flags_permit_it(memory_bench: Bench) -> None:
+def test_fact_119_vhost_default_type_applies_if_flags_allow(memory_bench: Bench) -> None:
     vhosts.add_vhost(_broker(memory_bench), "/", default_queue_type="quorum")
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
@@ -137,7 +137,7 @@ def test_fact_040_a_deleted_vhosts_connections_are_closed(memory_bench: Bench) -
 
 
 @fact(42)
-def test_fact_042_a_certificate_that_expires_ends_its_connection(memory_bench: Bench) -> None:
+def test_fact_042_certificate_expiry_closes_the_connection(memory_bench: Bench) -> None:
     tls = TlsPeer("TLSv1.3", "TLS_AES_256_GCM_SHA384", True, "alice", 0.1, 60.0)
     peer = Peer(memory_bench.node.transport("192.0.2.1", ("EXTERNAL",), tls))
     memory_bench.peers.append(peer)
@@ -155,7 +155,7 @@ def test_fact_042_a_certificate_that_expires_ends_its_connection(memory_bench: B
 
 
 @fact(236)
-def test_fact_236_a_revoked_permission_holds_from_the_next_method_on(memory_bench: Bench) -> None:
+def test_fact_236_revocation_applies_to_the_next_method(memory_bench: Bench) -> None:
     ch = _ann(memory_bench)
     ch.declare_queue("q")
     for _ in range(20):
@@ -176,7 +176,7 @@ def test_fact_236_a_revoked_permission_holds_from_the_next_method_on(memory_benc
 
 
 @fact(236)
-def test_fact_236_a_consumer_keeps_what_it_was_allowed(memory_bench: Bench) -> None:
+def test_fact_236_revocation_spares_existing_consumers(memory_bench: Bench) -> None:
     """As in RabbitMQ 3.13: reading was asked for when it began."""
     ch = _ann(memory_bench)
     ch.declare_queue("q")
@@ -215,7 +215,7 @@ def test_fact_237_publishing_needs_write_on_the_routing_key(topical: Channel) ->
 
 @fact(237)
 @pytest.mark.parametrize("name", ["CC", "BCC"])
-def test_fact_237_copies_need_it_too(topical: Channel, name: str) -> None:
+def test_fact_237_cc_and_bcc_keys_need_write(topical: Channel, name: str) -> None:
     topical.publish(
         b"m",
         exchange="amq.topic",
@@ -245,7 +245,9 @@ def test_fact_237_binding_needs_read_on_the_binding_key(topical: Channel) -> Non
 
 
 @fact(237)
-def test_fact_237_other_exchanges_and_users_are_free(topical: Channel, memory_bench: Bench) -> None:
+def test_fact_237_other_exchanges_and_users_are_unrestricted(
+    topical: Channel, memory_bench: Bench
+) -> None:
     topical.declare_exchange("mine", "topic")
     users.set_topic_permissions(_broker(memory_bench), "/", "ann", "amq.direct", "^$", "^$")
     for exchange in ("mine", "amq.direct"):
@@ -258,7 +260,7 @@ def test_fact_237_other_exchanges_and_users_are_free(topical: Channel, memory_be
 
 
 @fact(237)
-def test_fact_237_what_stands_in_braces(memory_bench: Bench) -> None:
+def test_fact_237_topic_patterns_expand_variables(memory_bench: Bench) -> None:
     """`{username}` and `{vhost}` are put in to the letter; AMQP clients have no `{client_id}`."""
     ch = _ann(memory_bench)
     users.set_topic_permissions(
@@ -275,7 +277,7 @@ def test_fact_237_what_stands_in_braces(memory_bench: Bench) -> None:
 
 
 @fact(237)
-def test_fact_237_a_name_is_no_pattern(memory_bench: Bench) -> None:
+def test_fact_237_expanded_names_match_literally(memory_bench: Bench) -> None:
     broker = _broker(memory_bench)
     users.add_user(broker, ".*", rabbit_hash(b"secret", b"salt"))
     users.set_permissions(broker, "/", ".*", ".*", ".*", ".*")

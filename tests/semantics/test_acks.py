@@ -51,7 +51,7 @@ def test_fact_174_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
 
 
 @fact(174)
-def test_fact_174_tag_zero_and_multiple_is_all(bench: Bench) -> None:
+def test_fact_174_multiple_with_tag_zero_settles_all(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(3):
         ch.must_get(queue)
@@ -165,7 +165,7 @@ def test_fact_177_rejected_messages_are_dead_lettered(bench: Bench) -> None:
 
 
 @fact(5, 173)
-def test_fact_005_requeue_returns_messages_to_their_place(bench: Bench) -> None:
+def test_fact_005_requeue_restores_original_position(bench: Bench) -> None:
     ch, queue = _filled(bench, 5)
     for _ in range(4):
         ch.must_get(queue)
@@ -231,7 +231,7 @@ def test_fact_180_lost_connection_requeues_in_place(bench: Bench) -> None:
 
 
 @fact(174, 177)
-def test_fact_174_a_message_that_was_redelivered_is_not_settled_by_its_old_place(
+def test_fact_174_multiple_ack_of_older_tags_skips_redelivery(
     bench: Bench,
 ) -> None:
     ch, queue = _filled(bench, 4)
@@ -266,7 +266,7 @@ def test_fact_182_prefetch_size_is_not_implemented(ch: Channel) -> None:
 
 
 @fact(183, 4)
-def test_fact_183_prefetch_is_for_later_consumers(bench: Bench) -> None:
+def test_fact_183_prefetch_applies_to_later_consumers(bench: Bench) -> None:
     ch, queue = _filled(bench, 6)
     ch.qos(1)
     ch.consume(queue, "one")
@@ -279,7 +279,7 @@ def test_fact_183_prefetch_is_for_later_consumers(bench: Bench) -> None:
 
 
 @fact(183)
-def test_fact_183_changing_it_leaves_running_consumers_alone(bench: Bench) -> None:
+def test_fact_183_prefetch_change_spares_existing_consumers(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     ch.qos(1)
     ch.consume(queue, "c")
@@ -289,7 +289,7 @@ def test_fact_183_changing_it_leaves_running_consumers_alone(bench: Bench) -> No
 
 
 @fact(183)
-def test_fact_183_zero_is_unlimited(bench: Bench) -> None:
+def test_fact_183_zero_prefetch_is_unlimited(bench: Bench) -> None:
     ch, queue = _filled(bench, 30)
     ch.qos(1)
     ch.qos(0)
@@ -348,7 +348,7 @@ def test_fact_184_lifting_the_global_limit(bench: Bench) -> None:
 
 
 @fact(184)
-def test_fact_184_a_prefetch_for_later_consumers_lifts_it(bench: Bench) -> None:
+def test_fact_184_per_consumer_prefetch_clears_global_limit(bench: Bench) -> None:
     ch, queue = _one_of_four_is_out(bench)
     ch.expect_nothing(queue)
     ch.qos(1)
@@ -396,7 +396,7 @@ def test_fact_187_credit_is_per_consumer(bench: Bench) -> None:
 
 
 @fact(181)
-def test_fact_181_a_late_consumer_is_cancelled_where_a_timeout_is_set(memory_bench: Bench) -> None:
+def test_fact_181_consumer_timeout_cancels_the_consumer(memory_bench: Bench) -> None:
     """Its messages go back, and the channel stays open (RabbitMQ 3.13 closes it)."""
     ch, queue = memory_bench.channel(), memory_bench.name()
     ch.declare_queue(queue, arguments={"x-consumer-timeout": 60_000})
@@ -413,7 +413,7 @@ def test_fact_181_a_late_consumer_is_cancelled_where_a_timeout_is_set(memory_ben
 
 
 @fact(184)
-def test_fact_184_who_has_waited_longest_gets_the_room(bench: Bench) -> None:
+def test_fact_184_longest_paused_consumer_resumes_first(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -427,7 +427,7 @@ def test_fact_184_who_has_waited_longest_gets_the_room(bench: Bench) -> None:
 
 
 @fact(184)
-def test_fact_184_the_order_of_turns_is_older_than_the_limit(bench: Bench) -> None:
+def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None:
     """Who got something before there was a limit is behind the others when there is one."""
     ch = bench.channel()
     queue = bench.name()
@@ -444,7 +444,7 @@ def test_fact_184_the_order_of_turns_is_older_than_the_limit(bench: Bench) -> No
 
 
 @fact(184, 187)
-def test_fact_184_a_consumer_at_its_own_limit_waits_for_that(bench: Bench) -> None:
+def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None:
     """It keeps its place while others get what the channel's limit has room for."""
     ch = bench.channel()
     queue = bench.name()
@@ -467,7 +467,7 @@ def test_fact_184_a_consumer_at_its_own_limit_waits_for_that(bench: Bench) -> No
 
 
 @fact(184)
-def test_fact_184_another_limit_counts_on(bench: Bench) -> None:
+def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> None:
     """What `basic.get` took under the first limit does not count under the second either."""
     ch = bench.channel()
     queue = bench.name()
@@ -483,7 +483,7 @@ def test_fact_184_another_limit_counts_on(bench: Bench) -> None:
 
 
 @fact(187)
-def test_fact_187_one_ack_of_several_consumers_is_one_of_each(bench: Bench) -> None:
+def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
     """In the order of their tags; the first gets all that it has room for."""
     ch = bench.channel()
     queue = bench.name()
@@ -501,7 +501,7 @@ def test_fact_187_one_ack_of_several_consumers_is_one_of_each(bench: Bench) -> N
 
 
 @fact(184, 187)
-def test_fact_187_one_ack_of_several_consumers_under_the_channels_limit(bench: Bench) -> None:
+def test_fact_187_multiple_ack_across_consumers_with_global_limit(bench: Bench) -> None:
     """Where it has stopped them, they go on in turn, in the order in which they had to stop."""
     ch = bench.channel()
     queue = bench.name()

@@ -38,7 +38,7 @@ def test_fact_150_persistent_messages_are_confirmed_when_stored(memory_bench: Be
 
 
 @fact(150)
-def test_fact_150_others_do_not_wait_for_the_disk(memory_bench: Bench) -> None:
+def test_fact_150_transient_confirms_do_not_wait_for_the_disk(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="transient", properties=PERSISTENT)
@@ -60,7 +60,7 @@ def test_fact_150_delivery_does_not_wait_for_the_disk(memory_bench: Bench) -> No
 
 
 @fact(149)
-def test_fact_149_no_confirm_covers_a_message_that_waits(memory_bench: Bench) -> None:
+def test_fact_149_no_confirm_covers_an_unstored_message(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="transient")
@@ -99,7 +99,7 @@ def test_fact_159_commands_during_a_commit(memory_bench: Bench) -> None:
 
 
 @fact(154)
-def test_fact_154_what_the_disk_refused_is_nacked(memory_bench: Bench) -> None:
+def test_fact_154_failed_disk_write_is_nacked(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -108,7 +108,7 @@ def test_fact_154_what_the_disk_refused_is_nacked(memory_bench: Bench) -> None:
 
 
 @fact(154)
-def test_fact_154_what_a_broken_disk_would_refuse_is_nacked(memory_bench: Bench) -> None:
+def test_fact_154_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("durable", durable=True)
     ch.declare_queue("transient")
@@ -126,7 +126,7 @@ def test_fact_154_what_a_broken_disk_would_refuse_is_nacked(memory_bench: Bench)
 
 @one_node("without the controller's disk no node declares anything")
 @fact(154)
-def test_fact_154_nothing_durable_on_a_broken_disk(memory_bench: Bench) -> None:
+def test_fact_154_durable_declare_fails_after_disk_failure(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.send(Queue.Declare(queue="waits", durable=True))
     late = memory_bench.channel()
@@ -139,7 +139,7 @@ def test_fact_154_nothing_durable_on_a_broken_disk(memory_bench: Bench) -> None:
 
 
 @fact(51, 20)
-def test_fact_051_capable_publishers_hear_of_an_alarm(memory_bench: Bench) -> None:
+def test_fact_051_capable_publishers_are_notified_of_alarms(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q")
     memory_bench.node.measured(disk_is_low=True)
@@ -165,7 +165,7 @@ def test_fact_051_capable_publishers_hear_of_an_alarm(memory_bench: Bench) -> No
         (True, True, "low on memory & disk"),
     ],
 )
-def test_fact_051_the_reason_names_what_is_low(
+def test_fact_051_blocked_reason_names_the_resource(
     memory_bench: Bench, memory: bool, disk: bool, reason: str
 ) -> None:
     ch = memory_bench.channel()
@@ -175,7 +175,7 @@ def test_fact_051_the_reason_names_what_is_low(
 
 
 @fact(51)
-def test_fact_051_every_alarm_is_told_anew(memory_bench: Bench) -> None:
+def test_fact_051_every_alarm_sends_a_new_notification(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     for _ in range(2):
         memory_bench.node.measured(memory_is_low=True)
@@ -186,7 +186,7 @@ def test_fact_051_every_alarm_is_told_anew(memory_bench: Bench) -> None:
 
 
 @fact(51)
-def test_fact_051_who_did_not_publish_hears_nothing(memory_bench: Bench) -> None:
+def test_fact_051_non_publishers_are_not_notified(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     memory_bench.node.measured(memory_is_low=True)
     ch.sync()
@@ -195,7 +195,7 @@ def test_fact_051_who_did_not_publish_hears_nothing(memory_bench: Bench) -> None
 
 
 @fact(51)
-def test_fact_051_who_waits_for_an_answer_hears_of_it(memory_bench: Bench) -> None:
+def test_fact_051_clients_awaiting_a_reply_are_notified(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -211,7 +211,7 @@ def test_fact_051_who_waits_for_an_answer_hears_of_it(memory_bench: Bench) -> No
 
 
 @fact(51, 20)
-def test_fact_051_others_do_not(memory_bench: Bench) -> None:
+def test_fact_051_no_blocked_notification_without_capability(memory_bench: Bench) -> None:
     capabilities = dict(CAPABILITIES)
     del capabilities["connection.blocked"]
     ch = memory_bench.connect(capabilities=capabilities).open_channel()

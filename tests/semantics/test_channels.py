@@ -42,7 +42,7 @@ def test_fact_069_more_channels_than_negotiated(bench: Bench) -> None:
 
 
 @fact(69)
-def test_fact_069_a_closed_channel_makes_room(bench: Bench) -> None:
+def test_fact_069_closed_channels_do_not_count_towards_the_limit(bench: Bench) -> None:
     peer = bench.connect(channel_max=2)
     peer.channel(1).open()
     peer.channel(2).open()
@@ -175,7 +175,7 @@ def test_fact_076_hard_errors_end_every_channel(bench: Bench) -> None:
 
 
 @fact(78)
-def test_fact_078_methods_may_follow_each_other_without_waiting(bench: Bench) -> None:
+def test_fact_078_methods_may_be_pipelined(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.send(commands.Queue.Declare(queue=queue))
@@ -249,7 +249,7 @@ def test_fact_079_passive_declare_of_the_empty_name_is_not_expanded(bench: Bench
 
 
 @fact(80)
-def test_fact_080_nowait_has_no_answer(bench: Bench) -> None:
+def test_fact_080_nowait_suppresses_the_reply(bench: Bench) -> None:
     ch = bench.channel()
     queue, exchange = bench.name(), bench.name("x")
     ch.send(commands.Exchange.Declare(exchange=exchange, exchange_type="fanout", nowait=True))

@@ -49,7 +49,7 @@ def test_states_are_known() -> None:
     assert {state for state, _ in _rows().values()} <= STATES
 
 
-def test_what_holds_names_tests_that_carry_its_number() -> None:
+def test_supported_facts_cite_tests_marked_with_their_number() -> None:
     tests = _marked_tests()
     for number, (state, names) in _rows().items():
         assert state == "not yet" or names, f"{number} {state} without a test"
@@ -57,7 +57,7 @@ def test_what_holds_names_tests_that_carry_its_number() -> None:
             assert number in tests.get(name, set()), f"{number} names {name}"
 
 
-def test_what_holds_has_a_test_that_passes() -> None:
+def test_supported_facts_have_a_passing_test() -> None:
     missing = _marked_tests("not_yet")
     for number, (state, names) in _rows().items():
         proven = any(not missing[name] for name in names)
@@ -80,7 +80,7 @@ def test_names_begin_with_one_of_their_numbers() -> None:
             assert int(found[1]) in numbers, name
 
 
-def test_tests_elsewhere_are_there() -> None:
+def test_cited_tests_in_other_directories_exist() -> None:
     elsewhere = re.findall(r"`(tests(?:/\w+)?): (test_\w+)`", DOCUMENT.read_text(encoding="utf-8"))
     assert elsewhere
     for folder, name in elsewhere:
@@ -88,7 +88,7 @@ def test_tests_elsewhere_are_there() -> None:
         assert any(f"def {name}(" in file.read_text(encoding="utf-8") for file in files), name
 
 
-def test_reply_codes_are_listed_with_tests_that_are_there() -> None:
+def test_reply_codes_cite_existing_tests() -> None:
     rows = CODE_ROW.findall(DOCUMENT.read_text(encoding="utf-8"))
     named = {int(code): name for code, name, _ in rows}
     assert named == {REPLY_SUCCESS: "reply-success", **REPLY_NAMES}

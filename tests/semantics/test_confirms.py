@@ -127,7 +127,7 @@ def test_fact_150_consumed_and_acked_is_confirmed(bench: Bench) -> None:
 
 
 @fact(151)
-def test_fact_151_one_refusing_queue_makes_a_nack(bench: Bench) -> None:
+def test_fact_151_rejection_by_one_queue_causes_a_nack(bench: Bench) -> None:
     ch = bench.channel()
     x, full, free = bench.name("x"), bench.name(), bench.name()
     ch.declare_exchange(x, "fanout")
@@ -250,7 +250,7 @@ def test_fact_156_unknown_tag_is_reported_at_once(bench: Bench) -> None:
 
 
 @fact(157)
-def test_fact_157_returns_come_at_the_commit(bench: Bench) -> None:
+def test_fact_157_returns_are_sent_at_commit(bench: Bench) -> None:
     ch = bench.channel()
     _select(ch)
     ch.publish(b"m", exchange="amq.direct", key="nobody", mandatory=True)
@@ -261,7 +261,7 @@ def test_fact_157_returns_come_at_the_commit(bench: Bench) -> None:
 
 
 @fact(157)
-def test_fact_157_a_queue_that_has_gone_gets_nothing(bench: Bench) -> None:
+def test_fact_157_commit_skips_a_deleted_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     _select(ch)
@@ -317,7 +317,7 @@ def test_fact_158_refused_publish_fails_the_commit(bench: Bench) -> None:
 
 @fact(159)
 @differs_on_reference("whether the commit is still pending is a race there")
-def test_fact_159_next_commands_find_the_commit_done(bench: Bench) -> None:
+def test_fact_159_later_methods_see_the_committed_state(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -365,7 +365,7 @@ def test_fact_160_a_closed_channel_rolls_back(bench: Bench) -> None:
 
 
 @fact(152)
-def test_fact_152_a_queue_that_is_deleted_has_done_its_part(bench: Bench) -> None:
+def test_fact_152_queue_deletion_acks_pending_publishes(bench: Bench) -> None:
     """What was published to it is confirmed all the same, and nothing of it is left."""
     ch = bench.channel()
     queue = bench.name()

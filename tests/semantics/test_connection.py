@@ -35,7 +35,7 @@ def test_fact_011_protocol_headers_of_0_9(bench: Bench, header: bytes) -> None:
 
 
 @fact(11)
-def test_fact_011_header_may_come_byte_by_byte(bench: Bench) -> None:
+def test_fact_011_header_may_arrive_byte_by_byte(bench: Bench) -> None:
     peer = bench.raw()
     for byte in b"AMQP\x00\x00\x09":
         peer.send_raw(bytes([byte]))
@@ -94,7 +94,7 @@ def test_fact_017_server_properties(bench: Bench) -> None:
 
 
 @fact(1)
-def test_fact_001_product_and_version_steer_clients(bench: Bench) -> None:
+def test_fact_001_product_and_version_identify_as_rabbitmq(bench: Bench) -> None:
     properties = _greeted(bench).server_properties
     assert properties["product"] == "RabbitMQ"
     version = str(properties["version"])
@@ -172,7 +172,7 @@ def test_fact_025_unknown_mechanism_is_dropped_silently(bench: Bench) -> None:
 
 @fact(26, 9, 44, 77)
 @pytest.mark.parametrize(("user", "password"), [("guest", "wrong"), ("nobody", "guest")])
-def test_fact_026_capable_clients_are_told_of_a_refused_login(
+def test_fact_026_failed_login_is_reported_to_capable_clients(
     bench: Bench, user: str, password: str
 ) -> None:
     peer = _greeted(bench)
@@ -182,7 +182,7 @@ def test_fact_026_capable_clients_are_told_of_a_refused_login(
 
 
 @fact(9)
-def test_fact_009_other_clients_are_dropped_silently(bench: Bench) -> None:
+def test_fact_009_failed_login_is_silent_without_capability(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in("guest", "wrong", capabilities={})
     bench.let_handshake_fail()
@@ -349,7 +349,7 @@ def test_fact_041_update_secret(bench: Bench, secret: str) -> None:
 
 
 @fact(43)
-def test_fact_043_long_texts_are_cut(bench: Bench) -> None:
+def test_fact_043_long_reply_texts_are_truncated(bench: Bench) -> None:
     ch = bench.channel()
     name = "n" * 250
     close = ch.fails(Queue.Declare(queue=name, passive=True), 404)

@@ -19,7 +19,7 @@ from .peer import CAPABILITIES, Channel
 
 
 @fact(161)
-def test_fact_161_server_made_tags(bench: Bench) -> None:
+def test_fact_161_server_generated_consumer_tags(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -51,7 +51,7 @@ def test_fact_162_reusing_a_tag_ends_the_connection(bench: Bench) -> None:
 
 
 @fact(162)
-def test_fact_162_a_cancelled_tag_is_free(bench: Bench) -> None:
+def test_fact_162_a_cancelled_tag_can_be_reused(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -142,7 +142,7 @@ def test_fact_167_round_robin(bench: Bench) -> None:
 
 
 @fact(167)
-def test_fact_167_who_comes_back_is_last_in_line(bench: Bench) -> None:
+def test_fact_167_resumed_consumer_is_last_in_rotation(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -178,7 +178,7 @@ def test_fact_167_highest_priority_first(bench: Bench, order: tuple[int | None, 
 
 
 @fact(167)
-def test_fact_167_a_message_is_for_the_consumers_of_its_time(bench: Bench) -> None:
+def test_fact_167_message_is_offered_to_consumers_at_publish(bench: Bench) -> None:
     """Also if the client sends all this in one packet."""
     peer = bench.connect()
     ch = peer.open_channel()
@@ -219,7 +219,7 @@ def test_fact_168_no_ack_ignores_prefetch_and_settles(bench: Bench) -> None:
 
 
 @fact(168)
-def test_fact_168_the_channels_limit_holds_without_acks_too(bench: Bench) -> None:
+def test_fact_168_global_prefetch_blocks_no_ack_consumers(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -276,7 +276,7 @@ def test_fact_171_redelivered(bench: Bench, how: str) -> None:
 
 
 @fact(172)
-def test_fact_172_deliver_names_the_publish(bench: Bench) -> None:
+def test_fact_172_deliver_carries_exchange_and_routing_key(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -292,7 +292,7 @@ def test_fact_172_deliver_names_the_publish(bench: Bench) -> None:
 
 
 @fact(172)
-def test_fact_172_get_ok_names_the_publish(bench: Bench) -> None:
+def test_fact_172_get_ok_carries_exchange_and_routing_key(bench: Bench) -> None:
     ch = bench.channel()
     queue, x, inner = bench.name(), bench.name("x"), bench.name("i")
     ch.declare_queue(queue)
@@ -352,7 +352,7 @@ def test_fact_188_outstanding_messages_survive_a_cancel(bench: Bench) -> None:
 
 
 @fact(189, 20)
-def test_fact_189_capable_clients_hear_of_a_deleted_queue(bench: Bench) -> None:
+def test_fact_189_queue_deletion_notifies_capable_clients(bench: Bench) -> None:
     ch, other = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -364,7 +364,7 @@ def test_fact_189_capable_clients_hear_of_a_deleted_queue(bench: Bench) -> None:
 
 
 @fact(189)
-def test_fact_189_several_consumers_are_told_in_the_order_of_their_tags(bench: Bench) -> None:
+def test_fact_189_consumers_are_cancelled_in_tag_order(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -377,7 +377,7 @@ def test_fact_189_several_consumers_are_told_in_the_order_of_their_tags(bench: B
 
 @fact(189)
 @differs_on_reference("RabbitMQ ends the connection with 503")
-def test_fact_189_an_answer_to_cancel_is_tolerated(bench: Bench) -> None:
+def test_fact_189_cancel_ok_from_client_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -389,7 +389,7 @@ def test_fact_189_an_answer_to_cancel_is_tolerated(bench: Bench) -> None:
 
 
 @fact(189, 20)
-def test_fact_189_others_do_not(bench: Bench) -> None:
+def test_fact_189_no_cancel_notification_without_capability(bench: Bench) -> None:
     capabilities = dict(CAPABILITIES)
     del capabilities["consumer_cancel_notify"]
     ch = bench.connect(capabilities=capabilities).open_channel()
@@ -438,7 +438,7 @@ def test_fact_192_get_works_beside_consumers(bench: Bench) -> None:
         (partial(Queue.Declare, passive=True), Queue.DeclareOk),
     ],
 )
-def test_fact_192_what_a_waiting_consumer_gets_is_there_for_nobody_else(
+def test_fact_192_message_is_reserved_for_waiting_consumer(
     bench: Bench, question: Callable[..., Frame], answer: type[Frame], no_ack: bool, argument: str
 ) -> None:
     """Whoever asks right behind the publish; the answer comes first."""
@@ -456,7 +456,7 @@ def test_fact_192_what_a_waiting_consumer_gets_is_there_for_nobody_else(
 
 
 @fact(192)
-def test_fact_192_what_a_consumer_has_no_room_for_is_there_for_all(bench: Bench) -> None:
+def test_fact_192_message_beyond_prefetch_is_not_reserved(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -484,7 +484,7 @@ def test_fact_192_get_works_on_a_single_active_consumer_queue(bench: Bench) -> N
 
 
 @fact(191)
-def test_fact_191_get_counts_what_is_left(bench: Bench) -> None:
+def test_fact_191_get_ok_counts_remaining_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -495,7 +495,7 @@ def test_fact_191_get_counts_what_is_left(bench: Bench) -> None:
 
 
 @fact(191)
-def test_fact_191_what_expired_behind_it_is_not_left(bench: Bench) -> None:
+def test_fact_191_get_ok_count_excludes_expired_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -534,7 +534,7 @@ def test_fact_194_one_active_consumer_the_others_wait(bench: Bench) -> None:
 
 
 @fact(194)
-def test_fact_194_the_next_follows_a_lost_connection(bench: Bench) -> None:
+def test_fact_194_next_consumer_takes_over_on_connection_loss(bench: Bench) -> None:
     first, second = bench.channel(), bench.channel()
     queue = bench.name()
     first.declare_queue(queue, arguments={"x-single-active-consumer": True})

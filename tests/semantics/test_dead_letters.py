@@ -62,7 +62,7 @@ def _wait_get(ch: Channel, queue: str) -> Message:
 
 @fact(209, 177)
 @pytest.mark.parametrize("how", ["reject", "nack"])
-def test_fact_209_rejected(bench: Bench, how: str) -> None:
+def test_fact_209_dead_letter_reason_rejected(bench: Bench, how: str) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
     tag = ch.must_get(queue).tag
@@ -74,7 +74,7 @@ def test_fact_209_rejected(bench: Bench, how: str) -> None:
 
 
 @fact(209, 221)
-def test_fact_209_delivery_limit(bench: Bench) -> None:
+def test_fact_209_dead_letter_reason_delivery_limit(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, queue_type="quorum", delivery_limit=0)
     ch.fill(queue, b"1")
     ch.nack(ch.must_get(queue).tag)
@@ -82,7 +82,7 @@ def test_fact_209_delivery_limit(bench: Bench) -> None:
 
 
 @fact(209, 213)
-def test_fact_209_expired(bench: Bench) -> None:
+def test_fact_209_dead_letter_reason_expired(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1", properties=Basic.Properties(expiration="100"))
     bench.let_pass(0.3)
@@ -93,7 +93,7 @@ def test_fact_209_expired(bench: Bench) -> None:
 
 
 @fact(209)
-def test_fact_209_expired_by_the_queues_time(bench: Bench) -> None:
+def test_fact_209_dead_letter_reason_expired_by_queue_ttl(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, message_ttl=100)
     ch.publish(b"1", key=queue)
     bench.let_pass(0.3)
@@ -104,7 +104,7 @@ def test_fact_209_expired_by_the_queues_time(bench: Bench) -> None:
 
 @fact(209)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_209_maxlen(bench: Bench, limit: str) -> None:
+def test_fact_209_dead_letter_reason_maxlen(bench: Bench, limit: str) -> None:
     ch, queue, dead = _pair(bench, **{limit: 1})
     ch.fill(queue, b"1")
     ch.publish(b"2", key=queue)
@@ -130,7 +130,7 @@ def test_fact_210_exchange_is_looked_up_late(bench: Bench) -> None:
 
 
 @fact(211)
-def test_fact_211_own_keys_are_kept(bench: Bench) -> None:
+def test_fact_211_original_routing_keys_are_kept(bench: Bench) -> None:
     ch = bench.channel()
     exchange, source = bench.name("dlx"), bench.name("x")
     queue, first, second = bench.name(), bench.name("first"), bench.name("second")
@@ -152,7 +152,7 @@ def test_fact_211_own_keys_are_kept(bench: Bench) -> None:
 
 
 @fact(211)
-def test_fact_211_hidden_keys_are_kept(bench: Bench) -> None:
+def test_fact_211_bcc_keys_are_kept(bench: Bench) -> None:
     """BCC keys lead dead letters from one queue to the next, and nobody sees them."""
     ch = bench.channel()
     source, between, last = bench.name("x"), bench.name("between"), bench.name("last")
@@ -183,7 +183,7 @@ def test_fact_211_hidden_keys_are_kept(bench: Bench) -> None:
 
 
 @fact(211)
-def test_fact_211_a_configured_key_replaces_all(bench: Bench) -> None:
+def test_fact_211_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     copy = bench.name("copy")
     ch.declare_queue(copy)
@@ -198,7 +198,7 @@ def test_fact_211_a_configured_key_replaces_all(bench: Bench) -> None:
 
 
 @fact(211)
-def test_fact_211_keys_that_were_replaced_count_no_more(bench: Bench) -> None:
+def test_fact_211_replaced_keys_are_not_used_again(bench: Bench) -> None:
     """One that dies once more goes by the configured key, not by the CC of its publish."""
     ch = bench.channel()
     last, queue, between = bench.name("last"), bench.name(), bench.name("between")
@@ -235,7 +235,7 @@ def _full(bench: Bench, **arguments: FieldValue) -> tuple[Channel, str, str]:
 
 @fact(212)
 @differs_on_reference("its classic queues drop what is refused")
-def test_fact_212_a_refused_dead_letter_waits_for_room(bench: Bench) -> None:
+def test_fact_212_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
     ch, queue, dead = _full(bench)
     ch.fill(queue, b"1", b"2")
     _reject(ch, queue, b"1")
@@ -250,7 +250,7 @@ def test_fact_212_a_refused_dead_letter_waits_for_room(bench: Bench) -> None:
 
 @fact(212)
 @pytest.mark.parametrize("reason", ["maxlen", "at-most-once"])
-def test_fact_212_what_may_be_dropped_is(bench: Bench, reason: str) -> None:
+def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: str) -> None:
     """What a length limit dropped is not kept, or it would be no limit."""
     if reason == "maxlen":
         ch, queue, dead = _full(bench, max_length=1)
@@ -270,7 +270,7 @@ def test_fact_212_what_may_be_dropped_is(bench: Bench, reason: str) -> None:
 
 
 @fact(212)
-def test_fact_212_a_full_queue_may_send_it_on(bench: Bench) -> None:
+def test_fact_212_full_target_may_dead_letter_again(bench: Bench) -> None:
     """With overflow reject-publish-dlx: the letter dies of maxlen there."""
     ch, queue, full = _full(bench)
     last = bench.name("last")
@@ -295,7 +295,7 @@ def test_fact_212_a_full_queue_may_send_it_on(bench: Bench) -> None:
 
 
 @fact(213)
-def test_fact_213_expiration_is_taken_off(bench: Bench) -> None:
+def test_fact_213_expiration_is_removed(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     properties = Basic.Properties(
         content_type="text/plain",
@@ -409,7 +409,7 @@ def test_fact_214_newest_first(bench: Bench) -> None:
 
 
 @fact(215, 218)
-def test_fact_215_a_second_death_counts_and_comes_first(bench: Bench) -> None:
+def test_fact_215_repeated_death_is_counted_and_listed_first(bench: Bench) -> None:
     """A message that goes round between two queues, rejected in each."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
@@ -493,7 +493,7 @@ def test_fact_216_last_death(bench: Bench) -> None:
 
 
 @fact(217)
-def test_fact_217_histories_of_publishers_are_believed(bench: Bench) -> None:
+def test_fact_217_published_x_death_is_trusted(bench: Bench) -> None:
     """A client that publishes a dead letter again, with all its headers, can count its deaths."""
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
@@ -507,7 +507,7 @@ def test_fact_217_histories_of_publishers_are_believed(bench: Bench) -> None:
 
 
 @fact(217)
-def test_fact_217_entries_without_a_count_are_forgotten(bench: Bench) -> None:
+def test_fact_217_entries_without_a_count_are_discarded(bench: Bench) -> None:
     """They would never be joined, and x-death would grow with each death."""
     if bench.broker.is_reference:
         pytest.skip("RabbitMQ 3.10 joins them")
@@ -522,7 +522,7 @@ def test_fact_217_entries_without_a_count_are_forgotten(bench: Bench) -> None:
 
 @fact(217)
 @pytest.mark.parametrize("value", ["text", 5, [], [1, "a"], [{"queue": 1}], {"queue": "q"}])
-def test_fact_217_any_x_death_of_a_publisher_is_borne(bench: Bench, value: FieldValue) -> None:
+def test_fact_217_malformed_x_death_is_tolerated(bench: Bench, value: FieldValue) -> None:
     if bench.broker.is_reference and not isinstance(value, list):
         pytest.skip("the reference's queue crashes")
     if bench.broker.is_reference and value:
@@ -543,7 +543,7 @@ def test_fact_217_any_x_death_of_a_publisher_is_borne(bench: Bench, value: Field
 
 
 @fact(218)
-def test_fact_218_automatic_cycles_are_cut(bench: Bench) -> None:
+def test_fact_218_cycle_without_rejection_drops_the_message(bench: Bench) -> None:
     """Two queues that pass a message on by their delivery limits: the second time it is dropped."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
@@ -568,7 +568,7 @@ def test_fact_218_automatic_cycles_are_cut(bench: Bench) -> None:
 
 
 @fact(218)
-def test_fact_218_a_rejection_in_the_cycle_lets_it_pass(bench: Bench) -> None:
+def test_fact_218_cycle_with_rejection_keeps_the_message(bench: Bench) -> None:
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     ch.declare_queue(
@@ -597,7 +597,7 @@ def test_fact_218_a_rejection_in_the_cycle_lets_it_pass(bench: Bench) -> None:
 
 
 @fact(218)
-def test_fact_218_cycles_by_time_are_cut(bench: Bench) -> None:
+def test_fact_218_expiry_cycle_drops_the_message(bench: Bench) -> None:
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     for name, other in ((left, right), (right, left)):
@@ -645,7 +645,7 @@ def test_fact_218_retry_with_a_delay(bench: Bench) -> None:
 
 
 @fact(219)
-def test_fact_219_expired_messages_do_not_come_back(bench: Bench) -> None:
+def test_fact_219_expired_dead_letters_to_same_queue_are_dropped(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(
@@ -662,7 +662,7 @@ def test_fact_219_expired_messages_do_not_come_back(bench: Bench) -> None:
 
 
 @fact(219)
-def test_fact_219_a_queue_that_is_its_own_target(bench: Bench) -> None:
+def test_fact_219_queue_may_dead_letter_to_itself(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(

@@ -22,7 +22,7 @@ def declare(bench):
 
 
 @DIFFERS
-def test_a_message_that_comes_again_is_dropped(bench):
+def test_a_duplicate_message_is_dropped(bench):
     ch, queue = declare(bench)
     ch.confirm()
     for body in (b"1", b"2", b"1"):
@@ -50,7 +50,7 @@ def test_ids_survive_a_restart(memory_bench):
 
 
 @DIFFERS
-def test_a_hand_over_that_comes_again_leaves_one_output(bench):
+def test_a_repeated_transaction_publishes_one_result(bench):
     """The worker lost the answer to its commit, and gets the input again."""
     _, queue = declare(bench)
     for _ in range(2):

@@ -49,7 +49,7 @@ def test_fact_246_messages_are_routed_when_their_delay_has_passed(bench: Bench) 
 
 @fact(246)
 @pytest.mark.parametrize("delay", ["300", 300.5])
-def test_fact_246_a_delay_may_be_a_text_or_a_fraction(bench: Bench, delay: object) -> None:
+def test_fact_246_delay_may_be_a_string_or_a_float(bench: Bench, delay: object) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -62,7 +62,9 @@ def test_fact_246_a_delay_may_be_a_text_or_a_fraction(bench: Bench, delay: objec
 
 @fact(246)
 @pytest.mark.parametrize("delay", [0, -5000, "soon", True, 4_294_967_296, "9" * 5000, None])
-def test_fact_246_what_is_no_delay_is_routed_at_once(bench: Bench, delay: object) -> None:
+def test_fact_246_message_without_valid_delay_is_routed_at_once(
+    bench: Bench, delay: object
+) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -72,7 +74,7 @@ def test_fact_246_what_is_no_delay_is_routed_at_once(bench: Bench, delay: object
 
 
 @fact(246)
-def test_fact_246_bindings_count_when_the_delay_has_passed(bench: Bench) -> None:
+def test_fact_246_bindings_are_evaluated_after_the_delay(bench: Bench) -> None:
     ch = bench.channel()
     x, before, after = _exchange(bench, ch, "topic"), bench.name(), bench.name()
     ch.declare_queue(before)
@@ -125,7 +127,7 @@ def test_fact_246_the_time_to_live_begins_after_the_delay(bench: Bench) -> None:
 
 
 @fact(246)
-def test_fact_246_a_chain_delays_once(bench: Bench) -> None:
+def test_fact_246_exchange_chain_delays_only_once(bench: Bench) -> None:
     ch = bench.channel()
     first, second, queue = _exchange(bench, ch), _exchange(bench, ch), bench.name()
     entry = bench.name("x")
@@ -145,7 +147,9 @@ def test_fact_246_a_chain_delays_once(bench: Bench) -> None:
 
 @fact(246)
 @pytest.mark.parametrize("arguments", [{}, {"x-delayed-type": 1}, {"x-delayed-type": "nope"}])
-def test_fact_246_the_type_must_be_one(bench: Bench, arguments: dict[str, object]) -> None:
+def test_fact_246_invalid_delayed_type_is_rejected(
+    bench: Bench, arguments: dict[str, object]
+) -> None:
     ch = bench.channel()
     declare = Exchange.Declare(
         exchange=bench.name("x"),
@@ -156,7 +160,7 @@ def test_fact_246_the_type_must_be_one(bench: Bench, arguments: dict[str, object
 
 
 @fact(246)
-def test_fact_246_a_redeclaration_has_the_same_type(bench: Bench) -> None:
+def test_fact_246_redeclaration_must_match_delayed_type(bench: Bench) -> None:
     ch = bench.channel()
     x = _exchange(bench, ch, "fanout")
     ch.declare_exchange(x, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -167,7 +171,7 @@ def test_fact_246_a_redeclaration_has_the_same_type(bench: Bench) -> None:
 
 
 @fact(246)
-def test_fact_246_an_exchange_goes_with_what_it_delays(bench: Bench) -> None:
+def test_fact_246_deleting_exchange_drops_delayed_messages(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)

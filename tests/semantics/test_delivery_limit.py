@@ -53,7 +53,7 @@ def test_fact_221_no_limit_by_default(bench: Bench) -> None:
 
 
 @fact(221)
-def test_fact_221_consumers_are_told_the_count(bench: Bench) -> None:
+def test_fact_221_redeliveries_carry_the_delivery_count(bench: Bench) -> None:
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1", properties=Basic.Properties(headers={"mine": 1}))
     ch.consume(queue)
@@ -65,7 +65,7 @@ def test_fact_221_consumers_are_told_the_count(bench: Bench) -> None:
 
 @fact(221)
 @differs_on_reference("its classic queues have no delivery limit")
-def test_fact_221_every_type_of_queue_has_it(bench: Bench) -> None:
+def test_fact_221_delivery_limit_applies_to_all_queue_types(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-delivery-limit": 1})
@@ -93,7 +93,7 @@ def test_fact_221_every_type_of_queue_has_it(bench: Bench) -> None:
     ],
     ids=["nack", "nack multiple", "reject", "recover"],
 )
-def test_fact_178_every_return_counts(
+def test_fact_178_every_requeue_counts_towards_the_limit(
     bench: Bench, give_back: Callable[[Channel, int], object]
 ) -> None:
     ch, queue = _limited(bench, 5)
@@ -104,7 +104,7 @@ def test_fact_178_every_return_counts(
 
 
 @fact(178)
-def test_fact_178_a_lost_channel_counts(bench: Bench) -> None:
+def test_fact_178_channel_loss_counts_towards_the_limit(bench: Bench) -> None:
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1")
     other = bench.channel()
@@ -116,7 +116,7 @@ def test_fact_178_a_lost_channel_counts(bench: Bench) -> None:
 
 @fact(221)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_fact_221_a_restart_goes_on_counting(memory_bench: Bench, clean: bool) -> None:
+def test_fact_221_delivery_count_survives_restart(memory_bench: Bench, clean: bool) -> None:
     bench = memory_bench
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1", b"2", properties=Basic.Properties(delivery_mode=2))

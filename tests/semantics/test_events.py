@@ -40,7 +40,7 @@ def _names(ch: Channel) -> list[str]:
 
 
 @fact(243)
-def test_fact_243_an_event_is_all_headers(memory_bench: Bench) -> None:
+def test_fact_243_event_data_is_in_headers(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "queue.*")
     ch.declare_queue("q", auto_delete=True, arguments={"x-max-length": 5})
     event = ch.must_get("events", no_ack=True)
@@ -65,7 +65,7 @@ def test_fact_243_an_event_is_all_headers(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_exchanges_and_bindings(memory_bench: Bench) -> None:
+def test_fact_243_exchange_and_binding_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     ch.declare_exchange("x", "fanout", auto_delete=True)
@@ -83,7 +83,7 @@ def test_fact_243_exchanges_and_bindings(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_a_binding_names_both_ends(memory_bench: Bench) -> None:
+def test_fact_243_binding_event_names_source_and_destination(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "binding.created")
     _events(ch)
     ch.declare_exchange("x", "fanout")
@@ -99,7 +99,7 @@ def test_fact_243_a_binding_names_both_ends(memory_bench: Bench) -> None:
 
 @fact(243)
 @one_node("the controller tells of the queue, and other nodes of their consumers")
-def test_fact_243_a_queue_that_is_deleted_loses_its_consumers_first(memory_bench: Bench) -> None:
+def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     other = memory_bench.connect().open_channel()
@@ -110,7 +110,7 @@ def test_fact_243_a_queue_that_is_deleted_loses_its_consumers_first(memory_bench
 
 
 @fact(243)
-def test_fact_243_connections_channels_and_consumers(memory_bench: Bench) -> None:
+def test_fact_243_connection_channel_and_consumer_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     peer = memory_bench.connect()
@@ -140,7 +140,7 @@ def test_fact_243_connections_channels_and_consumers(memory_bench: Bench) -> Non
 
 
 @fact(243)
-def test_fact_243_a_login_that_fails(memory_bench: Bench) -> None:
+def test_fact_243_failed_login_event(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "user.authentication.failure")
     peer = memory_bench.raw()
     peer.greet()
@@ -151,7 +151,7 @@ def test_fact_243_a_login_that_fails(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_alarms(memory_bench: Bench) -> None:
+def test_fact_243_alarm_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "alarm.*")
     memory_bench.node.measured(memory_is_low=True)
     memory_bench.node.measured(memory_is_low=False)
@@ -162,7 +162,7 @@ def test_fact_243_alarms(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_the_exchange_is_the_broker_s_own(memory_bench: Bench) -> None:
+def test_fact_243_event_exchange_rejects_publish_and_delete(memory_bench: Bench) -> None:
     """Nobody publishes to it, and nobody deletes it."""
     ch = memory_bench.channel()
     ch.publish(exchange=EVENTS, key="queue.created")

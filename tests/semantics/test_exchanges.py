@@ -25,7 +25,7 @@ ON_DEFAULT = "ACCESS_REFUSED - operation not permitted on the default exchange"
         ("amq.match", "headers"),
     ],
 )
-def test_fact_081_exchanges_that_are_always_there(ch: Channel, exchange: str, kind: str) -> None:
+def test_fact_081_predeclared_exchanges_exist(ch: Channel, exchange: str, kind: str) -> None:
     ch.declare_exchange(exchange, kind, durable=True)
 
 
@@ -195,7 +195,7 @@ def test_fact_089_internal_exchange_takes_messages_from_exchanges_only(bench: Be
 
 
 @fact(90)
-def test_fact_090_if_unused_looks_at_bindings_as_source(bench: Bench) -> None:
+def test_fact_090_if_unused_checks_only_outgoing_bindings(bench: Bench) -> None:
     ch = bench.channel()
     source, destination, queue = bench.name("s"), bench.name("d"), bench.name()
     ch.declare_exchange(source)
@@ -212,7 +212,7 @@ def test_fact_090_if_unused_looks_at_bindings_as_source(bench: Bench) -> None:
 
 
 @fact(91)
-def test_fact_091_auto_delete_exchange_goes_with_its_last_binding(bench: Bench) -> None:
+def test_fact_091_last_unbind_auto_deletes_exchange(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, auto_delete=True)
@@ -227,7 +227,7 @@ def test_fact_091_auto_delete_exchange_goes_with_its_last_binding(bench: Bench) 
 
 
 @fact(91)
-def test_fact_091_auto_delete_exchange_goes_with_its_last_queue(bench: Bench) -> None:
+def test_fact_091_deleting_last_queue_auto_deletes_exchange(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, "fanout", auto_delete=True)
@@ -238,7 +238,7 @@ def test_fact_091_auto_delete_exchange_goes_with_its_last_queue(bench: Bench) ->
 
 
 @fact(91)
-def test_fact_091_bindings_as_destination_do_not_count(bench: Bench) -> None:
+def test_fact_091_auto_delete_ignores_incoming_bindings(bench: Bench) -> None:
     ch = bench.channel()
     x, source = bench.name("x"), bench.name("s")
     ch.declare_exchange(x, auto_delete=True)
@@ -249,7 +249,7 @@ def test_fact_091_bindings_as_destination_do_not_count(bench: Bench) -> None:
 
 
 @fact(91)
-def test_fact_091_auto_delete_goes_up_a_chain_of_exchanges(bench: Bench) -> None:
+def test_fact_091_auto_delete_cascades_through_exchanges(bench: Bench) -> None:
     ch = bench.channel()
     first, second, queue = bench.name("a"), bench.name("b"), bench.name()
     ch.declare_exchange(first, "fanout", auto_delete=True)
@@ -278,7 +278,7 @@ def test_fact_093_alternate_exchange_must_be_a_string(bench: Bench) -> None:
 
 
 @fact(95, 7)
-def test_fact_095_binding_names_the_first_missing_end(bench: Bench) -> None:
+def test_fact_095_bind_error_names_missing_source_first(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     no_queue, no_x = bench.name("noq"), bench.name("nox")
@@ -331,7 +331,7 @@ def test_fact_096_arguments_are_part_of_the_binding(bench: Bench) -> None:
 
 
 @fact(97, 7)
-def test_fact_097_unbinding_what_is_not_there_succeeds(bench: Bench) -> None:
+def test_fact_097_removing_a_missing_binding_succeeds(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_queue(queue)
@@ -376,7 +376,7 @@ def test_fact_099_binding_a_locked_queue(bench: Bench) -> None:
 
 
 @fact(100)
-def test_fact_100_binding_of_a_transient_queue_goes_with_the_queue(bench: Bench) -> None:
+def test_fact_100_binding_is_removed_with_transient_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_exchange(x, "fanout", durable=True)

@@ -35,7 +35,7 @@ def test_fact_006_only_the_head_expires(bench: Bench) -> None:
 
 @fact(196)
 @pytest.mark.parametrize("first", ["queue", "message"])
-def test_fact_196_the_smaller_time_counts(bench: Bench, first: str) -> None:
+def test_fact_196_the_lower_ttl_applies(bench: Bench, first: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200 if first == "queue" else 60_000})
@@ -45,7 +45,7 @@ def test_fact_196_the_smaller_time_counts(bench: Bench, first: str) -> None:
 
 
 @fact(196)
-def test_fact_196_each_queue_has_its_own_time(bench: Bench) -> None:
+def test_fact_196_each_queue_applies_its_own_ttl(bench: Bench) -> None:
     ch = bench.channel()
     x, short, long = bench.name("x"), bench.name(), bench.name()
     ch.declare_exchange(x, "fanout")
@@ -60,7 +60,7 @@ def test_fact_196_each_queue_has_its_own_time(bench: Bench) -> None:
 
 
 @fact(196)
-def test_fact_196_the_expiration_is_delivered_as_it_came(bench: Bench) -> None:
+def test_fact_196_expiration_is_delivered_unchanged(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 30_000})
@@ -69,7 +69,7 @@ def test_fact_196_the_expiration_is_delivered_as_it_came(bench: Bench) -> None:
 
 
 @fact(196)
-def test_fact_196_a_policy_is_for_messages_that_come(memory_bench: Bench) -> None:
+def test_fact_196_policy_ttl_applies_only_to_new_messages(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q")
     ch.fill("q", b"before")
@@ -82,7 +82,7 @@ def test_fact_196_a_policy_is_for_messages_that_come(memory_bench: Bench) -> Non
 
 
 @fact(199)
-def test_fact_199_in_an_exclusive_queue_before_it_goes(memory_bench: Bench) -> None:
+def test_fact_199_requeue_expires_before_exclusive_queue_deletion(memory_bench: Bench) -> None:
     ch, other = memory_bench.channel(), memory_bench.channel()
     other.declare_queue("dead")
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -97,7 +97,7 @@ def test_fact_199_in_an_exclusive_queue_before_it_goes(memory_bench: Bench) -> N
 
 @fact(197)
 @pytest.mark.parametrize("whose", ["queue", "message"])
-def test_fact_197_zero_is_for_waiting_consumers_only(bench: Bench, whose: str) -> None:
+def test_fact_197_zero_ttl_reaches_only_waiting_consumers(bench: Bench, whose: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 0} if whose == "queue" else {})
@@ -117,7 +117,7 @@ def test_fact_197_zero_is_for_waiting_consumers_only(bench: Bench, whose: str) -
 
 
 @fact(197)
-def test_fact_197_zero_is_confirmed(bench: Bench) -> None:
+def test_fact_197_zero_ttl_message_is_confirmed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-message-ttl": 0})
@@ -139,7 +139,7 @@ def test_fact_198_expiry_needs_no_consumer(bench: Bench) -> None:
 
 
 @fact(198)
-def test_fact_198_each_at_its_own_time(bench: Bench) -> None:
+def test_fact_198_each_message_expires_after_its_own_ttl(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -152,7 +152,7 @@ def test_fact_198_each_at_its_own_time(bench: Bench) -> None:
 
 
 @fact(198)
-def test_fact_198_what_is_out_does_not_expire(bench: Bench) -> None:
+def test_fact_198_unacked_messages_do_not_expire(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200})
@@ -165,7 +165,7 @@ def test_fact_198_what_is_out_does_not_expire(bench: Bench) -> None:
 
 
 @fact(199)
-def test_fact_199_requeue_does_not_prolong_a_life(bench: Bench) -> None:
+def test_fact_199_requeue_keeps_the_expiry_time(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 600})
@@ -178,7 +178,7 @@ def test_fact_199_requeue_does_not_prolong_a_life(bench: Bench) -> None:
 
 
 @fact(199)
-def test_fact_199_requeued_too_late(bench: Bench) -> None:
+def test_fact_199_message_requeued_after_its_ttl_expires(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200})
@@ -192,7 +192,7 @@ def test_fact_199_requeued_too_late(bench: Bench) -> None:
 
 
 @fact(200)
-def test_fact_200_nobody_gets_what_has_expired(bench: Bench) -> None:
+def test_fact_200_expired_messages_are_never_delivered(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -206,7 +206,7 @@ def test_fact_200_nobody_gets_what_has_expired(bench: Bench) -> None:
 
 
 @fact(207)
-def test_fact_207_lower_priorities_wait_for_the_higher(bench: Bench) -> None:
+def test_fact_207_higher_priority_blocks_expiry_of_lower(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 3})
@@ -219,7 +219,7 @@ def test_fact_207_lower_priorities_wait_for_the_higher(bench: Bench) -> None:
 
 
 @fact(207)
-def test_fact_207_the_highest_that_has_messages_expires(bench: Bench) -> None:
+def test_fact_207_highest_nonempty_priority_expires(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 3})

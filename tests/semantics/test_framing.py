@@ -16,7 +16,7 @@ from .peer import Channel
 
 
 @fact(54)
-def test_fact_054_frames_may_come_in_any_pieces(bench: Bench) -> None:
+def test_fact_054_frames_may_arrive_fragmented(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -47,7 +47,7 @@ def test_fact_055_frames_of_the_largest_size(bench: Bench) -> None:
 
 
 @fact(55)
-def test_fact_055_eight_octets_of_leniency(bench: Bench) -> None:
+def test_fact_055_frame_max_may_be_exceeded_by_eight_bytes(bench: Bench) -> None:
     ch = bench.connect(frame_max=8192).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -91,13 +91,13 @@ NOT_A_METHOD = "UNEXPECTED_FRAME - expected method frame, got non method frame i
 
 
 @fact(57)
-def test_fact_057_header_where_a_method_is_due(ch: Channel) -> None:
+def test_fact_057_header_frame_instead_of_method(ch: Channel) -> None:
     ch.peer.send_raw(wire.header(ch.number, 5))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
 @fact(57)
-def test_fact_057_body_where_a_method_is_due(ch: Channel) -> None:
+def test_fact_057_body_frame_instead_of_method(ch: Channel) -> None:
     ch.peer.send_raw(wire.body(ch.number, b"m"))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
@@ -111,7 +111,7 @@ def test_fact_057_body_after_an_empty_content(bench: Bench) -> None:
 
 
 @fact(58)
-def test_fact_058_method_where_a_header_is_due(ch: Channel) -> None:
+def test_fact_058_method_frame_instead_of_header(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k"))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -135,7 +135,7 @@ def test_fact_058_header_of_another_class(ch: Channel) -> None:
 
 
 @fact(58)
-def test_fact_058_method_where_a_body_is_due(ch: Channel) -> None:
+def test_fact_058_method_frame_instead_of_body(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 9))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -284,7 +284,7 @@ def test_fact_064_field_types_pass_unchanged(bench: Bench, name: str) -> None:
 
 
 @fact(64)
-def test_fact_064_a_big_l_is_a_signed_integer(bench: Bench) -> None:
+def test_fact_064_uppercase_l_is_a_signed_integer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(
@@ -298,7 +298,7 @@ def test_fact_064_a_big_l_is_a_signed_integer(bench: Bench) -> None:
 
 
 @fact(64)
-def test_fact_064_small_s_is_an_integer_not_a_string(bench: Bench) -> None:
+def test_fact_064_lowercase_s_is_an_integer_not_a_string(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(

@@ -41,7 +41,7 @@ def _ready(ch: Channel, queue: str) -> int:
 
 
 @fact(201, 202)
-def test_fact_201_a_length_counts_ready_messages(bench: Bench) -> None:
+def test_fact_201_max_length_counts_ready_messages(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2)
     _publish(ch, queue, b"1", b"2", b"3")
     assert _ready(ch, queue) == 2
@@ -75,7 +75,7 @@ def test_fact_201_empty_bodies_have_no_bytes(bench: Bench) -> None:
 
 
 @fact(201)
-def test_fact_201_both_limits_hold(bench: Bench) -> None:
+def test_fact_201_length_and_byte_limits_both_apply(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=3, max_length_bytes=6)
     _publish(ch, queue, b"1", b"2", b"3", b"4")
     assert _ready(ch, queue) == 3
@@ -84,7 +84,7 @@ def test_fact_201_both_limits_hold(bench: Bench) -> None:
 
 
 @fact(201)
-def test_fact_201_a_requeue_may_be_too_much(bench: Bench) -> None:
+def test_fact_201_requeue_over_the_limit_drops_the_head(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2)
     _publish(ch, queue, b"1", b"2")
     out = [ch.must_get(queue).tag for _ in range(2)]
@@ -107,7 +107,7 @@ def test_fact_201_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench
 
 
 @fact(201)
-def test_fact_201_a_requeue_drops_no_more_than_came_back(bench: Bench) -> None:
+def test_fact_201_requeue_drops_at_most_the_number_requeued(bench: Bench) -> None:
     """What comes in before it is offered to consumers first, and pushes out only what is left."""
     dead = bench.name()
     ch, queue = _limited(bench, max_length=5, dead_letter_exchange="", dead_letter_routing_key=dead)
@@ -131,7 +131,7 @@ def test_fact_201_a_requeue_drops_no_more_than_came_back(bench: Bench) -> None:
 
 @fact(202)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_202_a_new_message_may_be_the_one_that_goes(bench: Bench, limit: str) -> None:
+def test_fact_202_drop_head_may_drop_the_new_message(bench: Bench, limit: str) -> None:
     ch, queue = _limited(bench, **{limit: 0 if limit == "max_length" else 4})
     ch.confirm()
     ch.publish(b"12345", key=queue, mandatory=True)
@@ -160,7 +160,7 @@ def test_fact_202_dropped_messages_are_confirmed(bench: Bench) -> None:
 
 
 @fact(202)
-def test_fact_202_the_highest_priority_goes_first(bench: Bench) -> None:
+def test_fact_202_drop_head_drops_highest_priority_first(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2, max_priority=5)
     for priority in (1, 4, 2):
         ch.publish(b"%d" % priority, key=queue, properties=Basic.Properties(priority=priority))
@@ -169,7 +169,7 @@ def test_fact_202_the_highest_priority_goes_first(bench: Bench) -> None:
 
 
 @fact(203)
-def test_fact_203_a_waiting_consumer_comes_before_the_limit(bench: Bench) -> None:
+def test_fact_203_delivery_precedes_drop_head(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=0)
     ch.qos(2)
     ch.consume(queue, "c")
@@ -181,7 +181,7 @@ def test_fact_203_a_waiting_consumer_comes_before_the_limit(bench: Bench) -> Non
 
 
 @fact(203)
-def test_fact_203_refusal_comes_before_a_waiting_consumer(bench: Bench) -> None:
+def test_fact_203_reject_publish_precedes_delivery(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=0, overflow="reject-publish")
     ch.consume(queue, "c")
     ch.confirm()
@@ -191,7 +191,7 @@ def test_fact_203_refusal_comes_before_a_waiting_consumer(bench: Bench) -> None:
 
 
 @fact(203)
-def test_fact_203_what_consumers_take_leaves_room(bench: Bench) -> None:
+def test_fact_203_deliveries_free_queue_capacity(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     consumer = bench.channel()
     consumer.qos(5)
@@ -230,7 +230,7 @@ def test_fact_204_refused_messages_are_nacked(bench: Bench, kind: str) -> None:
 
 
 @fact(204)
-def test_fact_204_refused_by_bytes(bench: Bench) -> None:
+def test_fact_204_byte_limit_rejects_publishes(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=5, overflow="reject-publish")
     ch.confirm()
     for body in (b"123", b"456", b"78", b"", b"9"):
@@ -266,7 +266,7 @@ def test_fact_204_a_requeue_is_never_refused(bench: Bench) -> None:
 
 @fact(247)
 @differs_on_reference("its acks hold, and some publishes")
-def test_fact_247_a_refusal_in_a_commit_leaves_all_as_it_was(bench: Bench) -> None:
+def test_fact_247_commit_with_rejected_publish_has_no_effect(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     source = bench.name()
     ch.declare_queue(source)
@@ -286,7 +286,7 @@ def test_fact_247_a_refusal_in_a_commit_leaves_all_as_it_was(bench: Bench) -> No
 
 @fact(247)
 @differs_on_reference("it asks whether a consumer takes a message when the next one has come")
-def test_fact_247_consumers_make_room_for_a_commit(bench: Bench) -> None:
+def test_fact_247_consumers_free_capacity_for_a_commit(bench: Bench) -> None:
     """As for single publishes: two of three are taken at once, and there is room for one."""
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     consumer = bench.channel()
@@ -303,7 +303,7 @@ def test_fact_247_consumers_make_room_for_a_commit(bench: Bench) -> None:
 
 @fact(247)
 @differs_on_reference("it takes the first one")
-def test_fact_247_a_commit_needs_room_for_all_bytes(bench: Bench) -> None:
+def test_fact_247_commit_needs_capacity_for_all_bytes(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=5, overflow="reject-publish")
     ch.call(Tx.Select(), Tx.SelectOk)
     for body in (b"123", b"45"):
@@ -381,7 +381,7 @@ def test_fact_205_a_lowered_limit_drops_at_once(memory_bench: Bench, limit: str)
 
 
 @fact(205)
-def test_fact_205_not_where_messages_are_refused(memory_bench: Bench) -> None:
+def test_fact_205_lowered_limit_drops_nothing_with_reject_publish(memory_bench: Bench) -> None:
     ch, queue = _limited(memory_bench, overflow="reject-publish")
     ch.fill(queue, b"1", b"2", b"3")
     _set_policy(memory_bench, queue, max_length=1)

@@ -18,12 +18,12 @@ def overview():
 
 
 @fact(244)
-def test_fact_244_the_api_tells_its_release(overview):
+def test_fact_244_api_reports_its_version(overview):
     assert overview["rabbitmq_version"].startswith("3.13.")
 
 
 @fact(245)
-def test_fact_245_metrics_have_the_names_of_the_plug_in(overview):
+def test_fact_245_metrics_use_rabbitmq_names(overview):
     ports = {each["protocol"]: each["port"] for each in overview["listeners"]}
     with urlopen(f"http://127.0.0.1:{ports['http/prometheus']}/metrics") as answer:
         assert "\nrabbitmq_queue_messages_ready 0" in answer.read().decode()

@@ -13,7 +13,7 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 @fact(53)
-def test_fact_053_an_alarm_holds_for_every_publisher(memory_bench: Bench) -> None:
+def test_fact_053_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
     """The node is the cluster: whoever publishes hears of it."""
     capabilities = {**CAPABILITIES, "connection.blocked": True}
     peers = [memory_bench.connect(capabilities=capabilities) for _ in range(3)]
@@ -36,7 +36,7 @@ def test_fact_134_a_durable_queue_is_never_down(memory_bench: Bench, clean: bool
 
 
 @fact(190)
-def test_fact_190_the_argument_for_failovers_is_accepted(bench: Bench) -> None:
+def test_fact_190_cancel_on_ha_failover_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

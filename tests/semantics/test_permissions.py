@@ -48,7 +48,7 @@ def test_fact_035_existence_is_checked_before_permission(broker_with_users: Benc
 
 
 @fact(34)
-def test_fact_034_vhosts_are_worlds_of_their_own(broker_with_users: Bench) -> None:
+def test_fact_034_vhosts_are_isolated(broker_with_users: Bench) -> None:
     here = broker_with_users.channel()
     there = broker_with_users.connect("stranger", "stranger-pw", "other").open_channel()
     queue = broker_with_users.name()
@@ -65,7 +65,7 @@ def test_fact_034_vhosts_are_worlds_of_their_own(broker_with_users: Bench) -> No
 
 
 @fact(27)
-def test_fact_027_guest_may_only_come_from_this_host(memory_bench: Bench) -> None:
+def test_fact_027_guest_logs_in_only_from_localhost(memory_bench: Bench) -> None:
     peer = memory_bench.raw("192.0.2.7")
     peer.greet()
     peer.log_in()
@@ -77,7 +77,7 @@ def test_fact_027_guest_may_only_come_from_this_host(memory_bench: Bench) -> Non
 
 
 @fact(27)
-def test_fact_027_other_users_may_come_from_anywhere(broker_with_users: Bench) -> None:
+def test_fact_027_other_users_can_log_in_remotely(broker_with_users: Bench) -> None:
     if not broker_with_users.in_memory:
         pytest.skip("needs an address of another host")
     peer = broker_with_users.raw("192.0.2.7")
@@ -95,7 +95,7 @@ def test_fact_140_publishing_needs_write_on_the_exchange(broker_with_users: Benc
 
 
 @fact(137, 140)
-def test_fact_137_permission_comes_before_existence(broker_with_users: Bench) -> None:
+def test_fact_137_permission_is_checked_before_existence(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     ch.publish(exchange=broker_with_users.name("missing"))
     ch.expect_channel_close(403, method=Basic.Publish)
@@ -163,7 +163,7 @@ def test_fact_234_declaring_and_deleting_need_configure(broker_with_users: Bench
 
 
 @fact(234)
-def test_fact_234_what_matches_is_allowed(broker_with_users: Bench) -> None:
+def test_fact_234_matching_names_are_allowed(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     queue, x = broker_with_users.name("mine"), broker_with_users.name("mine")
     ch.declare_queue(queue)

@@ -31,7 +31,7 @@ def _lifetime_s(bench: Bench, ch: Channel, queue: str) -> int:
 
 
 @fact(135)
-def test_fact_135_of_numbers_the_smaller_one_holds(memory_bench: Bench) -> None:
+def test_fact_135_smaller_of_argument_and_policy_applies(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     _set(memory_bench, "p", "^q", expires=25_000)
     ch.declare_queue("q1", arguments={"x-expires": 45_000})
@@ -41,7 +41,7 @@ def test_fact_135_of_numbers_the_smaller_one_holds(memory_bench: Bench) -> None:
 
 
 @fact(135, 92)
-def test_fact_135_of_texts_the_argument_holds(memory_bench: Bench) -> None:
+def test_fact_135_string_argument_overrides_policy(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     for name in ("argued", "set"):
         ch.declare_queue(name)
@@ -56,7 +56,7 @@ def test_fact_135_of_texts_the_argument_holds(memory_bench: Bench) -> None:
 
 
 @fact(136)
-def test_fact_136_the_highest_priority_holds_alone(memory_bench: Bench) -> None:
+def test_fact_136_only_the_highest_priority_policy_applies(memory_bench: Bench) -> None:
     """Nothing is merged from other policies that match; without a match there is none."""
     ch = memory_bench.channel()
     _set(memory_bench, "low", "^q", 1, expires=15_000)
@@ -81,7 +81,7 @@ def test_fact_136_an_operator_policy_merges_with_the_smaller_number(memory_bench
 
 
 @fact(136)
-def test_fact_136_an_operator_decides_what_a_full_queue_does(memory_bench: Bench) -> None:
+def test_fact_136_operator_policy_sets_overflow(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     _set_as_operator(memory_bench, "o", "^q", max_length=1, overflow="reject-publish")
     ch.declare_queue("q")
@@ -91,7 +91,7 @@ def test_fact_136_an_operator_decides_what_a_full_queue_does(memory_bench: Bench
 
 
 @fact(136)
-def test_fact_136_a_policy_with_a_queue_version_holds_for_quorum_queues(
+def test_fact_136_queue_version_policy_applies_to_quorum_queues(
     memory_bench: Bench,
 ) -> None:
     ch = memory_bench.channel()
@@ -105,7 +105,7 @@ def test_fact_136_a_policy_with_a_queue_version_holds_for_quorum_queues(
 
 
 @fact(136)
-def test_fact_136_a_policy_holds_at_once_and_after_a_restart(memory_bench: Bench) -> None:
+def test_fact_136_policy_applies_immediately_and_after_restart(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _set(memory_bench, "p", "^q", expires=15_000)
@@ -117,7 +117,7 @@ def test_fact_136_a_policy_holds_at_once_and_after_a_restart(memory_bench: Bench
 
 
 @fact(135)
-def test_fact_135_dead_letters_go_where_the_argument_says(memory_bench: Bench) -> None:
+def test_fact_135_dead_letter_argument_overrides_policy(memory_bench: Bench) -> None:
     """Each of exchange and key by itself; a policy fills in what no argument gives, at once."""
     ch = memory_bench.channel()
     for name in ("argued", "set", "k"):
@@ -141,7 +141,7 @@ def test_fact_135_dead_letters_go_where_the_argument_says(memory_bench: Bench) -
 
 
 @fact(136)
-def test_fact_136_a_policy_with_settings_of_another_type_does_not_hold(
+def test_fact_136_policy_for_another_queue_type_is_skipped(
     memory_bench: Bench,
 ) -> None:
     """The next one does."""

@@ -19,7 +19,7 @@ def _publish(ch: Channel, queue: str, *messages: tuple[bytes, int | None], mode:
 
 
 @fact(206)
-def test_fact_206_highest_first_and_in_order_within(bench: Bench) -> None:
+def test_fact_206_highest_priority_first_then_fifo(bench: Bench) -> None:
     """No priority is 0, and what is above the largest is the largest."""
     ch = bench.channel()
     queue = bench.name()
@@ -30,7 +30,7 @@ def test_fact_206_highest_first_and_in_order_within(bench: Bench) -> None:
 
 
 @fact(206)
-def test_fact_206_what_was_sent_is_not_sorted_again(bench: Bench) -> None:
+def test_fact_206_delivered_messages_are_not_reordered(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 5})
@@ -62,7 +62,7 @@ def test_fact_206_a_requeued_message_keeps_its_priority(bench: Bench) -> None:
 
 
 @fact(206)
-def test_fact_206_counts_are_of_all_priorities(bench: Bench) -> None:
+def test_fact_206_counts_include_all_priorities(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 255})
@@ -75,7 +75,7 @@ def test_fact_206_counts_are_of_all_priorities(bench: Bench) -> None:
 
 
 @fact(206)
-def test_fact_206_zero_priorities_are_none(bench: Bench) -> None:
+def test_fact_206_max_priority_zero_disables_priorities(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 0})

@@ -114,7 +114,7 @@ def test_fact_143_user_id_must_be_the_login(bench: Bench) -> None:
 
 @fact(144)
 @pytest.mark.parametrize("mode", [1, 2])
-def test_fact_144_delivery_mode_is_carried_as_given(bench: Bench, mode: int) -> None:
+def test_fact_144_delivery_mode_is_preserved(bench: Bench, mode: int) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -213,7 +213,7 @@ def test_fact_003_return_comes_before_the_ack(bench: Bench) -> None:
 
 
 @fact(146)
-def test_fact_146_a_full_queue_does_not_return(bench: Bench) -> None:
+def test_fact_146_full_queue_causes_no_basic_return(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})

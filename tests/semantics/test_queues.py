@@ -28,7 +28,7 @@ def _mismatch(queue: str, what: str, received: str, current: str) -> str:
 
 
 @fact(109)
-def test_fact_109_server_names(bench: Bench) -> None:
+def test_fact_109_server_generated_queue_names(bench: Bench) -> None:
     ch = bench.channel()
     first = ch.declare_queue(exclusive=True).queue
     second = ch.declare_queue(exclusive=True).queue
@@ -131,7 +131,7 @@ def test_fact_114_exclusive_flag_differs(bench: Bench) -> None:
 
 
 @fact(115)
-def test_fact_115_all_uses_of_a_locked_queue_but_publishing(bench: Bench) -> None:
+def test_fact_115_other_connections_can_only_publish_to_exclusive_queue(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -191,7 +191,7 @@ def test_fact_117_argument_on_one_side_only(bench: Bench) -> None:
 
 @fact(117)
 @differs_on_reference("RabbitMQ names the width that the integer had on the wire")
-def test_fact_117_texts_name_the_width_that_an_integer_needs(bench: Bench) -> None:
+def test_fact_117_errors_derive_integer_type_from_value(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -228,7 +228,7 @@ def test_fact_117_argument_values_differ(bench: Bench) -> None:
         ("x-single-active-consumer", True, 1),
     ],
 )
-def test_fact_117_kinds_of_numbers_differ(
+def test_fact_117_numeric_types_are_not_equivalent(
     bench: Bench, key: str, first: FieldValue, second: FieldValue
 ) -> None:
     ch = bench.channel()
@@ -251,7 +251,7 @@ def test_fact_117_consumer_timeouts_are_not_compared(bench: Bench) -> None:
 
 
 @fact(117)
-def test_fact_117_width_of_integers_is_no_difference(bench: Bench) -> None:
+def test_fact_117_integer_width_is_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     for value in (wire.int8(100), wire.int32(100), wire.int64(100), wire.int8(100)):
@@ -260,7 +260,7 @@ def test_fact_117_width_of_integers_is_no_difference(bench: Bench) -> None:
 
 
 @fact(120)
-def test_fact_120_a_classic_queue_knows_no_leader_locator(bench: Bench) -> None:
+def test_fact_120_classic_queue_rejects_leader_locator(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.fails(
@@ -387,7 +387,7 @@ def test_fact_120_wrong_type_of_a_string(bench: Bench, name: str) -> None:
         {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "k"},
     ],
 )
-def test_fact_121_values_at_the_edge_are_accepted(
+def test_fact_121_boundary_values_are_accepted(
     bench: Bench, arguments: dict[str, str | int]
 ) -> None:
     ch = bench.channel()
@@ -477,7 +477,7 @@ def test_fact_126_delete_if_empty(bench: Bench) -> None:
 
 
 @fact(126)
-def test_fact_126_unacked_messages_do_not_keep_a_queue(bench: Bench) -> None:
+def test_fact_126_if_empty_ignores_unacked_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -531,7 +531,7 @@ def test_fact_128_purge_takes_ready_messages_only(bench: Bench) -> None:
 
 
 @fact(129)
-def test_fact_129_auto_delete_queue_goes_with_its_last_consumer(bench: Bench) -> None:
+def test_fact_129_auto_delete_after_last_consumer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -568,7 +568,7 @@ def test_fact_129_auto_delete_on_connection_loss(bench: Bench) -> None:
 
 
 @fact(129)
-def test_fact_129_never_consumed_is_never_deleted(bench: Bench) -> None:
+def test_fact_129_auto_delete_needs_a_first_consumer(bench: Bench) -> None:
     watcher, ch = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -579,7 +579,7 @@ def test_fact_129_never_consumed_is_never_deleted(bench: Bench) -> None:
 
 
 @fact(130)
-def test_fact_130_exclusive_queue_serves_all_channels_and_goes_with_its_connection(
+def test_fact_130_exclusive_queue_is_scoped_to_its_connection(
     bench: Bench,
 ) -> None:
     peer, watcher = bench.connect(), bench.channel()
@@ -595,7 +595,7 @@ def test_fact_130_exclusive_queue_serves_all_channels_and_goes_with_its_connecti
 
 
 @fact(130)
-def test_fact_130_exclusive_queue_goes_when_the_connection_is_lost(bench: Bench) -> None:
+def test_fact_130_connection_loss_deletes_exclusive_queue(bench: Bench) -> None:
     owner = bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -625,7 +625,7 @@ def test_fact_131_expiry_of_an_unused_queue(memory_bench: Bench) -> None:
 
 
 @fact(131)
-def test_fact_131_publishing_is_no_use(memory_bench: Bench) -> None:
+def test_fact_131_publishing_does_not_prevent_queue_expiry(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     memory_bench.advance(6)
@@ -635,7 +635,7 @@ def test_fact_131_publishing_is_no_use(memory_bench: Bench) -> None:
 
 
 @fact(131)
-def test_fact_131_a_consumer_is_use(memory_bench: Bench) -> None:
+def test_fact_131_a_consumer_prevents_queue_expiry(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     tag = ch.consume("q")

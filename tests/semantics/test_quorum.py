@@ -30,7 +30,7 @@ def _declared(bench: Bench) -> tuple[Channel, str]:
         (False, True, True, "auto-delete"),
     ],
 )
-def test_fact_228_what_a_quorum_queue_cannot_be(
+def test_fact_228_quorum_queue_rejects_unsupported_flags(
     bench: Bench, durable: bool, exclusive: bool, auto_delete: bool, property_name: str
 ) -> None:
     ch, queue = bench.channel(), bench.name()
@@ -50,7 +50,7 @@ def test_fact_228_what_a_quorum_queue_cannot_be(
 
 
 @fact(228)
-def test_fact_228_a_quorum_queue_has_a_name(bench: Bench) -> None:
+def test_fact_228_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
     bench.channel().fails(
         Queue.Declare(queue="", durable=True, arguments=QUORUM),
         406,
@@ -114,7 +114,7 @@ def test_fact_229_a_confirm_waits_for_the_disk_whatever_the_delivery_mode(
 
 @fact(230)
 @differs_on_reference("RabbitMQ serves returned messages in the order in which they came back")
-def test_fact_230_returned_messages_go_back_to_their_place(bench: Bench) -> None:
+def test_fact_230_requeued_messages_keep_their_position(bench: Bench) -> None:
     ch, queue = _declared(bench)
     ch.fill(queue, b"1", b"2", b"3")
     first, second = ch.must_get(queue), ch.must_get(queue)

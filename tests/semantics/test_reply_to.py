@@ -37,7 +37,7 @@ def test_fact_222_reply_consumer_cannot_acknowledge(ch: Channel) -> None:
 
 
 @fact(222)
-def test_fact_222_one_reply_consumer_a_channel(ch: Channel) -> None:
+def test_fact_222_one_reply_consumer_per_channel(ch: Channel) -> None:
     ch.consume(PSEUDO, no_ack=True)
     ch.fails(
         Basic.Consume(queue=PSEUDO, no_ack=True),
@@ -87,7 +87,7 @@ def test_fact_223_other_reply_addresses_are_left_alone(bench: Bench) -> None:
 
 
 @fact(224)
-def test_fact_224_replies_to_the_gone_are_dropped(bench: Bench) -> None:
+def test_fact_224_replies_to_stale_address_are_dropped(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.peer.close()
     responder.confirm()
@@ -98,7 +98,7 @@ def test_fact_224_replies_to_the_gone_are_dropped(bench: Bench) -> None:
 
 @fact(224)
 @differs_on_reference("RabbitMQ delivers the reply and returns it as well")
-def test_fact_224_mandatory_replies_to_the_living_are_routed(bench: Bench) -> None:
+def test_fact_224_mandatory_replies_to_valid_address_are_routed(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     responder.publish(b"answer", key=address, mandatory=True)
     ch.expect_delivery(b"answer")
@@ -106,7 +106,7 @@ def test_fact_224_mandatory_replies_to_the_living_are_routed(bench: Bench) -> No
 
 
 @fact(224)
-def test_fact_224_mandatory_replies_to_the_gone_are_returned(bench: Bench) -> None:
+def test_fact_224_mandatory_replies_to_stale_address_are_returned(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.peer.close()
     responder.publish(b"answer", key=address, mandatory=True)
@@ -137,7 +137,7 @@ def test_fact_224_every_routing_key_may_be_an_address(bench: Bench) -> None:
 
 
 @fact(225)
-def test_fact_225_declaring_the_address_asks_whether_it_lives(bench: Bench) -> None:
+def test_fact_225_declaring_reply_address_checks_its_consumer(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     for bits in (PASSIVE, 0):
         responder.peer.send_raw(wire.queue_declare(responder.number, address, {}, bits))
@@ -164,7 +164,7 @@ def test_fact_226_binding_the_address_is_ignored(bench: Bench) -> None:
 
 
 @fact(227)
-def test_fact_227_cancelling_ends_it(bench: Bench) -> None:
+def test_fact_227_cancel_invalidates_the_reply_address(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.cancel("replies")
     responder.publish(b"late", key=address)
@@ -175,7 +175,7 @@ def test_fact_227_cancelling_ends_it(bench: Bench) -> None:
 
 
 @fact(227)
-def test_fact_227_closing_the_channel_ends_it(bench: Bench) -> None:
+def test_fact_227_channel_close_invalidates_the_reply_address(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.close()
     ch.open()

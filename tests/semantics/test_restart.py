@@ -27,7 +27,7 @@ def _store(ch: Channel, queue: str, *bodies: bytes) -> None:
 
 @fact(238, 144)
 @clean_or_not
-def test_fact_238_durable_things_survive(memory_bench: Bench, clean: bool) -> None:
+def test_fact_238_durable_state_survives_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_exchange("x", "fanout", durable=True)
     ch.declare_exchange("y", "fanout", durable=True)
@@ -56,7 +56,7 @@ def test_fact_238_durable_things_survive(memory_bench: Bench, clean: bool) -> No
 
 
 @fact(238, 100)
-def test_fact_238_bindings_to_transient_queues_do_not(memory_bench: Bench) -> None:
+def test_fact_238_restart_drops_bindings_to_transient_queues(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_exchange("x", "fanout", durable=True)
     ch.declare_queue("transient")
@@ -68,7 +68,7 @@ def test_fact_238_bindings_to_transient_queues_do_not(memory_bench: Bench) -> No
 
 @fact(238)
 @clean_or_not
-def test_fact_238_what_was_deleted_stays_deleted(memory_bench: Bench, clean: bool) -> None:
+def test_fact_238_deletions_survive_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     for name in ("kept", "gone"):
         ch.declare_queue(name, durable=True)
@@ -89,7 +89,7 @@ def test_fact_238_what_was_deleted_stays_deleted(memory_bench: Bench, clean: boo
 
 @fact(239, 171)
 @clean_or_not
-def test_fact_239_unacked_messages_return(memory_bench: Bench, clean: bool) -> None:
+def test_fact_239_restart_requeues_unacked_messages(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _store(ch, "q", b"1", b"2", b"3")
@@ -107,7 +107,7 @@ def test_fact_239_unacked_messages_return(memory_bench: Bench, clean: bool) -> N
 
 
 @fact(171)
-def test_fact_171_clean_stop_remembers_what_was_delivered(memory_bench: Bench) -> None:
+def test_fact_171_clean_shutdown_marks_only_delivered_messages(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _store(ch, "q", b"1", b"2")
@@ -118,7 +118,7 @@ def test_fact_171_clean_stop_remembers_what_was_delivered(memory_bench: Bench) -
 
 
 @fact(240, 40)
-def test_fact_240_clean_stop_says_why(memory_bench: Bench) -> None:
+def test_fact_240_clean_shutdown_reports_the_reason(memory_bench: Bench) -> None:
     peer, other = memory_bench.connect(), memory_bench.connect()
     memory_bench.node.restart(clean=True)
     for each in (peer, other):

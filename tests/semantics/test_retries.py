@@ -28,7 +28,7 @@ def comes_after(bench, ch, queue, seconds):
 
 
 @DIFFERS
-def test_each_wait_is_longer_until_the_message_is_a_dead_letter(memory_bench):
+def test_backoff_grows_until_the_message_is_dead_lettered(memory_bench):
     bench = memory_bench
     dead = bench.name()
     ch, queue = declare(
@@ -52,7 +52,7 @@ def test_each_wait_is_longer_until_the_message_is_a_dead_letter(memory_bench):
 
 
 @DIFFERS
-def test_others_overtake_and_it_returns_to_its_place(memory_bench):
+def test_retried_message_is_overtaken_then_regains_its_position(memory_bench):
     bench = memory_bench
     ch, queue = declare(bench, single_active_consumer=True)
     ch.fill(queue, b"1", b"2", b"3")
@@ -90,7 +90,7 @@ def _lose(ch, tag):
         ("returned", lambda ch, tag: ch.call(Basic.Recover(requeue=True), Basic.RecoverOk), True),
     ],
 )
-def test_the_type_chooses_the_returns_that_wait(memory_bench, kind, give_back, waits):
+def test_retry_type_selects_which_requeues_are_delayed(memory_bench, kind, give_back, waits):
     ch, queue = declare(memory_bench, delayed_retry_type=kind)
     ch.fill(queue, b"1")
     other = memory_bench.channel()
@@ -102,7 +102,7 @@ def test_the_type_chooses_the_returns_that_wait(memory_bench, kind, give_back, w
 
 
 @DIFFERS
-def test_what_a_lost_consumer_had_comes_later_and_in_order(memory_bench):
+def test_messages_of_a_lost_consumer_are_retried_in_order(memory_bench):
     bench = memory_bench
     ch, queue = declare(bench, delayed_retry_type="failed")
     bodies = [b"%d" % number for number in range(10)]
@@ -120,7 +120,7 @@ def test_what_a_lost_consumer_had_comes_later_and_in_order(memory_bench):
 
 
 @DIFFERS
-def test_a_message_waits_no_longer_than_it_lives(memory_bench):
+def test_backoff_does_not_outlast_the_ttl(memory_bench):
     bench = memory_bench
     dead = bench.name()
     ch, queue = declare(
@@ -139,7 +139,7 @@ def test_a_message_waits_no_longer_than_it_lives(memory_bench):
 
 
 @DIFFERS
-def test_without_a_limit_it_ends_only_where_dead_letters_go_somewhere(memory_bench):
+def test_default_retry_limit_needs_a_dead_letter_exchange(memory_bench):
     bench = memory_bench
     for arguments, attempts in (({"dead_letter_exchange": "nowhere"}, 21), ({}, 30)):
         ch, queue = declare(bench, delayed_retry_min=1, **arguments)
@@ -153,7 +153,7 @@ def test_without_a_limit_it_ends_only_where_dead_letters_go_somewhere(memory_ben
 
 
 @DIFFERS
-def test_a_purge_takes_them_and_a_queue_with_some_is_not_empty(memory_bench):
+def test_purge_and_if_empty_include_delayed_messages(memory_bench):
     ch, queue = declare(memory_bench)
     ch.fill(queue, b"1", b"2")
     ch.nack(ch.must_get(queue).tag)
@@ -166,7 +166,7 @@ def test_a_purge_takes_them_and_a_queue_with_some_is_not_empty(memory_bench):
 
 
 @DIFFERS
-def test_a_restart_ends_the_waits_and_keeps_the_counts(memory_bench):
+def test_restart_ends_backoff_and_keeps_delivery_counts(memory_bench):
     bench = memory_bench
     ch, queue = declare(bench)
     ch.fill(queue, b"1", properties=PERSISTENT)

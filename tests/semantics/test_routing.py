@@ -37,7 +37,7 @@ def _reaches(
 
 
 @fact(92)
-def test_fact_092_alternate_exchange_takes_what_found_no_queue(bench: Bench) -> None:
+def test_fact_092_alternate_exchange_gets_unroutable_messages(bench: Bench) -> None:
     ch = bench.channel()
     x, alternate = bench.name("x"), bench.name("alt")
     ch.declare_exchange(alternate, "fanout")
@@ -65,7 +65,7 @@ def test_fact_092_missing_alternate_exchange_is_ignored(bench: Bench) -> None:
 
 
 @fact(92)
-def test_fact_092_default_exchange_as_an_alternate_leads_nowhere(bench: Bench) -> None:
+def test_fact_092_default_exchange_as_alternate_routes_nothing(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, arguments={"alternate-exchange": ""})
@@ -91,7 +91,7 @@ def test_fact_092_alternate_applies_to_each_exchange_of_a_chain(bench: Bench) ->
 
 
 @fact(94)
-def test_fact_094_one_copy_a_queue_whatever_the_paths(bench: Bench) -> None:
+def test_fact_094_several_routes_to_a_queue_deliver_one_copy(bench: Bench) -> None:
     ch = bench.channel()
     a, b, c = bench.name("a"), bench.name("b"), bench.name("c")
     for exchange in (a, b, c):
@@ -208,7 +208,7 @@ def test_fact_103_all_is_the_default(bench: Bench) -> None:
 
 
 @fact(103)
-def test_fact_103_any_needs_one(bench: Bench) -> None:
+def test_fact_103_any_needs_one_matching_header(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "any", "a": "1", "b": "2"})
     assert _reaches(ch, queue, x, headers={"a": "1"})
     assert _reaches(ch, queue, x, headers={"b": "2", "a": "other"})
@@ -216,7 +216,7 @@ def test_fact_103_any_needs_one(bench: Bench) -> None:
 
 
 @fact(104)
-def test_fact_104_keys_with_x_are_skipped(bench: Bench) -> None:
+def test_fact_104_x_prefixed_headers_are_ignored(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all", "a": "1", "x-ignored": "y"})
     assert _reaches(ch, queue, x, headers={"a": "1"})
     ch, queue, x = _headers_case(bench, {"x-match": "any", "x-ignored": "y"})
@@ -224,7 +224,7 @@ def test_fact_104_keys_with_x_are_skipped(bench: Bench) -> None:
 
 
 @fact(104)
-def test_fact_104_with_x_modes_compare_them_too(bench: Bench) -> None:
+def test_fact_104_with_x_modes_compare_x_prefixed_headers(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all-with-x", "a": "1", "x-b": "2"})
     assert not _reaches(ch, queue, x, headers={"a": "1"})
     assert _reaches(ch, queue, x, headers={"a": "1", "x-b": "2"})
@@ -242,14 +242,14 @@ def test_fact_104_no_usable_keys(bench: Bench) -> None:
 
 
 @fact(105)
-def test_fact_105_void_means_present(bench: Bench) -> None:
+def test_fact_105_void_matches_any_value(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"a": None})
     assert _reaches(ch, queue, x, headers={"a": "anything"})
     assert not _reaches(ch, queue, x, headers={"b": "anything"})
 
 
 @fact(105)
-def test_fact_105_values_are_compared_not_widths(bench: Bench) -> None:
+def test_fact_105_integer_width_is_ignored(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"n": 5})
     for typed in (wire.int32(5), wire.int64(5), wire.int8(5)):
         ch.peer.send_raw(
@@ -261,7 +261,7 @@ def test_fact_105_values_are_compared_not_widths(bench: Bench) -> None:
 
 
 @fact(105)
-def test_fact_105_a_timestamp_is_its_seconds(bench: Bench) -> None:
+def test_fact_105_timestamps_are_compared_as_seconds(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"h": datetime.fromtimestamp(5, UTC)})
     assert _reaches(ch, queue, x, headers={"h": 5})
     assert not _reaches(ch, queue, x, headers={"h": 6})
@@ -295,7 +295,7 @@ def test_fact_106_cc_and_bcc_add_routing_keys(bench: Bench) -> None:
 
 
 @fact(106)
-def test_fact_106_other_elements_are_ignored(bench: Bench) -> None:
+def test_fact_106_non_string_cc_elements_are_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -308,7 +308,9 @@ def test_fact_106_other_elements_are_ignored(bench: Bench) -> None:
 @fact(106)
 @pytest.mark.parametrize("name", ["CC", "BCC"])
 @pytest.mark.parametrize(("value", "kind"), [("text", "longstr"), (None, "void")])
-def test_fact_106_not_an_array(ch: Channel, name: str, value: str | None, kind: str) -> None:
+def test_fact_106_cc_and_bcc_must_be_arrays(
+    ch: Channel, name: str, value: str | None, kind: str
+) -> None:
     ch.publish(exchange="amq.direct", key="k", headers={name: value})
     ch.expect_channel_close(
         406,
@@ -445,7 +447,7 @@ def test_fact_108_consistent_hash_by_property(bench: Bench, name: str) -> None:
 @fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("argument", [{"hash-header": "user"}, {"hash-property": "message_id"}])
-def test_fact_108_what_has_nothing_to_hash_stays_together(
+def test_fact_108_messages_without_hash_value_share_a_queue(
     bench: Bench, argument: FieldTable
 ) -> None:
     ch = bench.channel()
@@ -471,7 +473,9 @@ def test_fact_108_what_has_nothing_to_hash_stays_together(
         ({"hash-property": "app_id"}, "Unsupported property: app_id"),
     ],
 )
-def test_fact_108_what_cannot_be_hashed(bench: Bench, arguments: FieldTable, text: str) -> None:
+def test_fact_108_invalid_hash_arguments_are_rejected(
+    bench: Bench, arguments: FieldTable, text: str
+) -> None:
     ch = bench.channel()
     declare = Exchange.Declare(
         exchange=bench.name("x"), exchange_type="x-consistent-hash", arguments=arguments
@@ -482,7 +486,7 @@ def test_fact_108_what_cannot_be_hashed(bench: Bench, arguments: FieldTable, tex
 @fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("kind", ["x-consistent-hash", "x-modulus-hash"])
-def test_fact_108_copies_add_no_queue(bench: Bench, kind: str) -> None:
+def test_fact_108_hash_exchanges_ignore_cc(bench: Bench, kind: str) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, kind)
@@ -501,7 +505,7 @@ def test_fact_108_modulus_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
 
 @fact(108)
 @differs_on_reference("RabbitMQ compares neither, so that two publishers may disagree unseen")
-def test_fact_108_a_redeclaration_hashes_the_same(bench: Bench) -> None:
+def test_fact_108_redeclaration_must_match_hash_arguments(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-header": "user"})

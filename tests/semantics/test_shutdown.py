@@ -47,7 +47,7 @@ def test_fact_038_errors_end_the_channels_before_the_close_is_sent(bench: Bench)
 
 
 @fact(38)
-def test_fact_038_all_but_close_ok_is_ignored_then(bench: Bench) -> None:
+def test_fact_038_closing_connection_ignores_all_but_close_ok(bench: Bench) -> None:
     ch, watcher = bench.channel(), bench.channel()
     queue = bench.name()
     watcher.declare_queue(queue)
@@ -92,7 +92,7 @@ def test_fact_039_each_close_of_a_client_is_answered(bench: Bench) -> None:
 
 
 @fact(45)
-def test_fact_045_silence_is_filled_with_heartbeats(memory_bench: Bench) -> None:
+def test_fact_045_idle_connection_receives_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     for _ in range(5):
         memory_bench.advance(10)
@@ -104,7 +104,7 @@ def test_fact_045_silence_is_filled_with_heartbeats(memory_bench: Bench) -> None
 
 
 @fact(45)
-def test_fact_045_other_writes_take_their_place(memory_bench: Bench) -> None:
+def test_fact_045_other_writes_suppress_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     ch = peer.open_channel()
     for _ in range(20):
@@ -129,7 +129,7 @@ def test_fact_046_a_silent_peer_is_dropped_between_two_and_three_intervals(
 
 
 @fact(46)
-def test_fact_046_any_bytes_are_a_sign_of_life(memory_bench: Bench) -> None:
+def test_fact_046_any_received_byte_counts_as_activity(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     queue = memory_bench.name()
     ch = peer.open_channel()
@@ -144,7 +144,7 @@ def test_fact_046_any_bytes_are_a_sign_of_life(memory_bench: Bench) -> None:
 
 
 @fact(47)
-def test_fact_047_a_client_that_accepts_nothing_is_dropped(memory_bench: Bench) -> None:
+def test_fact_047_a_client_that_stops_reading_is_dropped(memory_bench: Bench) -> None:
     ch, watcher = memory_bench.channel(), memory_bench.channel()
     queue = memory_bench.name()
     ch.declare_queue(queue)
@@ -156,7 +156,7 @@ def test_fact_047_a_client_that_accepts_nothing_is_dropped(memory_bench: Bench) 
 
 
 @fact(47)
-def test_fact_047_what_a_dead_peer_held_is_requeued(memory_bench: Bench) -> None:
+def test_fact_047_messages_of_a_dead_peer_are_requeued(memory_bench: Bench) -> None:
     ch, watcher = memory_bench.connect(heartbeat=10).open_channel(), memory_bench.channel()
     queue = memory_bench.name()
     ch.declare_queue(queue)

@@ -23,7 +23,7 @@ def test_fact_231_a_stream_is_refused(bench: Bench) -> None:
 
 
 @fact(232)
-def test_fact_232_an_offset_is_refused_where_there_is_no_stream(bench: Bench) -> None:
+def test_fact_232_stream_offset_is_rejected(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -36,7 +36,7 @@ def test_fact_232_an_offset_is_refused_where_there_is_no_stream(bench: Bench) ->
 
 
 @fact(233)
-def test_fact_233_retention_is_refused_where_there_is_no_stream(bench: Bench) -> None:
+def test_fact_233_stream_retention_arguments_are_rejected(bench: Bench) -> None:
     ch = bench.channel()
     for argument, value in (("x-max-age", "1h"), ("x-stream-max-segment-size-bytes", 1_000_000)):
         ch.fails(Queue.Declare(queue=bench.name(), arguments={argument: value}), 406)

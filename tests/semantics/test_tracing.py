@@ -80,7 +80,7 @@ def test_fact_242_traces_are_not_traced(memory_bench: Bench) -> None:
 
 
 @fact(242)
-def test_fact_242_it_ends_when_it_is_switched_off(memory_bench: Bench) -> None:
+def test_fact_242_trace_off_stops_tracing(memory_bench: Bench) -> None:
     ch, watcher = _traced(memory_bench)
     memory_bench.trace(is_on=False)
     ch.publish(b"m", key="q")

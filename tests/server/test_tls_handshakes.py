@@ -152,7 +152,7 @@ def test_the_certificate_is_the_user(loop: str, authority: Authority, tmp_path: 
 
 
 @pytest.mark.parametrize("password", ["", "ann", "None"])
-def test_a_user_without_a_password_has_no_other_way_in(
+def test_passwordless_user_cannot_log_in_with_a_password(
     password: str, authority: Authority, tmp_path: Path
 ) -> None:
     tls = authority.tls(

@@ -195,7 +195,9 @@ def test_a_certificate_logs_its_user_in(house: House) -> None:
 @pytest.mark.parametrize(
     ("user", "address"), [("", "127.0.0.1"), ("nobody", "127.0.0.1"), ("guest", "192.0.2.1")]
 )
-def test_a_certificate_without_a_user_logs_nobody_in(house: House, user: str, address: str) -> None:
+def test_certificate_without_matching_user_is_rejected(
+    house: House, user: str, address: str
+) -> None:
     peer = _with_tls(house, user, address=address)
     peer.start_ok("EXTERNAL", "guest")
     assert peer.expect(Connection.Close).reply_code == 403

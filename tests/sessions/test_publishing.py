@@ -222,7 +222,7 @@ def test_hidden_keys_outlive_a_restart_and_stay_hidden(on_disk: bool) -> None:
     assert "BCC" not in ch.must_get("dead").headers
 
 
-def test_hidden_keys_are_returned_to_nobody(house: House, ch: Channel) -> None:
+def test_returned_message_has_no_bcc(house: House, ch: Channel) -> None:
     ch.publish(b"1", key="nowhere", properties=HIDDEN, mandatory=True)
     assert ch.expect_return().headers == {"mine": 1}
 

@@ -113,7 +113,7 @@ def test_every_start_imports_the_file_that_the_configuration_names(tmp_path: Pat
         process.expect_log(f"{file}: queues\\[0\\].name: is missing")
 
 
-def test_definitions_that_are_configured_say_who_may_come(tmp_path: Path) -> None:
+def test_configured_definitions_replace_the_default_user(tmp_path: Path) -> None:
     """Neither `guest` nor `/` is made beside them."""
     file, data = tmp_path / "definitions.json", tmp_path / "data"
     file.write_text('{"queues": [{"name": "q", "vhost": "/"}]}')

@@ -20,7 +20,7 @@ def replace_controller(cluster):
 
 
 @pytest.mark.parametrize("node", ["a", "c"])
-def test_a_controller_that_is_replaced_promises_no_changes(node):
+def test_replaced_controller_acknowledges_no_changes(node):
     """A client of its own is closed. One of another node gets its answer from the next one."""
     cluster = MemoryCluster()
     others = broker(cluster, "a").cluster

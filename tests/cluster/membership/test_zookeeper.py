@@ -142,9 +142,7 @@ def test_a_node_shows_a_certificate_whose_key_is_in_the_same_file(secure, tmp_pa
         cluster.start("a", zookeeper=settings)
 
 
-def test_a_server_with_a_certificate_of_another_authority_is_told_nothing(
-    secure, tmp_path, monkeypatch
-):
+def test_untrusted_server_receives_no_password(secure, tmp_path, monkeypatch):
     # The system believes that one.
     monkeypatch.setenv("SSL_CERT_FILE", secure.authority.file)
     said = refused(secure, Authority(tmp_path).file)
@@ -227,7 +225,7 @@ def test_each_cluster_has_a_user_of_its_own(server, first):
     assert written(server, f"{parent}/west", "carl") is True
 
 
-def test_a_user_that_a_cluster_gets_later_protects_it(server):
+def test_zookeeper_user_added_later_protects_the_cluster(server):
     assert written(server, "/later/east") is True
     assert written(server, "/later/east", "ann") is True
     assert is_closed(server, "/later/east")

@@ -35,14 +35,14 @@ def test_a_queue_is_led_where_its_client_is(cluster):
 
 
 @pytest.mark.parametrize("arguments", [BALANCED, FEWEST])
-def test_the_node_that_leads_the_fewest(cluster, arguments):
+def test_locator_picks_the_node_with_fewest_leaders(cluster, arguments):
     found = leaders(cluster, arguments)
     assert sorted(found) == list("aabbcc")
     # Of several the one where the client is.
     assert found[0] == "b"
 
 
-def test_any_node_is_the_same_one_for_the_same_name(cluster):
+def test_random_locator_derives_the_leader_from_the_name(cluster):
     found = leaders(cluster, ANY, 20)
     assert set(found) == set("abc")
     assert leaders(MemoryCluster(front="c"), ANY, 20).count("c") == 0
@@ -65,7 +65,7 @@ def test_the_queues_of_a_dead_node_are_spread_over_the_others(cluster):
         assert (status.leader_count, status.under_replicated_count) == (3, 3)
 
 
-def test_policies_have_the_same_settings(cluster):
+def test_policies_can_set_the_leader_locator(cluster):
     administered = cluster.administered
     set_policy(administered, "/", "classic", "^m", {"queue-master-locator": "min-masters"})
     set_policy(administered, "/", "quorum", "^l", {"queue-leader-locator": "random"})

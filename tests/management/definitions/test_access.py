@@ -40,7 +40,7 @@ def test_a_policy_of_unknown_settings_holds_in_the_place_of_others() -> None:
     assert house.queue("q").rules.max_length != 1
 
 
-def test_a_pattern_that_cannot_be_read_keeps_nothing_else_out() -> None:
+def test_import_continues_after_an_invalid_pattern() -> None:
     house = House()
     topics = {"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "[", "read": ".*"}
     work = done(

@@ -63,7 +63,7 @@ def furnished() -> House:
     return house
 
 
-def test_all_is_in_it_but_queues_of_one_connection() -> None:
+def test_export_omits_only_exclusive_queues() -> None:
     document = document_of(core(furnished().node))
     queues = [(each["name"], each["type"], each["durable"]) for each in document["queues"]]
     assert queues == [("q", "classic", True), ("transient", "classic", False)]
@@ -126,7 +126,7 @@ def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
     }
 
 
-def test_what_was_exported_makes_the_same_broker() -> None:
+def test_export_and_import_round_trip() -> None:
     document = document_of(core(furnished().node))
     house = House()
     broker = core(house.node)

@@ -7,7 +7,7 @@ from tests.core.house import House, core
 from tests.management.imports import binding, check, done
 
 
-def test_a_queue_without_a_type_is_of_its_virtual_hosts() -> None:
+def test_imported_queue_gets_the_vhost_default_type() -> None:
     """As a queue that an application declares without one."""
     house = House()
     quorum = {"x-queue-type": "quorum"}
