@@ -9,7 +9,7 @@ def published(limit, size, seconds, step=0.01):
     """How many messages of this size come through from time 100 on."""
     count = 0
     for tick in range(round(seconds / step)):
-        while limit.is_due(100.0 + tick * step) and count < 10**5:
+        while limit.has_allowance(100.0 + tick * step) and count < 10**5:
             limit.count(size, 100.0 + tick * step)
             count += 1
     return count

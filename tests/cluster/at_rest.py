@@ -89,7 +89,7 @@ def check_copies(cluster, *, has_counts=False):
             continue
         leader = brokers[queue.leader]
         indexes, messages = messages_of(leader, queue_id, has_counts)
-        numbers = leader.cluster.numbers.of(queue_id)
+        numbers = leader.cluster.publish_numbers.last_numbers_of(queue_id)
         for node in queue.placement.in_sync:
             name = f"{queue.name} on {node}, led by {queue.leader}"
             copied, found = messages_of(brokers[node], queue_id, has_counts)
@@ -98,7 +98,7 @@ def check_copies(cluster, *, has_counts=False):
                 assert here == there or None in (here, there), f"{name}: {here}, not {there}"
             for place in found.keys() & messages.keys():
                 assert found[place] == messages[place], f"{name}, {place}: {found[place]}"
-            assert brokers[node].cluster.numbers.of(queue_id) == numbers, name
+            assert brokers[node].cluster.publish_numbers.last_numbers_of(queue_id) == numbers, name
 
 
 def check_placements(cluster, gone=frozenset()):
@@ -108,7 +108,7 @@ def check_placements(cluster, gone=frozenset()):
     """
     broker = cluster.up()[0].node.broker
     members = cluster.register.members.keys()
-    absent = cluster.register.absent.keys() & gone
+    absent = cluster.register.absent_members.keys() & gone
     for queue in broker.queues_by_id.values():
         if queue.placement is not None:
             wanted = configured_replicas(broker, queue) or ReplicaSpec(1)
@@ -156,7 +156,7 @@ def check_accounts(cluster):
     """Check each node's accounting of messages in memory and in journal files."""
     for node in cluster.up():
         broker = node.node.broker
-        held = [entry for holder in broker.holders() for entry in holder.held()]
+        held = [entry for holder in broker.holders() for entry in holder.held_entries()]
         entries = [entry for entry in held if entry.file != ON_REMOTE_NODE]
         for line in broker.all_lines():
             copy = None if line.log is None else line.log.observer

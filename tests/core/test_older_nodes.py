@@ -79,4 +79,4 @@ def test_several_headers_make_an_id_only_when_all_nodes_know_that():
     channel(cluster, "a").fails(declare, 406, refusal)
     run_version(cluster, "b", "0.4.0")
     channel(cluster, "a").declare_queue("q", durable=True, arguments=several)
-    assert queue(cluster, "b").settings().table()["needs"] == 4
+    assert queue(cluster, "b").settings().to_table()["needs"] == 4

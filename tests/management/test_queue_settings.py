@@ -150,8 +150,8 @@ def test_a_pause_and_another_placement_that_are_decided_at_once_both_hold():
     placements = broker.cluster.placements
     for is_paused in (True, False, True):
         pause_queue(broker, "/", "q", is_paused)
-        before = placements.latest(queue)
-        placements.propose(queue, before.next(before.in_sync, before.replicas))
+        before = placements.latest_placement(queue)
+        placements.propose(queue, before.next_version(before.in_sync, before.replicas))
     bench.advance(1.0)
     assert all(queue_on(node).consumers.is_paused for node in nodes(bench))
     assert {queue_on(node).placement.version for node in nodes(bench)} == {before.version + 1}

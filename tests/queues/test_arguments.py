@@ -182,7 +182,7 @@ def test_a_known_argument_of_another_type_is_refused(kind: str, key: str) -> Non
 def test_plain_words_for_administrators(arguments: Table, plain: str) -> None:
     with pytest.raises(ChannelException) as caught:
         check_queue_arguments(Q, arguments)
-    assert caught.value.plain == f"{Q}: {plain}"
+    assert caught.value.plain_explanation == f"{Q}: {plain}"
 
 
 def test_a_wrong_value_is_told_before_a_wrong_name() -> None:

@@ -605,7 +605,7 @@ def test_a_refused_publish_frees_no_slot_of_the_message_after_it(house, ch):
 
 
 def blocked(house):
-    return [entry.message.body for entry in house.queue("q").groups.held()]
+    return [entry.message.body for entry in house.queue("q").groups.held_entries()]
 
 
 def block_three(house, ch):
@@ -623,7 +623,7 @@ def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(ho
     tag = block_three(house, ch)
     groups = house.queue("q").groups
     # A filtered move takes a3 out of order, and requeues it if the target refuses it.
-    later = groups.held()[1]
+    later = groups.held_entries()[1]
     groups.take(later)
     if ack_first:
         ch.ack(tag)

@@ -26,7 +26,7 @@ def new_argument(monkeypatch):
     ],
 )
 def test_what_is_written_is_what_is_read(settings):
-    assert read_settings(settings.table()).is_same(settings)
+    assert read_settings(settings.to_table()).is_same(settings)
 
 
 def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
@@ -48,7 +48,7 @@ def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
     ],
 )
 def test_a_definition_says_which_release_it_needs(settings, needs):
-    assert settings.table().get("needs") == needs
+    assert settings.to_table().get("needs") == needs
 
 
 def test_the_history_keeps_the_first_arguments_and_the_latest_ones():

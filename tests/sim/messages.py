@@ -563,7 +563,7 @@ class Run:
 def check_loads(broker):
     """Check the cached leader counts and under-replicated queues against a full scan."""
     leaders = [queue.leader for queue in broker.queues_by_id.values()]
-    known = broker.cluster.leader_counts.of(list(broker.cluster.nodes.members()))
+    known = broker.cluster.leader_counts.counts_for(list(broker.cluster.nodes.members()))
     assert known == {node: leaders.count(node) for node in known}
     led = broker.cluster.queue_leaders
     lacking = [number for number, each in led.queues.items() if not each.is_fully_replicated()]

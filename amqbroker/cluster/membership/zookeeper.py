@@ -161,7 +161,7 @@ class ZooKeeper(Coordinator):
         `_ZNODE_ERRORS`.
         """
         session = self._session
-        if session is not None and not session.client.on_connected:
+        if session is not None and not session.client.connected:
             session.abort()
             session = None
         if session is None:

@@ -128,7 +128,7 @@ class Session:
         """
         self.client.start_async()
         await self._connect_done
-        if not self.client.on_connected:
+        if not self.client.connected:
             raise self._errors.last_error
         if login:
             await self.wait_for(self.client.add_auth_async("digest", login))

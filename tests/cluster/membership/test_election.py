@@ -39,7 +39,7 @@ def election(me, found=None, remembered=None, now=100.0):
 
 def test_a_member_that_runs_writes_the_register_anew_with_all_members():
     node = election(B, register(A, B, C))
-    node.restore(100.0)
+    node.restore_register(100.0)
     made = node.proposal
     assert (made.version, made.controller, set(made.members)) == (1, "b", {"a", "b", "c"})
     assert made.epoch == 3 + 1 + RESTORE_EPOCH_SKIP
@@ -47,26 +47,26 @@ def test_a_member_that_runs_writes_the_register_anew_with_all_members():
 
 def test_a_member_that_was_cut_off_may_not_know_the_last_definitions():
     node = election(B, register(A, B, C))
-    node.restore(100.0 + CONTACT_TIMEOUT_S + 1)
+    node.restore_register(100.0 + CONTACT_TIMEOUT_S + 1)
     assert node.proposal.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
 
 
 def test_a_node_that_starts_after_the_others_stopped_remembers_the_members():
     node = election(B, remembered=register(A, B, away=[C]))
-    node.restore(100.0)
+    node.restore_register(100.0)
     made = node.proposal
-    assert (set(made.members), set(made.absent)) == ({"a", "b"}, {"c"})
-    assert made.absent["c"].number == C.number
+    assert (set(made.members), set(made.absent_members)) == ({"a", "b"}, {"c"})
+    assert made.absent_members["c"].number == C.number
     assert made.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
 
 
 def test_a_node_that_was_restored_from_a_backup_is_the_only_member_and_all_others_are_lost():
     new = Member("new", "node-b", "elsewhere:1", 0)
     node = election(new, remembered=register(A, B, away=[C]))
-    node.restore(100.0)
+    node.restore_register(100.0)
     made = node.proposal
     assert [(each.id, each.number) for each in made.members.values()] == [("new", 9)]
-    assert [(each.id, each.number) for each in made.absent.values()] == [
+    assert [(each.id, each.number) for each in made.absent_members.values()] == [
         ("a", 0),
         ("b", 0),
         ("c", 0),
@@ -81,9 +81,9 @@ def test_a_node_goes_on_alone_and_the_others_may_return():
     node = election(B, register(A, B))
     node.take_over(100.0)
     made = node.proposal
-    assert (made.version, set(made.members), set(made.absent)) == (8, {"b"}, {"a"})
+    assert (made.version, set(made.members), set(made.absent_members)) == (8, {"b"}, {"a"})
     assert made.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
-    assert made.count == 7 + 1 + TAKEOVER_EPOCH_SKIP
+    assert made.write_count == 7 + 1 + TAKEOVER_EPOCH_SKIP
     node.on_register_read(made, 100.0)
     assert not node.is_lost("a")
     newcomer = election(C, register(A, B))
@@ -134,7 +134,7 @@ def test_a_node_joins_once_it_has_all_definitions_unless_it_is_to_leave():
         "c": 10,
     }
     # From now on they count, whatever becomes of the question.
-    assert node.in_sync.all() == frozenset("abc")
+    assert node.in_sync.all_nodes() == frozenset("abc")
     other = election(A, register(A))
     other.leaving_nodes["b"] = True
     other.tick(100.0, ready(other, B, C))
@@ -145,7 +145,7 @@ def test_a_member_that_must_leave_is_taken_out_and_forgotten():
     node = election(A, register(A, B, away=[C]))
     node.leaving_nodes = {"b": True, "c": True}
     node.tick(100.0, {})
-    assert (set(node.proposal.members), set(node.proposal.absent)) == ({"a"}, set())
+    assert (set(node.proposal.members), set(node.proposal.absent_members)) == ({"a"}, set())
 
 
 def test_a_member_with_another_address_is_written_down():
@@ -164,7 +164,7 @@ def test_a_silent_member_is_taken_out_after_a_while():
     node.tick(100.0 + FAILURE_TIMEOUT_S, {})
     assert node.proposal is None
     node.tick(100.1 + FAILURE_TIMEOUT_S, {})
-    assert (set(node.proposal.members), set(node.proposal.absent)) == ({"a", "c"}, {"b"})
+    assert (set(node.proposal.members), set(node.proposal.absent_members)) == ({"a", "c"}, {"b"})
 
 
 def test_a_register_from_the_past_changes_nothing():
@@ -183,7 +183,7 @@ def test_a_wish_for_the_register_that_was_must_not_replace_another():
     assert node.proposal.version == 8
     node.on_register_missing(101.0 + FAILURE_TIMEOUT_S)
     assert node.proposal is None
-    node.restore(101.0 + FAILURE_TIMEOUT_S)
+    node.restore_register(101.0 + FAILURE_TIMEOUT_S)
     node.on_register_missing(101.0 + FAILURE_TIMEOUT_S)
     assert node.proposal.version == 1
 
@@ -221,7 +221,7 @@ def test_members_stand_for_election_one_after_the_other():
     assert wishes(second, 100.5, 102.0) == pytest.approx(100.5 + 2 * RANK_DELAY_S)
     made = first.proposal
     assert (made.controller, made.epoch, set(made.members)) == ("b", 4, {"b", "c"})
-    assert set(made.absent) == {"a"}
+    assert set(made.absent_members) == {"a"}
 
 
 def test_a_controller_that_is_back_in_time_goes_on():
@@ -293,15 +293,15 @@ def test_a_controller_is_stuck_when_nobody_writes_what_it_must_have():
     node.on_register_read(wanted, 103.0)
     assert node.proposal is None
     assert not node.is_stuck
-    assert node.in_sync.all() == {"a"}
+    assert node.in_sync.all_nodes() == {"a"}
 
 
 def test_the_first_node_makes_the_register():
     node = election(Member("a", "node-a", "a:1", 0))
     node.propose_new_cluster("c1")
     made = node.proposal
-    assert (made.version, made.count, made.epoch, made.cluster_id) == (1, 1, 1, "c1")
-    assert (made.controller, made.incarnation, made.next_number) == ("a", 1, 2)
+    assert (made.version, made.write_count, made.epoch, made.cluster_id) == (1, 1, 1, "c1")
+    assert (made.controller, made.incarnation, made.next_member_number) == ("a", 1, 2)
     node.on_register_read(made, 100.0)
     assert node.is_controller()
     assert (node.cluster_id, node.own_member.number) == ("c1", 1)

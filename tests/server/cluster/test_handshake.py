@@ -35,9 +35,9 @@ def test_it_does_not_matter_how_the_bytes_come_and_what_follows_is_kept():
     for octet in connecting.take_output():
         assert not accepting.receive(bytes([octet]))
     assert connecting.receive(accepting.take_output() + b"piece")
-    assert connecting.rest == b"piece"
+    assert connecting.leftover_bytes == b"piece"
     assert accepting.receive(connecting.take_output() + b"another")
-    assert accepting.rest == b"another"
+    assert accepting.leftover_bytes == b"another"
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,7 @@ async def running(*names, secrets=(b"secret", b"secret")):
 def are_linked(*nodes):
     """Whether there is one connection between two nodes, and both know it."""
     return all(
-        len(node.peers.open) == len(node.peers.connections) == 1 and node.cluster.is_linked
+        len(node.peers.open_connections) == len(node.peers.connections) == 1 and node.cluster.is_linked
         for node in nodes
     )
 
@@ -290,9 +290,9 @@ def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch
     async def test():
         async with running("a") as (node,):
             _, writer = await asyncio.open_connection("127.0.0.1", node.port)
-            await until(lambda: node.peers.open)
+            await until(lambda: node.peers.open_connections)
             writer.close()
-            await until(lambda: not node.peers.open)
+            await until(lambda: not node.peers.open_connections)
             await asyncio.sleep(0.2)
 
     run(test)
@@ -303,7 +303,7 @@ def test_a_closed_node_has_no_connections_and_makes_none():
     async def test():
         async with linked() as (first, second):
             second.peers.close()
-            await until(lambda: not second.peers.open)
+            await until(lambda: not second.peers.open_connections)
             await until(lambda: first.cluster.refusing == {"b"})
             assert not second.peers.connections
 
