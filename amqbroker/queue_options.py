@@ -442,7 +442,7 @@ _TABLE: Final = [
     ),
     Option(
         "queue-leader-locator",
-        "Leader of a quorum queue",
+        "Quorum queue leader locator",
         REPLICATION,
         _one_of(
             "client-local",
@@ -460,7 +460,7 @@ _TABLE: Final = [
     ),
     Option(
         "queue-master-locator",
-        "Leader of a classic queue",
+        "Classic queue leader locator",
         REPLICATION,
         _one_of("client-local", "min-masters", "random"),
         "The node that leads a new classic queue: the declaring client's node (`client-local`, "
