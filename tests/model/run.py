@@ -182,7 +182,9 @@ class Run:
         entries += broker.dead_letters.entries()
         for queue in broker.all_queues():
             entries += queue.deduplication.entries() if queue.deduplication else []
-            entries += [e for part in (queue.retries, queue.groups) if part for e in part.held_entries()]
+            entries += [
+                e for part in (queue.retries, queue.groups) if part for e in part.held_entries()
+            ]
         for channel in map(self.node.house.core_channel, self.wires.values()):
             entries += channel.unacked.entries()
             entries += channel.transaction.settled_entries() if channel.transaction else []

@@ -266,7 +266,9 @@ class World:
         self.writes = []
         elections = [node.cluster.election for node in self.up()]
         known = [(election.register or election.saved_register, election) for election in elections]
-        newest = max((register for register, _ in known if register), key=lambda each: each.write_count)
+        newest = max(
+            (register for register, _ in known if register), key=lambda each: each.write_count
+        )
         for _, election in known:
             if election.own_member.id == max(newest.members):
                 election.on_register_read(newest, self.now)

@@ -126,7 +126,8 @@ async def running(*names, secrets=(b"secret", b"secret")):
 def are_linked(*nodes):
     """Whether there is one connection between two nodes, and both know it."""
     return all(
-        len(node.peers.open_connections) == len(node.peers.connections) == 1 and node.cluster.is_linked
+        len(node.peers.open_connections) == len(node.peers.connections) == 1
+        and node.cluster.is_linked
         for node in nodes
     )
 
