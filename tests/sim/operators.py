@@ -244,7 +244,7 @@ class Operators(Part):
         """Nodes whose disks are lost and have no backup; with them go the queues that only they
         had."""
         broker = self.cluster.administered
-        for node in list(self.cluster.register.absent):
+        for node in list(self.cluster.register.absent_members):
             for queue in broker.cluster.placements.queues_only_in_sync_on(node):
                 broker.delete_queue(broker.vhosts[queue.vhost.name], queue)
                 for owner in self.owners:
