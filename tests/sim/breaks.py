@@ -114,7 +114,7 @@ def _ack_unsynced(patch):
 
     def answer(self, stored, done):
         reached(self, stored, done)
-        self.stored = self.seen
+        self.stored_position = self.seen_position
 
     patch(link.Link, "advance_acks", answer)
 
@@ -205,7 +205,7 @@ def _any_answer(patch):
         while (
             self._requests
             and controller
-            and self._requests[0].sent_at <= controller.peer_done_position
+            and self._requests[0].sent_position <= controller.peer_done_position
         ):
             self._requests.popleft()
 

@@ -86,7 +86,7 @@ class ChangedQueues(Part):
         others leave out a node whose disk hangs or that hears all too late, and it may hear of that
         last."""
         elections = [node.node.cluster.election for node in self.cluster.up()]
-        counted = [each.in_sync.all() for each in elections if each.in_sync is not None]
+        counted = [each.in_sync.all_nodes() for each in elections if each.in_sync is not None]
         for node in self.cluster.up():
             gateway = node.node.broker.cluster
             is_left_out = gateway.is_cut_off() or gateway.nodes.election.disk_hangs

@@ -462,9 +462,11 @@ class Run:
         # A pending change might make this node the only in-sync replica.
         definition_logs = [each.node.cluster.commits.log for each in cluster.up()]
         is_well = (
-            is_well and not cluster.writes and not any(each.pending for each in definition_logs)
+            is_well
+            and not cluster.writes
+            and not any(each.pending_entries for each in definition_logs)
         )
-        is_well = is_well and len({str(each.newest) for each in definition_logs}) == 1
+        is_well = is_well and len({str(each.newest_version) for each in definition_logs}) == 1
         if is_well and node.name in nodes and self.in_sync() == [nodes] * len(QUEUES):
             self.replaced = node.name
             cluster.replace_disk(node)

@@ -128,7 +128,7 @@ class Owner:
 
 def has_definitions(node):
     """Whether the node ever had those of the cluster."""
-    return not node.node.cluster.commits.log.newest.is_same(NONE)
+    return not node.node.cluster.commits.log.newest_version.is_same(NONE)
 
 
 class Operators(Part):
@@ -285,11 +285,14 @@ class Operators(Part):
         clusters = [each.node.cluster for each in nodes if each.node.cluster.election.cluster_id]
         newest = max(
             clusters,
-            key=lambda each: (each.commits.log.newest.epoch, each.commits.log.newest.number),
+            key=lambda each: (
+                each.commits.log.newest_version.epoch,
+                each.commits.log.newest_version.number,
+            ),
         )
         # As the command does.
         if newest.commits.has_stored_all_definitions():
-            newest.election.restore(cluster.now)
+            newest.election.restore_register(cluster.now)
 
     def check(self, channel):
         for owner in self.owners:

@@ -76,7 +76,7 @@ def a_leader_dies_before_it_knows_who_is_in_sync(_seed=0):
     ch.confirm()
     led = broker(cluster, "b").cluster.queue_leaders.queues
     cluster.until(lambda: any("c" in lead.mirrors for lead in led.values()))
-    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending_entries)
     cluster.late = {("a", "b"), ("b", "c")}
     cluster.until(lambda: sorted(queue(cluster, "a").placement.in_sync) == ["b", "c"])
     publish(ch, b"1")
