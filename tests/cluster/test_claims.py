@@ -97,7 +97,7 @@ def test_a_node_keeps_no_acks_of_a_queue_that_it_leads_no_more():
     ch.ack(tag)
     others = broker(cluster, "a").cluster
     others.handovers.move(queue(cluster, "a"), "a")
-    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending_entries)
     cluster.late = {("a", "c")}
     cluster.until(lambda: queue(cluster, "b").leader == "a")
     assert queue(cluster, "c").leader == "b"
@@ -269,7 +269,7 @@ def test_an_ack_counts_that_a_leader_hears_before_it_knows_that_it_leads():
     ch.publish(b"m", key="q")
     tag = ch.must_get("q").tag
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
-    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "c").cluster.cluster.commits.log.pending_entries)
     cluster.late = {("a", "c")}
     cluster.until(lambda: queue(cluster, "b").leader == "c")
     ch.ack(tag)

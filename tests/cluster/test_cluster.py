@@ -116,7 +116,7 @@ def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):
     for peer, packet in refusing.cluster.take_outputs(world.now):
         if peer == "c":
             refused.cluster.received("a", packet, world.now)
-    assert why in refused.cluster.refusal
+    assert why in refused.cluster.refusal_reason
     assert refused.cluster.addresses() == {}
 
 

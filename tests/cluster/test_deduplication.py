@@ -231,7 +231,7 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
         mirror.start()
     lead_again(cluster, "c")
     ch = confirmed(cluster, "c", 0)
-    assert queue(cluster, "c").deduplication.dropped == 1
+    assert queue(cluster, "c").deduplication.dropped_count == 1
     confirmed(cluster, "c", 1)
     assert ch.get_bodies("q").count(b"1") == 1
 

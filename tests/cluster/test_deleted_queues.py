@@ -79,7 +79,7 @@ def test_nothing_is_left(kind, seed):
         elif seed == 2:
             # Its mirrors know who is to lead it next.
             commits = broker(cluster, "c").cluster.cluster.commits
-            cluster.until(lambda: commits.log.pending)
+            cluster.until(lambda: commits.log.pending_entries)
         else:
             cluster.advance(1.0)
             clients += use(cluster, "q", random)

@@ -82,7 +82,7 @@ def test_a_queue_is_asked_again_if_its_leader_knew_an_older_placement():
     declared(cluster, "b")
     others, led = cluster.administered.cluster, queue(cluster, "a")
     others.placements.propose(
-        led, led.placement.next(led.placement.in_sync, led.placement.replicas)
+        led, led.placement.next_version(led.placement.in_sync, led.placement.replicas)
     )
     others.handovers.move(led, "c")
     cluster.advance(2.0)

@@ -233,10 +233,10 @@ def test_a_full_disk_blocks_no_publishers_once_its_node_is_out(cluster):
     cluster.nodes["b"].disk_is_full = True
     ch.publish(b"1", key="q")
     cluster.advance(1.0)
-    assert broker(cluster, "c").alarm == "low on disk"
+    assert broker(cluster, "c").alarm_reason == "low on disk"
     cluster.advance(3.0)
     assert set(cluster.register.members) == {"a", "c"}
-    assert not broker(cluster, "c").alarm
+    assert not broker(cluster, "c").alarm_reason
     cluster.nodes["b"].disk_is_full = False
     cluster.advance(7.0)
     assert in_sync(cluster) == "abc"

@@ -24,7 +24,7 @@ def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
     copy = found.line.log.observer
     ((first, last),) = copy.indexes()
     copy.missing_until = last
-    placement = found.placement.next(["c"], ["c"], "c", 1)
+    placement = found.placement.next_version(["c"], ["c"], "c", 1)
     others.queue_leaders.lead(found, placement)
     others.new_leader.begin(found, placement.term, is_forced=is_forced)
     assert copy.indexes() == [(first, last if is_forced else last - 1)]
@@ -35,9 +35,11 @@ def test_nothing_is_left_of_claims_for_a_term_that_a_node_skips():
     cluster = MemoryCluster()
     declared(cluster, "b")
     others, found = broker(cluster, "c").cluster, queue(cluster, "c")
-    skipped = found.placement.next(["b", "c"], ["b", "c"], "c", 1)
+    skipped = found.placement.next_version(["b", "c"], ["b", "c"], "c", 1)
     others.new_leader.on_claim("a", Unpacker(pack_integers(found.id, skipped.term, 1, 1, 0)))
-    others.failover.apply_placement(found, "b", skipped.next(["b", "c"], ["b", "c"], "b", 1))
+    others.failover.apply_placement(
+        found, "b", skipped.next_version(["b", "c"], ["b", "c"], "b", 1)
+    )
     at_rest.check_nothing_is_under_way(cluster)
 
 

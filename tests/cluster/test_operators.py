@@ -22,7 +22,7 @@ def restore(cluster, lost="abc", backed_up="abc", renewing="d"):
     for name, disk in zip("def", disks, strict=False):
         cluster.nodes[name] = ClusterNode(cluster, name, disk)
     cluster.advance(1.0)
-    cluster.nodes[renewing].node.cluster.election.restore(cluster.now)
+    cluster.nodes[renewing].node.cluster.election.restore_register(cluster.now)
     cluster.advance(3.0)
 
 
@@ -44,7 +44,7 @@ def test_a_cluster_that_is_restored_from_backups_has_all_queues_and_messages(ren
         published(cluster, node, f"on-{node}")
     restore(cluster, renewing=renewing)
     assert set(cluster.register.members) == set("def")
-    assert not cluster.register.absent
+    assert not cluster.register.absent_members
     ch = channel(cluster, "d")
     for name in ("mirrored", "on-b", "on-c"):
         assert ch.get_bodies(name) == [b"m"], name

@@ -24,7 +24,7 @@ def _counts_late(module):
     """Who is asked for counts only when it is written down."""
 
     class Late(in_sync.InSyncSet):
-        def all(self):
+        def all_nodes(self):
             return self.recorded
 
     return lambda patch: patch(module, "InSyncSet", Late)
@@ -167,8 +167,8 @@ def _take_gaps(patch):
 
 
 def _forget_numbers(patch):
-    def forget(self, queue_id, source, number, *, is_old):
-        if queue_id in self._catch_up_publishes and is_old:
+    def forget(self, queue_id, source, number, *, is_catch_up):
+        if queue_id in self._catch_up_publishes and is_catch_up:
             self._catch_up_publishes[queue_id][int(source), int(number)] = True
 
     patch(publish_numbers.PublishNumbers, "record_replicated", forget)

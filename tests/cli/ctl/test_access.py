@@ -145,7 +145,7 @@ def test_policies_and_parameters(running: Broker) -> None:
             ("set_policy", "p", "", '{"max-lenght": 1}'),
             "amqbroker: unknown policy setting 'max-lenght'; did you mean 'max-length'?\n",
         ),
-        (("set_user_limits", "guest", '{"max-queues": 1}'), "max-connections and max-channels"),
+        (("set_user_limits", "guest", '{"max-queues": 1}'), "max-connections, max-channels"),
         (("set_permissions", "guest", "(", "", ""), "bad permission pattern"),
         (("set_parameter", "nothing", "n", "1"), "component nothing not found"),
     ],

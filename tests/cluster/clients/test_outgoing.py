@@ -129,7 +129,7 @@ def test_what_was_not_answered_goes_again_by_the_next_link(publishing):
     publishing.publish("q")
     assert publishing.sent() == [(5, 0)]
     publishing.outgoing.acknowledge(5)
-    assert not publishing.outgoing.pending
+    assert not publishing.outgoing.publishes
 
 
 def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishing):
@@ -159,11 +159,11 @@ def test_what_is_kept_is_counted_in_bytes(publishing):
     costs = [publishing.kept[publishing.publish(name)].message.cost for name in "qrqrq"]
     outgoing, q = publishing.outgoing, publishing.queues["q"]
     assert outgoing.bytes == sum(costs)
-    other.adopt_publishes(outgoing.take({int(q.id): q}))
+    other.adopt_publishes(outgoing.take_publishes({int(q.id): q}))
     assert [kept.number for kept in other.publishes] == [1, 3, 5]
     assert (outgoing.bytes, other.bytes) == (costs[1] + costs[3], costs[0] + costs[2] + costs[4])
-    outgoing.put(other.take_publishes({int(q.id): q}))
-    assert [kept.number for kept in outgoing.pending] == [1, 2, 3, 4, 5]
+    outgoing.adopt_publishes(other.take_publishes({int(q.id): q}))
+    assert [kept.number for kept in outgoing.publishes] == [1, 2, 3, 4, 5]
     assert (outgoing.bytes, other.bytes) == (sum(costs), 0)
     outgoing.mark_refused(publishing.link, 1, q.id, 6)
     assert outgoing.bytes == sum(costs[1:])
@@ -221,7 +221,7 @@ def test_a_queue_with_few_copies_is_waited_for_alone(publishing):
     assert outgoing.acked_up_to() == 1
     outgoing.acknowledge(3)
     assert publishing.pending() == 1
-    assert [kept.number for kept in outgoing.pending] == [1]
+    assert [kept.number for kept in outgoing.publishes] == [1]
     outgoing.set_too_few_replicas(queue_id, False)
     outgoing.acknowledge(3)
     assert publishing.pending() == 0
@@ -243,7 +243,9 @@ def test_a_publish_that_had_few_copies_is_answered_by_the_next_link(publishing, 
     found = publishing.queues["q"]
     publishing.outgoing.set_too_few_replicas(found.id, True)
     if is_led_anew:
-        publishing.outgoing.put(publishing.outgoing.take({int(found.id): found}))
+        publishing.outgoing.adopt_publishes(
+            publishing.outgoing.take_publishes({int(found.id): found})
+        )
     else:
         publishing.break_link()
     publishing.outgoing.resend(publishing.link, 5)

@@ -116,7 +116,7 @@ def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, valu
 def test_all_definitions_replace_whatever_was_pending(member, values):
     member.append(Version(1, 1), pending(Version(1, 2), b="2"))
     member.append(NONE, pending(Version(2, 3), is_whole=True, c="3"))
-    assert [str(each.version) for each in member.pending] == ["2.3"]
+    assert [str(each.version) for each in member.pending_entries] == ["2.3"]
     member.commit(Version(2, 3))
     assert values.values == {b"c": b"3"}
     assert len(values.records) == 1
@@ -138,14 +138,14 @@ def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
     definition_log = controller(values)
     for number in range(3):
         change(definition_log, values, a=str(number))
-    assert definition_log.since(definition_log.newest) == []
-    lacking = definition_log.since(Version(1, 2))
+    assert definition_log.entries_since(definition_log.newest_version) == []
+    lacking = definition_log.entries_since(Version(1, 2))
     assert [(str(before), str(each.version)) for before, each in lacking] == [
         ("1.2", "1.3"),
         ("1.3", "1.4"),
     ]
     for version in (NONE, Version(3, 2)):
-        ((before, whole),) = definition_log.since(version)
+        ((before, whole),) = definition_log.entries_since(version)
         assert (before.is_same(NONE), whole.is_snapshot, str(whole.version)) == (True, True, "1.4")
         assert [each.value for each in read_changes(whole.changes)] == [b"2"]
 
@@ -153,10 +153,10 @@ def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
 def test_a_new_controller_begins_with_all_definitions_for_those_who_missed_some(values):
     definition_log = controller(values)
     change(definition_log, values, a="1")
-    assert str(definition_log.applied) == "1.2"
+    assert str(definition_log.applied_version) == "1.2"
     definition_log.begin_epoch(2)
-    assert [str(each.version) for _, each in definition_log.since(Version(1, 2))] == ["2.3"]
-    ((_, whole),) = definition_log.since(Version(1, 1))
+    assert [str(each.version) for _, each in definition_log.entries_since(Version(1, 2))] == ["2.3"]
+    ((_, whole),) = definition_log.entries_since(Version(1, 1))
     assert whole.is_snapshot
 
 
@@ -164,9 +164,9 @@ def test_old_changes_are_forgotten(values):
     definition_log = controller(values)
     for number in range(RECENT_ENTRIES_MAX + 1):
         change(definition_log, values, a=str(number))
-    assert len(definition_log.tail) == RECENT_ENTRIES_MAX
-    assert definition_log.since(Version(1, 1))[0][1].is_snapshot
-    assert len(definition_log.since(Version(1, 2))) == RECENT_ENTRIES_MAX
+    assert len(definition_log.recent_entries) == RECENT_ENTRIES_MAX
+    assert definition_log.entries_since(Version(1, 1))[0][1].is_snapshot
+    assert len(definition_log.entries_since(Version(1, 2))) == RECENT_ENTRIES_MAX
 
 
 def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
@@ -174,7 +174,7 @@ def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
     change(definition_log, values, a="1", b="1")
     definition_log.propose(changes(a="2", gone="2"))
     assert values.values[b"a"] == b"1"
-    ((_, whole),) = definition_log.since(NONE)
+    ((_, whole),) = definition_log.entries_since(NONE)
     assert {each.key: each.value for each in read_changes(whole.changes)} == {
         b"a": b"2",
         b"b": b"1",
@@ -207,7 +207,7 @@ def test_a_controller_knows_whether_an_operator_gave_definitions_up(values, epoc
 def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
     definition_log = controller(values)
     definition_log.mark_diverged()
-    assert not definition_log.newest.is_same(NONE)
+    assert not definition_log.newest_version.is_same(NONE)
     assert definition_log.known_version().is_same(NONE)
     assert not DefinitionLog.recover(values, dict(values.records)).newest_version.is_same(NONE)
 

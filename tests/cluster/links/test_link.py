@@ -38,20 +38,20 @@ def test_answers_say_what_is_on_disk_and_what_is_done():
     for theirs, ours in ((10, 1), (11, 2), (12, 3)):
         carry_out(link, theirs, ours)
     packet = take(link)
-    assert (packet.seen, packet.stored, packet.done) == (12, 0, 0)
+    assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 0, 0)
     assert (link.ack_due, link.last_sent_at) == (False, 5.0)
     link.advance_acks(0, 0)
     assert not link.ack_due
     link.advance_acks(2, 1)
     assert link.ack_due
     packet = take(link)
-    assert (packet.seen, packet.stored, packet.done) == (12, 11, 10)
+    assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 11, 10)
     link.advance_acks(2, 1)
     assert not link.ack_due
     # What is done is on disk as well.
     link.advance_acks(2, 3)
     packet = take(link)
-    assert (packet.seen, packet.stored, packet.done) == (12, 12, 12)
+    assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 12, 12)
 
 
 def test_an_answer_that_nobody_waits_for_comes_with_the_next_packet():
@@ -62,7 +62,7 @@ def test_an_answer_that_nobody_waits_for_comes_with_the_next_packet():
     link.send(9, b"")
     assert link.is_packet_due()
     packet = take(link)
-    assert (packet.seen, packet.stored, packet.done) == (10, 10, 10)
+    assert (packet.seen_position, packet.stored_position, packet.done_position) == (10, 10, 10)
     # The other node counts what is under way.
     carry_out(link, 11, 2, is_awaited=False, size=UNACKED_BYTES_MAX)
     assert not link.is_packet_due()

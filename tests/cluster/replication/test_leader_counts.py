@@ -13,7 +13,7 @@ def check_loads(cluster):
     for node in cluster.up():
         queues = node.node.broker.queues_by_id.values()
         counted = Counter(queue.leader for queue in queues)
-        loads = node.node.broker.cluster.leader_counts.of(list("abc"))
+        loads = node.node.broker.cluster.leader_counts.counts_for(list("abc"))
         assert loads == {name: counted[name] for name in "abc"}
 
 

@@ -20,9 +20,9 @@ def test_a_decision_that_came_to_nothing_is_forgotten():
     placement = found.placement
     # More of them than the next controllers make.
     for _ in range(20):
-        placement = placement.next(["b"], ["b"])
+        placement = placement.next_version(["b"], ["b"])
         placements.propose(found, placement)
-    assert placements.latest(found).replicas == ["b"]
+    assert placements.latest_placement(found).replicas == ["b"]
     cluster.advance(10.0)
     cluster.cuts = set()
     cluster.advance(10.0)
@@ -34,7 +34,7 @@ def test_a_decision_that_came_to_nothing_is_forgotten():
         if not own.is_controller:
             stopped.start()
             cluster.advance(5.0)
-    assert placements.latest(found).replicas == found.placement.replicas != ["b"]
+    assert placements.latest_placement(found).replicas == found.placement.replicas != ["b"]
 
 
 def test_a_node_keeps_its_copy_until_those_that_are_to_have_one_do():
@@ -69,7 +69,7 @@ def test_a_new_controller_decides_again_what_the_one_before_did_not_commit():
     cluster.advance(5.0)
     assert in_sync(cluster) == "b"
     cluster.nodes["c"].start()
-    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending)
+    cluster.until(lambda: broker(cluster, "b").cluster.cluster.commits.log.pending_entries)
     cluster.nodes["a"].stop()
     assert in_sync(cluster, "b") == "b"
     cluster.advance(8.0)
@@ -122,7 +122,7 @@ def copy_nodes(cluster):
 
 
 def lacking(cluster):
-    return broker(cluster, "a").cluster.statuses.of("a").under_replicated_count
+    return broker(cluster, "a").cluster.statuses.status_of("a").under_replicated_count
 
 
 def test_a_quorum_queue_never_confirms_with_one_disk_of_three():

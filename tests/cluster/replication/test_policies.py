@@ -60,7 +60,7 @@ def test_the_queues_of_a_dead_node_are_spread_over_the_others(cluster):
     queues = broker(cluster, "a").queues_by_id.values()
     assert sorted(each.leader for each in queues) == list("aaaccc")
     for node in "ac":
-        status = broker(cluster, "ca"["ac".index(node)]).cluster.statuses.of(node)
+        status = broker(cluster, "ca"["ac".index(node)]).cluster.statuses.status_of(node)
         # All of them lack the copy of the dead node.
         assert (status.leader_count, status.under_replicated_count) == (3, 3)
 

@@ -19,7 +19,7 @@ def restart(disk, numbers):
     numbers._journal.define(b"key", b"value")
     batch = numbers._journal.take_batch()
     # The next batch does not write them again.
-    assert numbers._journal.numbers.latest == {}
+    assert numbers._journal.numbers.latest_numbers == {}
     disk.write(batch)
     journal, recovered = disk.open()
     return PublishNumbers(journal, recovered.numbers)
@@ -32,7 +32,7 @@ def replica_with_publish_5(disk):
     numbers = PublishNumbers(journal, {})
     numbers.record(QUEUE, SOURCE, 5)
     numbers = restart(disk, restart(disk, numbers))
-    assert numbers.has(QUEUE, SOURCE, 5)
+    assert numbers.has_received(QUEUE, SOURCE, 5)
     return numbers
 
 
@@ -41,7 +41,7 @@ def test_a_publish_that_a_mirror_had_to_drop_may_come_again_after_a_restart():
     numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)
     numbers = restart(disk, numbers)
-    assert not numbers.has(QUEUE, SOURCE, 5)
+    assert not numbers.has_received(QUEUE, SOURCE, 5)
 
 
 def test_each_publish_comes_in_once_whatever_comes_between():
@@ -95,4 +95,4 @@ def test_two_replacements_before_a_batch_both_reach_the_disk():
     numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)
     numbers.replace(QUEUE, {}, is_complete=True)
-    assert not restart(disk, numbers).has(QUEUE, SOURCE, 5)
+    assert not restart(disk, numbers).has_received(QUEUE, SOURCE, 5)
