@@ -25,7 +25,7 @@ def _counts_late(module):
 
     class Late(in_sync.InSyncSet):
         def all_nodes(self):
-            return self.recorded
+            return self.recorded_nodes
 
     return lambda patch: patch(module, "InSyncSet", Late)
 

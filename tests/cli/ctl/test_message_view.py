@@ -26,7 +26,7 @@ def test_a_dead_letter_fits_in_100_columns(running: Broker, channel) -> None:
     properties = pika.BasicProperties(content_type="text/plain", headers={"trace": "t" * 300})
     channel.basic_publish("", "invoices", b"invoice 7", properties)
     channel.basic_reject(channel.basic_get("invoices")[0].delivery_tag, requeue=False)
-    assert channel.queue_declare("q", passive=True).method.message_count == 1
+    assert running.queues()["q"] == 1
 
     output = invoke(running, "peek", "q").stdout
     assert max(map(len, output.splitlines())) <= 100
