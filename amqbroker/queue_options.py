@@ -241,8 +241,8 @@ _TABLE: Final = [
         "Message TTL",
         LIMITS,
         _duration_ms(0),
-        "Drop or dead-letter a message after this many milliseconds in the queue. By default only "
-        "messages with their own `expiration` expire.",
+        "Drop or dead-letter a message after this many milliseconds in the queue. If unset, a "
+        "message expires only if it has an `expiration` property.",
         argument_types=QUEUE_TYPES,
         policy_noun="message TTL",
         merge=SMALLER,
@@ -254,8 +254,9 @@ _TABLE: Final = [
         "Dead-letter exchange",
         DEAD_LETTERS,
         _STRING,
-        "The exchange that receives messages that are rejected, expire or exceed a limit; an "
-        "empty string names the default exchange. By default such messages are dropped.",
+        "The exchange that receives rejected and expired messages, and messages that exceed a "
+        "length or delivery limit. If unset, these messages are dropped. Use an empty string for "
+        "the default exchange.",
         argument_types=QUEUE_TYPES,
         policy_noun="dead letter exchange name",
         validate_argument=False,
@@ -266,8 +267,8 @@ _TABLE: Final = [
         "Dead-letter routing key",
         DEAD_LETTERS,
         _STRING,
-        "The routing key of dead letters; requires a dead-letter exchange. By default they keep "
-        "their original routing keys.",
+        "The routing key for dead-lettered messages. If unset, messages keep their original "
+        "routing keys. Requires a dead-letter exchange.",
         argument_types=QUEUE_TYPES,
         policy_noun="dead letter routing key",
         affects_retention=True,
@@ -277,8 +278,9 @@ _TABLE: Final = [
         "Dead-letter strategy",
         DEAD_LETTERS,
         _one_of("at-most-once", "at-least-once", reason="invalid_dlx_strategy"),
-        "With `at-least-once` (the default), a dead letter stays in this queue while its target "
-        "queue refuses it. With `at-most-once` it is dropped.",
+        "What happens when the target queue refuses a dead-lettered message. With `at-least-once` "
+        "(the default), the message stays in this queue until it is accepted. With `at-most-once`, "
+        "the message is dropped.",
         argument_types=(QUORUM,),
         policy_noun="dead letter strategy",
         affects_retention=True,
@@ -288,8 +290,8 @@ _TABLE: Final = [
         "Maximum length",
         LIMITS,
         _integer(0, unit="messages"),
-        "The maximum number of messages waiting for delivery; `overflow` selects the behaviour at "
-        "the limit. Unlimited by default.",
+        "The maximum number of messages waiting for delivery. The `overflow` option determines "
+        "what happens when the queue is full. Unlimited by default.",
         argument_types=QUEUE_TYPES,
         policy_noun="maximum length",
         merge=SMALLER,
@@ -301,8 +303,8 @@ _TABLE: Final = [
         "Maximum size",
         LIMITS,
         _integer(0, unit="bytes"),
-        "The maximum total body size, in bytes, of the messages waiting for delivery; `overflow` "
-        "selects the behaviour at the limit. Unlimited by default.",
+        "The maximum total body size, in bytes, of the messages waiting for delivery. The "
+        "`overflow` option determines what happens when the queue is full. Unlimited by default.",
         argument_types=QUEUE_TYPES,
         policy_noun="maximum length in bytes",
         merge=SMALLER,
@@ -315,7 +317,7 @@ _TABLE: Final = [
         IGNORED,
         _integer(0, unit="messages"),
         "RabbitMQ's limit on the number of messages that a quorum queue keeps in memory. This "
-        "broker pages messages out automatically.",
+        "broker pages messages to disk automatically.",
         argument_types=(QUORUM,),
         policy_noun="maximum memory in bytes",
         policy_types=(QUORUM,),
@@ -327,8 +329,8 @@ _TABLE: Final = [
         "Bytes in memory",
         IGNORED,
         _integer(0, unit="bytes"),
-        "RabbitMQ's limit on the bytes that a quorum queue keeps in memory. This broker pages "
-        "messages out automatically.",
+        "RabbitMQ's limit on the number of bytes that a quorum queue keeps in memory. This broker "
+        "pages messages to disk automatically.",
         argument_types=(QUORUM,),
         policy_noun="maximum memory in bytes",
         policy_types=(QUORUM,),
@@ -340,8 +342,8 @@ _TABLE: Final = [
         "Maximum priority",
         GENERAL,
         _integer(0, 255, reason="{max_value_exceeded,VALUE}"),
-        "The highest priority that the queue supports; messages with a higher `priority` are "
-        "delivered first. By default priorities are ignored.",
+        "The highest message priority that the queue supports. Higher-priority messages are "
+        "delivered first. If unset, priorities are ignored.",
         argument_types=(CLASSIC,),
         changeable=False,
     ),
@@ -350,10 +352,11 @@ _TABLE: Final = [
         "Overflow behaviour",
         LIMITS,
         _one_of("drop-head", "reject-publish", "reject-publish-dlx", reason="invalid_overflow"),
-        "A full queue drops or dead-letters its oldest message (`drop-head`, the default), "
-        "refuses the new message (`reject-publish`), or refuses and dead-letters it "
-        "(`reject-publish-dlx`). Quorum queues treat `reject-publish-dlx` as `drop-head`, and "
-        "queues with message groups always refuse.",
+        "What a full queue does when a message arrives: `drop-head` (the default) drops or "
+        "dead-letters the oldest message, `reject-publish` rejects the new message, and "
+        "`reject-publish-dlx` rejects and dead-letters the new message. Quorum queues treat "
+        "`reject-publish-dlx` as `drop-head`. Queues with message groups always reject the new "
+        "message.",
         argument_types=QUEUE_TYPES,
         policy_noun="overflow value",
         merge=POLICY_IF_QUORUM,
@@ -365,8 +368,8 @@ _TABLE: Final = [
         "Queue mode",
         IGNORED,
         _either("default", "lazy", reason="\"unsupported queue mode 'VALUE'\""),
-        "RabbitMQ's switch for keeping messages on disk. This broker pages messages out "
-        "automatically.",
+        "RabbitMQ's option for keeping messages on disk instead of in memory. This broker pages "
+        "messages to disk automatically.",
         argument_types=(CLASSIC,),
         policy_noun="queue-mode value",
         policy_types=(CLASSIC,),
@@ -386,8 +389,8 @@ _TABLE: Final = [
         "Single active consumer",
         CONSUMERS,
         _BOOLEAN,
-        "Deliver to one consumer at a time, and fail over to the next when it is cancelled or "
-        "disconnects. Off by default.",
+        "Deliver to only one consumer at a time. If that consumer is cancelled or disconnects, the "
+        "next consumer takes over. Off by default.",
         argument_types=QUEUE_TYPES,
     ),
     Option(
@@ -491,7 +494,7 @@ _TABLE: Final = [
         CONSUMERS,
         _duration_ms(1),
         "Cancel a consumer and requeue its messages if it leaves a message unacknowledged for this "
-        "many milliseconds. The default is the setting `limits.consumer_timeout_ms`.",
+        "many milliseconds. Defaults to the value of the `limits.consumer_timeout_ms` setting.",
         argument_types=QUEUE_TYPES,
         policy_noun="consumer timeout",
         merge=SMALLER,
@@ -502,9 +505,9 @@ _TABLE: Final = [
         "Delayed retries",
         RETRIES,
         _one_of("disabled", "all", "failed", "returned", reason="invalid_delayed_retry_type"),
-        "Delay the redelivery of messages after `basic.reject`, a lost consumer or a timeout "
-        "(`failed`), after `basic.nack` or `basic.recover` (`returned`), or in both cases "
-        "(`all`). Requires `delayed-retry-min`; `disabled` by default.",
+        "Which redeliveries are delayed: `failed` (after `basic.reject`, the loss of a consumer or "
+        "a timeout), `returned` (after `basic.nack` or `basic.recover`), `all` or `disabled` (the "
+        "default). Delayed retries require `delayed-retry-min`.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry type",
         merge=POLICY,
@@ -516,8 +519,8 @@ _TABLE: Final = [
         "First retry delay",
         RETRIES,
         _duration_ms(1),
-        "The delay in milliseconds before the first redelivery; there is no default. Without a "
-        "multiplier, the nth delay is n times as long, up to `delayed-retry-max`.",
+        "The delay in milliseconds before the first redelivery. There is no default. If no "
+        "multiplier is set, the nth delay is n times this value, up to `delayed-retry-max`.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry minimum",
         merge=SMALLER,
@@ -529,8 +532,8 @@ _TABLE: Final = [
         "Maximum retry delay",
         RETRIES,
         _duration_ms(1),
-        "The longest delay in milliseconds before a redelivery. By default delays grow without "
-        "limit if there is a multiplier, and otherwise stay at `delayed-retry-min`.",
+        "The longest delay in milliseconds before a redelivery. If unset, delays grow without "
+        "limit when a multiplier is set, and otherwise every delay equals `delayed-retry-min`.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry maximum",
         merge=SMALLER,
@@ -542,8 +545,8 @@ _TABLE: Final = [
         "Retry multiplier",
         RETRIES,
         _integer(1),
-        "Exponential backoff: each delay is this many times as long as the previous one. By "
-        "default the backoff is linear.",
+        "The factor by which the delay grows after each retry (exponential backoff). If unset, the "
+        "backoff is linear.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry multiplier",
         operator_merge=OPERATOR,
@@ -572,8 +575,8 @@ _TABLE: Final = [
             f"the name of a header, or a list of 1 to {ID_HEADERS_MAX} names",
             accepts_list=True,
         ),
-        "The header that contains a message's deduplication id, or a list of headers that form "
-        "the id together. The default is `x-deduplication-header`.",
+        "The header that contains a message's deduplication id, or a list of headers whose values "
+        "are combined to form the id. The default is `x-deduplication-header`.",
         argument_types=QUEUE_TYPES,
         origin=AMQBROKER,
         since=3,
@@ -607,23 +610,24 @@ _TABLE: Final = [
     ),
     Option(
         "group-header",
-        "Group header",
+        "Message group header",
         CONSUMERS,
         AllowedValues(STRING, "the name of a header"),
-        "The header that contains a message's group key: each group is delivered in order, and "
-        "different groups in parallel. Off by default; incompatible with priorities and "
-        "`drop-head`.",
+        "The header that identifies a message's group. Messages in the same group are delivered in "
+        "order, while different groups are processed in parallel. If unset, messages are not "
+        "grouped. Cannot be combined with priorities or the `drop-head` overflow mode.",
         argument_types=QUEUE_TYPES,
         origin=AMQBROKER,
         since=3,
     ),
     Option(
         "group-limit",
-        "Group limit",
+        "In-flight limit per group",
         CONSUMERS,
         _integer(1, unit="messages"),
-        "The maximum number of messages of one group in flight at a time; requires "
-        "`x-group-header`. The default is 1, and a policy can only lower the argument's value.",
+        "The maximum number of messages per group that can be in flight at once. The default is 1. "
+        "A policy can lower the value set by the queue argument, but cannot raise it. Requires "
+        "`x-group-header`.",
         argument_types=QUEUE_TYPES,
         policy_noun="group limit",
         merge=SMALLER,
@@ -636,8 +640,9 @@ _TABLE: Final = [
         "Alternate exchange",
         EXCHANGES,
         _STRING,
-        "The exchange that receives the messages that a matching exchange cannot route. By "
-        "default they are dropped, or returned if they are mandatory.",
+        "The exchange that receives messages that the original exchange cannot route. If unset, "
+        "unroutable messages are dropped, or returned to the publisher if the `mandatory` flag is "
+        "set.",
         policy_noun="alternate exchange name",
         affects_retention=True,
     ),
@@ -646,8 +651,9 @@ _TABLE: Final = [
         "Relaxed redeclaration",
         GENERAL,
         _BOOLEAN,
-        "Let clients redeclare the queue with any arguments, which are then ignored. Off by "
-        "default: different arguments close the channel with 406.",
+        "Let clients redeclare the queue with different arguments, which are ignored. When this "
+        "option is off (the default), such a redeclaration closes the channel with "
+        "`PRECONDITION_FAILED` (406).",
         policy_noun="value for relaxed checks on redeclaration",
         origin=AMQBROKER,
         since=3,
@@ -658,16 +664,15 @@ _TABLE: Final = [
         REPLICATION,
         _either("all", "exactly", "nodes"),
         "Replicate a durable classic queue to every node (`all`), to the number of nodes given in "
-        "`ha-params` (`exactly`), or to the nodes listed in `ha-params` (`nodes`). "
-        "By default the setting `cluster.copies` "
-        "gives the number of replicas.",
+        "`ha-params` (`exactly`), or to the nodes listed in `ha-params` (`nodes`). If unset, the "
+        "`cluster.copies` setting determines the number of replicas.",
         policy_noun="ha-mode value",
         policy_types=(CLASSIC,),
         operator_merge=OPERATOR,
     ),
     Option(
         "ha-params",
-        "Mirroring nodes",
+        "Mirroring parameters",
         REPLICATION,
         AllowedValues(
             INTEGER,
@@ -717,8 +722,8 @@ _TABLE: Final = [
         "Synchronisation mode",
         IGNORED,
         _either("manual", "automatic"),
-        "Whether RabbitMQ 3 synchronises new mirrors automatically, which this broker always "
-        "does. Requires `ha-mode`.",
+        "Whether RabbitMQ 3 synchronises new mirrors automatically. This broker always "
+        "synchronises them automatically. Requires `ha-mode`.",
         policy_noun="ha-sync-mode value",
         policy_types=(CLASSIC,),
         operator_merge=OPERATOR,
@@ -739,8 +744,9 @@ _TABLE: Final = [
         "Replication mode",
         REPLICATION,
         _one_of("async", "sync"),
-        "With `sync` (the default), publisher confirms wait for the mirrors that are in sync. "
-        "With `async` they do not, so a failover can lose confirmed messages.",
+        "With `sync` (the default), the broker confirms a message only after the in-sync mirrors "
+        "have it. With `async`, the broker does not wait for mirrors, so a failover can lose "
+        "confirmed messages.",
         policy_noun="replication value",
         operator_merge=SAFER,
         origin=AMQBROKER,
@@ -750,7 +756,7 @@ _TABLE: Final = [
         "Target replicas",
         IGNORED,
         _integer(1, unit="nodes"),
-        "The number of replicas to which RabbitMQ grows a quorum queue.",
+        "The number of replicas that RabbitMQ tries to maintain for a quorum queue.",
         policy_noun="target count",
         policy_types=(QUORUM,),
         operator_merge=OPERATOR,

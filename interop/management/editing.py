@@ -176,12 +176,12 @@ def discarding_policy(page: Page, api: Api) -> None:
     page.add_option("max-length-bytes", "11")
     page.add_option("expires", "600000")
     page.press("Save")
-    page.see("Over max-length-bytes 11: reports (3 ready).", "dialog")
-    page.see("Without consumers: reports (3 ready).", "dialog")
+    page.see("Queues that exceed max-length-bytes 11: reports (3 ready).", "dialog")
+    page.see("Queues without consumers: reports (3 ready).", "dialog")
     page.press("Cancel")
     assert api.ask("GET", "queues/%2F/reports").document["messages_ready"] == 3
     page.press("Save")
-    page.confirm("Over max-length 1: reports (3 ready).", "Save anyway")
+    page.confirm("Queues that exceed max-length 1: reports (3 ready).", "Save anyway")
     page.see("max-length: 1", "td")
     assert api.ask("GET", "queues/%2F/reports").document["messages_ready"] == 1
     api.ask("DELETE", "policies/%2F/cap")

@@ -113,7 +113,7 @@ def keyboard(page: Page, api: Api) -> None:
         "#/queues/%2F/kept?tab=replicas",
     ]
     page.press("Delete")
-    page.see("This cannot be undone.", "dialog")
+    page.see("cannot be undone.", "dialog")
     page.browser.switch_to.active_element.send_keys(Keys.ENTER)
     page.wait("document.activeElement.textContent === 'Delete'")
     assert api.ask("GET", "queues/%2F/kept").status == 200
@@ -137,7 +137,7 @@ def clients(page: Page, api: Api) -> None:
     page.open("Connections")
     page.browser.find_element(By.LINK_TEXT, "worker").click()
     page.press("Close connection")
-    page.confirm("Close worker?", "Close connection")
+    page.confirm('Close the connection "worker"?', "Close connection")
     page.see("Connection closed.")
     with suppress(pika.exceptions.ConnectionClosedByBroker):
         client.sleep(WAIT_S)
@@ -153,7 +153,7 @@ def delete_selected(page: Page, api: Api) -> None:
     page.field("Select all").click()
     page.press("Delete selected")
     page.confirm("Delete 2 queues (old-1, old-2)", "Delete")
-    page.see("Deleted 2 queues and 0 messages.")
+    page.see("Deleted 2 queues containing 0 messages.")
     page.see('No queues match "old-".')
 
 
@@ -329,7 +329,7 @@ def administration(page: Page, _api: Api) -> None:
     page.press("Save")
     page.see("max-connections\t7", "tr")
     page.press("Remove")
-    page.confirm("Remove the max-connections limit of tenant?", "Remove")
+    page.confirm('Remove the max-connections limit for "tenant"?', "Remove")
     page.see("No virtual host limits.")
     page.open("Exchanges")
     page.press("Add exchange")
@@ -341,7 +341,7 @@ def administration(page: Page, _api: Api) -> None:
     page.see("The message was not routed", ".error")
     page.press("Cancel")
     page.press("Delete")
-    page.confirm("Delete events and its bindings?", "Delete")
+    page.confirm('Delete the exchange "events" and its bindings?', "Delete")
     page.see("Exchange deleted.")
     page.open("Definitions")
     with NamedTemporaryFile("w", suffix=".json") as file:

@@ -59,11 +59,11 @@ def message_counts(page: Page, api: Api) -> None:
         with_delayed(api, name)
     page.show("queues/%2F/purged")
     page.press("Purge")
-    page.confirm("Purge 4 messages (3 delayed) from purged?", "Purge")
+    page.confirm('Purge 4 messages (3 delayed) from the queue "purged"?', "Purge")
     page.see("Purged 4 messages.")
     page.show("queues/%2F/deleted")
     page.press("Delete")
-    page.confirm("Delete deleted and 4 messages?", "Delete")
+    page.confirm('Delete the queue "deleted"? This discards 4 messages and', "Delete")
     page.see("Deleted the queue and 4 messages.")
     page.show("queues?name=selected-")
     page.field("Select all").click()
@@ -96,7 +96,7 @@ def blocked_groups(page: Page, api: Api) -> None:
     page.see("Group: <b>ann</b>", "summary")
     page.see("Age", "th")
     page.press("Delete")
-    page.confirm("Delete grouped and 2 messages? This also discards 1 message ", "Delete")
+    page.confirm('"grouped"? This discards 2 messages, plus 1 message in flight,', "Delete")
     page.see("Deleted the queue and 2 messages.")
 
 

@@ -97,7 +97,7 @@ def test_a_client_that_accepts_nothing_is_dropped_though_it_has_heartbeats(
 
     def is_dropped() -> bool:
         hung.peer.send(0, Heartbeat())
-        return bool(broker.find_log("ERROR .* accepted no bytes for 1 s"))
+        return bool(broker.find_log("ERROR .* has not read any data for 1 s"))
 
     wait_until(is_dropped, "the client is dropped")
     expect_all(watcher)

@@ -24,7 +24,7 @@ export function showLogin(reason, onSuccess) {
       "div",
       { class: "card", role: "main" },
       h("h1", {}, h("img", { src: "icon.svg", alt: "", width: 32, height: 32 }), "amqbroker"),
-      reason && h("div", { role: "alert" }, notice("warning", `You were logged out: ${reason}`)),
+      reason && h("div", { role: "alert" }, notice("warning", `You were logged out. Reason: ${reason}`)),
       form(FIELDS, "Log in", submit),
     ),
   );

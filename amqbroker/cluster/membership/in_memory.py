@@ -19,7 +19,7 @@ class InMemoryStore:
     def check_available(self) -> None:
         """Raise CoordinatorError during a simulated outage."""
         if self.is_unavailable:
-            raise CoordinatorError("the coordinator does not answer")
+            raise CoordinatorError("the coordinator is not responding")
 
 
 class InMemoryCoordinator(Coordinator):

@@ -201,7 +201,8 @@ class ZooKeeper(Coordinator):
                     reasons.append(f"cluster.zookeeper.{error}")
                 elif isinstance(error, ssl.SSLError):
                     reasons.append(
-                        f"TLS failed with ZooKeeper at {server} (cluster.zookeeper.tls): {error}"
+                        f"TLS error connecting to ZooKeeper at {server} "
+                        f"(cluster.zookeeper.tls): {error}"
                     )
                 elif isinstance(error, AuthFailedError):
                     reasons.append(f"ZooKeeper at {server} rejected cluster.zookeeper.user")
@@ -244,7 +245,7 @@ class ZooKeeper(Coordinator):
     def _unreachable_error(self) -> CoordinatorError:
         over_tls = " over TLS" if self._settings.tls is not None else ""
         return CoordinatorError(
-            f"ZooKeeper does not answer at {self._settings.hosts}{over_tls}: check "
+            f"ZooKeeper is not responding at {self._settings.hosts}{over_tls}: check "
             "cluster.zookeeper.hosts, and that a majority of the servers are running"
         )
 
@@ -256,7 +257,7 @@ class ZooKeeper(Coordinator):
 
     def _create_error(self) -> CoordinatorError:
         return CoordinatorError(
-            f"{self._parent_path} in ZooKeeper belongs to the user of another cluster, so "
+            f"{self._parent_path} in ZooKeeper is restricted to another cluster's user, so "
             f"{self._path} cannot be created: restart the nodes of that cluster with this "
             "version, or see docs/CLUSTER.md"
         )

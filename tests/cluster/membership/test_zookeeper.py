@@ -146,7 +146,7 @@ def test_untrusted_server_receives_no_password(secure, tmp_path, monkeypatch):
     # The system believes that one.
     monkeypatch.setenv("SSL_CERT_FILE", secure.authority.file)
     said = refused(secure, Authority(tmp_path).file)
-    assert said.startswith(f"TLS failed with ZooKeeper at {secure.secure_host}")
+    assert said.startswith(f"TLS error connecting to ZooKeeper at {secure.secure_host}")
     assert "certificate verify failed" in said
 
 
@@ -247,7 +247,7 @@ def test_a_register_of_the_first_version_lets_other_clusters_in(server):
     with kazoo(server, "ann") as client:
         client.create("/first/east", b"old", makepath=True)
     said = written(server, "/first/west", "bob")
-    assert "/first in ZooKeeper belongs to the user of another cluster" in said
+    assert "/first in ZooKeeper is restricted to another cluster's user" in said
     assert written(server, "/first/east", "ann") is True
     assert written(server, "/first/west", "bob") is True
     assert is_closed(server, "/first/east")

@@ -106,7 +106,7 @@ def test_a_coordinator_that_is_away_has_one_line_and_its_return_another(shelf, c
         await ask(each, 2)
 
     run(test)
-    assert caplog.messages == ["the coordinator does not answer", "ZooKeeper is available again"]
+    assert caplog.messages == ["the coordinator is not responding", "ZooKeeper is available again"]
 
 
 def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, caplog):

@@ -64,7 +64,7 @@ def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(clust
 
 def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
     node = cluster.start("a", wait=False, zookeeper={"hosts": [f"127.0.0.1:{free_port()}"]})
-    line = node.expect_log("ZooKeeper does not answer at 127.0.0.1:.*: check cluster.zookeeper")
+    line = node.expect_log("ZooKeeper is not responding at 127.0.0.1:.*: check cluster.zookeeper")
     assert node.stop() == 0
     assert [each for each in node.lines if each] == [
         line,
@@ -79,7 +79,7 @@ def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
     try:
         with Processes(tmp_path, server) as cluster:
             node = cluster.start("a", wait=False)
-            node.expect_log("ZooKeeper does not answer .* a majority of the servers are running")
+            node.expect_log("ZooKeeper is not responding .* a majority of the servers are running")
             server.start(1)
             node.await_ready()
             assert node.find_log("ZooKeeper is available again")
@@ -461,7 +461,7 @@ def test_a_node_says_which_queues_need_it(tmp_path):
             )
             Api(third).get("health/checks/node-is-mirror-sync-critical")
             server.stop()
-            first.expect_log("ZooKeeper does not answer")
+            first.expect_log("ZooKeeper is not responding")
             assert "nodes cannot join or leave: ZooKeeper" in run(first, "cluster_status")
             assert "unavailable: queues led by this node" in run(first, "status")
             said = run(first, check, code=69)

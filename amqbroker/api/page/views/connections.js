@@ -99,7 +99,9 @@ export const channels = async (_names, query) => ({
 const confirmClose = (title, resource) =>
   confirmAction({
     title: "Close connection",
-    text: `Close ${title}? Its unacknowledged messages are requeued, and its exclusive queues are deleted.`,
+    text:
+      `Close the connection "${title}"? ` +
+      "Its unacknowledged messages will be requeued, and its exclusive queues will be deleted.",
     fields: [{ name: "reason", label: "Reason", hint: "Sent to the client.", value: "Closed by an operator" }],
     label: "Close connection",
     async submit({ reason }) {

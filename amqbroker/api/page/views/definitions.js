@@ -49,7 +49,7 @@ export const definitions = async () => ({
     ),
     panel(
       "Import",
-      "An import creates and updates objects. It never deletes any.",
+      "Importing creates and updates objects, but never deletes them.",
       dialogButton("Import definitions", importDialog, { icon: "upload" }),
     ),
   ),

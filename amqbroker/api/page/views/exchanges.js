@@ -85,7 +85,7 @@ export const exchanges = async (_names, query) => ({
 const confirmDelete = (name, resource) =>
   confirmAction({
     title: "Delete exchange",
-    text: `Delete ${name} and its bindings? This cannot be undone.`,
+    text: `Delete the exchange "${name}" and its bindings? This cannot be undone.`,
     label: "Delete",
     async submit() {
       await request("DELETE", resource);

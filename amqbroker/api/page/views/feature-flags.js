@@ -12,6 +12,6 @@ const COLUMNS = [
 
 export const featureFlags = async () => ({
   title: "Feature flags",
-  description: "Reported for compatibility with RabbitMQ tools. All flags are always enabled.",
+  description: "Feature flags are listed for compatibility with RabbitMQ tools. All flags are always enabled.",
   body: card("", table("Feature flags", COLUMNS, await get("feature-flags"))),
 });

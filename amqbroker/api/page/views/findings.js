@@ -33,10 +33,10 @@ const KINDS = {
   },
   blocked: {
     describe: (finding) => [
-      [queueLink(finding, { tab: "messages", state: "blocked" }), " has blocked groups."],
+      [queueLink(finding, { tab: "messages", state: "blocked" }), " has blocked message groups."],
       backlog(finding, "blocked"),
     ],
-    more: "with blocked groups",
+    more: "with blocked message groups",
   },
   growing: {
     describe: (finding) => [
@@ -70,8 +70,8 @@ const KINDS = {
   },
   behind: {
     describe: ({ name, count }) => [
-      `Node ${name} is out of sync for ${plural(count, "queue")}.`,
-      "Its replicas resynchronize automatically whenever it is up.",
+      `Node ${name} has out-of-sync replicas of ${plural(count, "queue")}.`,
+      "Replicas resynchronize automatically while the node is running.",
     ],
   },
 };

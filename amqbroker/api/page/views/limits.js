@@ -27,7 +27,7 @@ const limitDialog = ({ resource, label, names }) => ({
   label: "Save",
   fields: [
     { name: "name", label, required: true, errors: /user|virtual host|Not Found/ },
-    { name: "limit", label: "Limit", choices: names, hint: "Rates are per second.", half: true },
+    { name: "limit", label: "Limit", choices: names, hint: "Rates are in messages or bytes per second.", half: true },
     { name: "value", label: "Value", type: "number", min: 0, required: true, half: true, errors: /most|number/ },
   ],
   submit: ({ name, limit, value }) =>
@@ -37,7 +37,7 @@ const limitDialog = ({ resource, label, names }) => ({
 const confirmRemove = ({ resource }, { name, limit }) =>
   confirmAction({
     title: "Remove limit",
-    text: `Remove the ${limit} limit of ${name}?`,
+    text: `Remove the ${limit} limit for "${name}"?`,
     label: "Remove",
     submit: () => request("DELETE", `${resource}/${path(name, limit)}`).then(() => "Limit removed."),
   });

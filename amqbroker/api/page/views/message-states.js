@@ -3,11 +3,11 @@
 import { duration, number, plural } from "../lib/format.js";
 
 export const STATES = [
-  { id: "ready", label: "Ready", meaning: "Waiting for a consumer, including messages blocked by their group." },
-  { id: "blocked", label: "Blocked", meaning: "Waiting for an earlier message of the same group." },
+  { id: "ready", label: "Ready", meaning: "Waiting for a consumer, or for an earlier message in the same group." },
+  { id: "blocked", label: "Blocked", meaning: "Waiting for an earlier message in the same group." },
   { id: "delayed", label: "Delayed", meaning: "Waiting for a retry." },
   { id: "unacknowledged", label: "Unacknowledged", meaning: "Delivered to a consumer, but not yet acknowledged." },
-  { id: "dead_lettering", label: "Dead-lettering", meaning: "Waiting for the dead-letter queue to accept them." },
+  { id: "dead_lettering", label: "Dead-lettering", meaning: "Waiting to be accepted by the dead-letter queue." },
 ];
 
 export const countIn = (queue, state) => queue[`messages_${state}`];
@@ -28,4 +28,4 @@ export const waitingCount = (queue) => (queue.messages_ready ?? 0) + (queue.mess
 // The messages that only deleting the queue discards.
 export const inFlightCount = (queue) => (queue.messages_unacknowledged ?? 0) + (queue.messages_dead_lettering ?? 0);
 
-export const inFlightWarning = (count) => (count ? ` This also discards ${plural(count, "message")} in flight.` : "");
+export const inFlightWarning = (count) => (count ? `, plus ${plural(count, "message")} in flight,` : "");

@@ -60,7 +60,7 @@ const moveDialog = (queue, resource) => ({
     {
       name: "headers",
       label: "Only messages with headers",
-      hint: "One header per line. Values are parsed as JSON if possible. Celery tasks have the headers task and id.",
+      hint: 'One header per line. Values are parsed as JSON if possible. Celery tasks have "task" and "id" headers.',
       type: "textarea",
       placeholder: "task: mail.send",
       errors: /\bheaders?\b/,

@@ -78,7 +78,7 @@ async function savePolicy({ route, noun }, current, values, definition) {
   if (!warnings.length) return showSuccess(await submit());
   confirmAction({
     title: `Save ${noun}`,
-    text: `This ${noun} may discard queued messages, unless another one takes precedence. This cannot be undone.`,
+    text: `This ${noun} may discard queued messages, unless another policy takes precedence. This cannot be undone.`,
     fields: warnings.map((warning) => h("p", {}, warning)),
     label: "Save anyway",
     submit,
@@ -124,7 +124,7 @@ async function policyForm(kind, current) {
 const confirmDelete = ({ noun }, name, resource) =>
   confirmAction({
     title: `Delete ${noun}`,
-    text: `Delete the ${noun} ${name}? Its options stop applying immediately.`,
+    text: `Delete the ${noun} "${name}"? Its options will stop applying immediately.`,
     label: "Delete",
     async submit() {
       await request("DELETE", resource);

@@ -64,26 +64,26 @@ export function matchPreview() {
 
 // The keys that can discard queued messages. `message-ttl` cannot: a message's deadline is fixed when
 // it is enqueued. `sort` is the column that puts the queues at risk first.
-const EXCESS = "The excess is dropped or dead-lettered immediately, unless the overflow mode rejects publishes.";
+const EXCESS = "Excess messages are dropped or dead-lettered at once, unless the overflow mode rejects publishes.";
 const RISKS = [
   {
     key: "max-length",
     sort: "messages_ready",
     affects: (queue, limit) => queue.messages_ready > limit,
-    describe: (queues, setting) => `Over ${setting}: ${queues}. ${EXCESS}`,
+    describe: (queues, setting) => `Queues that exceed ${setting}: ${queues}. ${EXCESS}`,
   },
   {
     key: "max-length-bytes",
     sort: "message_bytes",
     affects: (queue, limit) => queue.message_bytes > limit,
-    describe: (queues, setting) => `Over ${setting}: ${queues}. ${EXCESS}`,
+    describe: (queues, setting) => `Queues that exceed ${setting}: ${queues}. ${EXCESS}`,
   },
   {
     key: "expires",
     sort: "messages_ready",
     affects: (queue) => queue.messages_ready > 0 && queue.consumers === 0,
     describe: (queues, setting) =>
-      `Without consumers: ${queues}. With ${setting}, an unused queue is deleted with its messages.`,
+      `Queues without consumers: ${queues}. With ${setting}, an unused queue is deleted with its messages.`,
   },
 ];
 

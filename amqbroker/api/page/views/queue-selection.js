@@ -99,9 +99,11 @@ function deleteSelected() {
   const warning = inFlightWarning(sum(queues, "inFlight"));
   confirmAction({
     title: "Delete selected queues",
-    text: `Delete ${describe(queues)} and ${plural(sum(queues, "waiting"), "message")}?${warning} This cannot be undone.`,
+    text:
+      `Delete ${describe(queues)}? ` +
+      `This discards ${plural(sum(queues, "waiting"), "message")}${warning} and cannot be undone.`,
     label: "Delete",
-    submit: () => applyToAll(queues, remove, (done, messages) => `Deleted ${done} and ${messages}.`),
+    submit: () => applyToAll(queues, remove, (done, messages) => `Deleted ${done} containing ${messages}.`),
   });
 }
 

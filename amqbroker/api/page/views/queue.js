@@ -77,8 +77,12 @@ function queueStats(data) {
   const hasCapacity = data.consumers > 0 && typeof data.consumer_capacity === "number";
   return stats([
     ...stateStats(data),
-    ["Size", bytes(data.message_bytes), "of ready messages"],
-    ["Consumers", number(data.consumers), hasCapacity && `${Math.round(data.consumer_capacity * 100)}% capacity`],
+    ["Size", bytes(data.message_bytes), "Ready messages only"],
+    [
+      "Consumers",
+      number(data.consumers),
+      hasCapacity && `${Math.round(data.consumer_capacity * 100)}% consumer capacity`,
+    ],
   ]);
 }
 
@@ -96,7 +100,7 @@ function confirmPurge(data, resource) {
   const delayed = data.messages_delayed ? ` (${number(data.messages_delayed)} delayed)` : "";
   confirmAction({
     title: "Purge queue",
-    text: `Purge ${contents(data)}${delayed} from ${data.name}? This cannot be undone.`,
+    text: `Purge ${contents(data)}${delayed} from the queue "${data.name}"? This cannot be undone.`,
     label: "Purge",
     async submit() {
       const { messages } = await request("DELETE", `${resource}/contents?report=true`);
@@ -108,7 +112,9 @@ function confirmPurge(data, resource) {
 function confirmDelete(data, resource) {
   confirmAction({
     title: "Delete queue",
-    text: `Delete ${data.name} and ${contents(data)}?${inFlightWarning(inFlightCount(data))} This cannot be undone.`,
+    text:
+      `Delete the queue "${data.name}"? ` +
+      `This discards ${contents(data)}${inFlightWarning(inFlightCount(data))} and cannot be undone.`,
     label: "Delete",
     async submit() {
       const { messages } = await request("DELETE", `${resource}?report=true`);

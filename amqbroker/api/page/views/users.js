@@ -20,7 +20,9 @@ const PASSWORD_FIELD = {
 const TAGS_FIELD = {
   name: "tags",
   label: "Tags",
-  hint: "Comma-separated. The web UI requires administrator, monitoring, policymaker or management.",
+  hint:
+    "Separate tags with commas. " +
+    "Web UI access requires the administrator, monitoring, policymaker or management tag.",
 };
 const OPERATIONS = ["configure", "write", "read"];
 const FULL_ACCESS = { configure: ".*", write: ".*", read: ".*" };
@@ -89,7 +91,7 @@ const permissionsDialog = (name, vhosts, current) => ({
 const confirmRevoke = ({ vhost, user: name }) =>
   confirmAction({
     title: "Revoke permissions",
-    text: `Revoke the permissions of ${name} in virtual host ${vhost}?`,
+    text: `Revoke the permissions of user "${name}" in virtual host "${vhost}"?`,
     label: "Revoke",
     submit: () => request("DELETE", `permissions/${path(vhost, name)}`).then(() => "Permissions revoked."),
   });
@@ -119,7 +121,7 @@ function permissionsCard(name, permissions, vhosts) {
 const confirmDelete = (name, resource) =>
   confirmAction({
     title: "Delete user",
-    text: `Delete the user ${name} and their permissions? This cannot be undone.`,
+    text: `Delete the user "${name}" and their permissions? This cannot be undone.`,
     label: "Delete",
     async submit() {
       await request("DELETE", resource);

@@ -18,7 +18,7 @@ export const vhostNames = async () => (await get("vhosts?columns=name")).map(({ 
 const confirmDelete = ({ name }) =>
   confirmAction({
     title: "Delete virtual host",
-    text: `Delete the virtual host ${name} with all its queues, exchanges and messages? This cannot be undone.`,
+    text: `Delete the virtual host "${name}" and all its queues, exchanges and messages? This cannot be undone.`,
     label: "Delete",
     submit: () => request("DELETE", `vhosts/${path(name)}`).then(() => "Virtual host deleted."),
   });
