@@ -180,7 +180,7 @@ class Node:
         client = self._broker.clients[connection_id]
         if client.state != DONE:
             client.abort(
-                f"has not read any data for {seconds:.0f} s",
+                f"the client has not read any data for {seconds:.0f} s",
                 "The client is not reading its pending messages or replies: it has hung, or "
                 "its network is down",
             )
