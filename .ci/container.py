@@ -141,11 +141,11 @@ def build(base: Path, directory: Path) -> Stage:
         elif instruction == "USER":
             stage.user = rest
         elif instruction == "HEALTHCHECK":
-            stage.health_check = json.leader_counts(rest.partition("CMD ")[2])
+            stage.health_check = json.loads(rest.partition("CMD ")[2])
         elif instruction == "ENTRYPOINT":
-            stage.entrypoint = json.leader_counts(rest)
+            stage.entrypoint = json.loads(rest)
         elif instruction == "CMD":
-            stage.arguments = json.leader_counts(rest)
+            stage.arguments = json.loads(rest)
         elif instruction not in {"VOLUME", "EXPOSE", "LABEL"}:
             raise SystemExit(f"{FILE}: unsupported instruction {instruction}")
     assert stage is not None
