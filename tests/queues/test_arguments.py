@@ -207,7 +207,7 @@ def test_nothing_but_a_channel_exception(arguments: Table) -> None:
     assert isinstance(queue_type(arguments), str)
     with contextlib.suppress(ChannelException):
         check_queue_arguments(Q, arguments)
-    check_equivalent_arguments(Q, dict(arguments), arguments, ARGUMENTS)
+    check_equivalent_arguments(Q, dict(arguments), arguments, tuple(ARGUMENTS))
 
 
 def _difference(received: Table, current: Table) -> str:
