@@ -12,8 +12,10 @@ Each login goes to exactly one back end. There is no fallback after a refusal, b
 a mistyped internal password to an external service.
 
 Another node may have to act for a user: it opens a proxy, or executes a command for the HTTP API.
-It receives `User.qualified_name()`, which identifies the back end as well as the user, and resolves
-it with `find_user`. An external user therefore never gets the rights of an internal namesake.
+It receives `User.qualified_name()` and resolves it with `find_user`. The qualified name of an
+external user contains the back end's name and the user's permissions, but no secret. An external
+user therefore never gets the rights of an internal namesake. A qualified name proves nothing, so it
+must never be accepted from a client.
 """
 
 from __future__ import annotations
@@ -22,9 +24,17 @@ from typing import final
 
 from mypy_extensions import mypyc_attr
 
+from amqbroker.auth.grants import Grants
 from amqbroker.auth.logins import LoginQueue, PasswordCheck
 from amqbroker.auth.sasl import Credentials
-from amqbroker.auth.users import INTERNAL, SOURCE_SEPARATOR, User, UserStore
+from amqbroker.auth.users import (
+    INTERNAL,
+    SOURCE_SEPARATOR,
+    User,
+    UserStore,
+    external_user,
+    parse_qualified_name,
+)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -32,7 +42,7 @@ class Authenticator:
     """The interface of an authentication back end.
 
     The core calls these methods, so they must not block or do I/O. Slow work belongs in the
-    `PasswordCheck`.
+    `PasswordCheck`. An external back end creates a new user for each login, with `external_user`.
     """
 
     def handles(self, credentials: Credentials) -> bool:
@@ -54,8 +64,8 @@ class Authenticator:
         """
         raise NotImplementedError
 
-    def find_user(self, name: str) -> User | None:
-        """Return a user who has already logged in, possibly on another node."""
+    def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
+        """Rebuild an external user's grants from `Grants.encode()`, or raise ValueError."""
         raise NotImplementedError
 
 
@@ -84,18 +94,15 @@ class InternalAuthenticator(Authenticator):
         self._users.cache_password(credentials.user, check.stored_hash, credentials.password)
         return self._users.get(credentials.user)
 
-    def find_user(self, name: str) -> User | None:
-        return self._users.get(name)
-
 
 @final
 class Authenticators:
     """The back ends of a node. Routes each step of a login to the responsible `Authenticator`."""
 
     def __init__(self, users: UserStore) -> None:
-        self._internal_backend = InternalAuthenticator(users)
+        self._users = users
         # The back ends by name, in order of precedence.
-        self._backends: dict[str, Authenticator] = {INTERNAL: self._internal_backend}
+        self._backends: dict[str, Authenticator] = {INTERNAL: InternalAuthenticator(users)}
         # Password checks of AMQP clients that the I/O layer has not started yet.
         self.pending_checks = LoginQueue()
 
@@ -129,13 +136,22 @@ class Authenticators:
         )
 
     def find_user(self, qualified_name: str) -> User | None:
-        """Return the user with this `User.qualified_name()`, if its back end knows the user."""
-        user = self._internal_backend.find_user(qualified_name)
-        source, separator, name = qualified_name.partition(SOURCE_SEPARATOR)
-        if user is not None or not separator or source == INTERNAL:
-            return user
+        """Return the user with this `User.qualified_name()`, or None.
+
+        An external user is rebuilt from the qualified name, provided that this node has the user's
+        back end.
+        """
+        source, name, tags, encoded = parse_qualified_name(qualified_name)
+        if source == INTERNAL:
+            return self._users.get(name)
         backend = self._backends.get(source)
-        return None if backend is None else self._admit_user(source, backend.find_user(name))
+        if backend is None:
+            return None
+        try:
+            grants = backend.decode_grants(name, tags, encoded)
+        except ValueError:
+            return None
+        return self._admit_user(source, external_user(name, tags, grants))
 
     def _backend_name_for(self, credentials: Credentials) -> str:
         for source, backend in self._backends.items():
@@ -153,7 +169,8 @@ class Authenticators:
         """
         if user is None or source == INTERNAL:
             return user
-        if self._internal_backend.find_user(user.name) is not None:
+        if self._users.get(user.name) is not None:
             return None
+        assert user.grants is not None, f"a user from back end {source!r} has no grants"
         user.source = source
         return user

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import json
 from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final, final
 
+from amqbroker.auth.grants import Grants
 from amqbroker.auth.permissions import (
     Permissions,
     TopicPermission,
@@ -33,7 +35,7 @@ IMPERSONATOR: Final = "impersonator"
 NO_LIMIT: Final = -1
 # The `User.source` of users that the broker stores itself.
 INTERNAL: Final = "internal"
-# Separates the back end's name from the user name in `User.qualified_name()`.
+# Separates the back end's name from the rest of `User.qualified_name()`.
 SOURCE_SEPARATOR: Final = "\x00"
 
 
@@ -47,6 +49,9 @@ class User:
 
     Open connections refer to this object, so changes take effect immediately. `connections` and
     `channels` count the user's open connections and channels on this node.
+
+    An external user (see `external_user`) is not stored and has no limits. Each login creates its
+    own object, whose `grants` replace both kinds of permissions.
     """
 
     def __init__(
@@ -65,6 +70,9 @@ class User:
         self.tags = tags
         self.permissions = permissions
         self.topic_permissions: dict[str, dict[str, TopicPermission]] = {}
+        self.grants: Grants | None = None
+        # The wall-clock time at which an external user's credential expires; 0 if it never does.
+        self.expires_at_ms = 0
         self.max_connections = NO_LIMIT
         self.max_channels = NO_LIMIT
         self.publish_limit = PublishLimit()
@@ -78,13 +86,15 @@ class User:
     def qualified_name(self) -> str:
         """Return the name that identifies this user to commands and to other nodes.
 
-        For an internal user, this is just the user name. For an external user, the back end's name
-        is prepended, so that a node without that back end cannot confuse the user with an internal
-        user of the same name.
+        For an internal user, this is just the user name. No node stores external users, so their
+        qualified name describes them completely: the back end's name, a separator, and a JSON array
+        of the user name, the tags and the encoded grants. A node that lacks the back end, or runs
+        an older release, finds no user of that name. `Authenticators.find_user` is the inverse.
         """
-        if self.source == INTERNAL:
+        if self.grants is None:
             return self.name
-        return self.source + SOURCE_SEPARATOR + self.name
+        description = json.dumps([self.name, list(self.tags), self.grants.encode()])
+        return self.source + SOURCE_SEPARATOR + description
 
     def set_password_hash(self, stored: str | None) -> None:
         """Replace the password hash, or clear it with None. Raises ValueError if it is invalid."""
@@ -106,14 +116,17 @@ class User:
 
     def may_access_vhost(self, vhost: str) -> bool:
         """Return whether the user may open the virtual host."""
+        if self.grants is not None:
+            return self.grants.may_access_vhost(vhost)
         return vhost in self.permissions
 
     def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
         """Return whether the user has CONFIGURE, WRITE or READ access to a queue or an exchange."""
+        resource = permission_resource_name(kind, name)
+        if self.grants is not None:
+            return self.grants.has_permission(permission, kind, resource, vhost)
         permissions = self.permissions.get(vhost)
-        return permissions is not None and permissions.allow(
-            permission, permission_resource_name(kind, name)
-        )
+        return permissions is not None and permissions.allow(permission, resource)
 
     def check(self, permission: str, kind: str, name: str, vhost: str) -> None:
         """Raise 403 unless the user has this permission on the queue or exchange."""
@@ -122,12 +135,15 @@ class User:
 
     def check_topic(self, permission: str, exchange: str, key: str, vhost: str) -> None:
         """Raise 403 unless the user may WRITE this routing key or READ this binding key."""
-        exchanges = self.topic_permissions.get(vhost)
-        if exchanges is None:
-            return
-        allowed = exchanges.get(exchange)
-        if allowed is not None and not allowed.allow(permission, key):
+        if not self._has_topic_permission(permission, exchange, key, vhost):
             raise topic_permission_error(permission, key, exchange, vhost, self.name)
+
+    def _has_topic_permission(self, permission: str, exchange: str, key: str, vhost: str) -> bool:
+        if self.grants is not None:
+            return self.grants.has_topic_permission(permission, exchange, key, vhost)
+        exchanges = self.topic_permissions.get(vhost)
+        allowed = None if exchanges is None else exchanges.get(exchange)
+        return allowed is None or allowed.allow(permission, key)
 
     def matches_cached_password(self, password: bytes) -> bool:
         """Return whether the password matches the cached digest of an earlier login."""
@@ -142,6 +158,28 @@ class User:
     def _digest_of(self, password: bytes) -> bytes:
         salt = (self.password_hash or "").encode()
         return hmac.digest(salt, password, hashlib.sha256)
+
+
+def external_user(name: str, tags: tuple[str, ...], grants: Grants) -> User:
+    """Create a user whose permissions are decided by `grants`. `Authenticators` sets its source."""
+    user = User(name, None, tags, {})
+    user.grants = grants
+    return user
+
+
+def parse_qualified_name(qualified_name: str) -> tuple[str, str, tuple[str, ...], str]:
+    """Return the source, name, tags and encoded grants in a `User.qualified_name()`.
+
+    Any string that does not describe an external user is the name of an internal user.
+    """
+    source, separator, description = qualified_name.partition(SOURCE_SEPARATOR)
+    if separator and source != INTERNAL:
+        try:
+            name, tags, grants = json.loads(description)
+            return source, str(name), tuple(str(tag) for tag in tags), str(grants)
+        except (ValueError, TypeError, RecursionError):
+            pass
+    return INTERNAL, qualified_name, (), ""
 
 
 @final

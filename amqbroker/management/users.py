@@ -17,7 +17,7 @@ from typing import Final
 
 from amqbroker import log
 from amqbroker.auth.permissions import Permissions, TopicPermission
-from amqbroker.auth.users import NO_LIMIT, User
+from amqbroker.auth.users import NO_LIMIT, User, parse_qualified_name
 from amqbroker.core import definitions
 from amqbroker.core.apply_config import is_configured_user
 from amqbroker.core.broker import Broker
@@ -50,7 +50,8 @@ def config_warning(broker: Broker, name: str) -> str:
 
 def find_user(broker: Broker, qualified_name: str) -> User:
     """Return a user from any authentication backend, or raise `ManagementError`."""
-    return _require_user(broker.authenticators.find_user(qualified_name), qualified_name)
+    _, name, _, _ = parse_qualified_name(qualified_name)
+    return _require_user(broker.authenticators.find_user(qualified_name), name)
 
 
 def _internal_user(broker: Broker, name: str) -> User:

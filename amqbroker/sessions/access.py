@@ -42,7 +42,7 @@ def check_topic(client: Client, permission: str, exchange: Exchange | None, key:
     Only topic exchanges are checked. If `exchange` is None, nothing is raised, because the caller
     reports the missing exchange later.
     """
-    if exchange is not None and exchange.type_name == TOPIC and client.user.topic_permissions:
+    if exchange is not None and exchange.type_name == TOPIC:
         client.user.check_topic(permission, exchange.name, key, client.vhost_name)
 
 

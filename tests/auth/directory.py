@@ -3,9 +3,28 @@
 import anyio.lowlevel
 
 from amqbroker.auth.backends import Authenticator
+from amqbroker.auth.grants import Grants
 from amqbroker.auth.logins import PasswordCheck
-from amqbroker.auth.permissions import Permissions
-from amqbroker.auth.users import User
+from amqbroker.auth.users import external_user
+
+
+class PrefixGrants(Grants):
+    """Allows the names and routing keys that start with a prefix, in the virtual host "/"."""
+
+    def __init__(self, prefix):
+        self.prefix = prefix
+
+    def may_access_vhost(self, vhost):
+        return vhost == "/"
+
+    def has_permission(self, permission, kind, name, vhost):
+        return vhost == "/" and name.startswith(self.prefix)
+
+    def has_topic_permission(self, permission, exchange, key, vhost):
+        return key.startswith(self.prefix)
+
+    def encode(self):
+        return self.prefix
 
 
 class Directory(Authenticator):
@@ -16,14 +35,11 @@ class Directory(Authenticator):
     """
 
     def __init__(self, *names, cached=False):
-        self.users = {
-            name: User(name, None, ("administrator",), {"/": Permissions("^ext", "^ext", "^ext")})
-            for name in names
-        }
+        self.names = names
         self.cached = cached
 
     def handles(self, credentials):
-        return credentials.user in self.users
+        return credentials.user in self.names
 
     def cached_user(self, credentials):
         return self._look_up(credentials) if self.cached else None
@@ -38,13 +54,14 @@ class Directory(Authenticator):
     def complete(self, credentials, check):
         return check.user
 
-    def find_user(self, name):
-        return self.users.get(name)
+    def decode_grants(self, name, tags, encoded):
+        return PrefixGrants(encoded)
 
     def _look_up(self, credentials):
         password = credentials.password.decode()
         if password == "crash":
             raise ConnectionError("the service is down")
-        if password.startswith("token:"):
-            return self.users.get(password.removeprefix("token:"))
-        return self.users[password] if password == credentials.user else None
+        name = password.removeprefix("token:")
+        if name not in self.names or password not in (credentials.user, f"token:{name}"):
+            return None
+        return external_user(name, ("administrator",), PrefixGrants("ext"))

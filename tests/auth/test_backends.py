@@ -50,7 +50,10 @@ def test_a_namesake_created_during_the_check_is_not_logged_in(authenticators, st
 
 def test_a_qualified_name_never_resolves_to_a_namesake(authenticators, store):
     bob = authenticators.cached_user(Credentials("bob", b"bob"))
-    assert authenticators.find_user(bob.qualified_name()) is bob
+    copy = authenticators.find_user(bob.qualified_name())
+    assert (copy.source, copy.name, copy.tags) == ("directory", "bob", ("administrator",))
+    assert copy.has_permission("read", "queue", "ext", "/")
+    assert not copy.has_permission("read", "queue", "other", "/")
     assert authenticators.find_user("bob") is None
     namesake = User("bob", None, (), {})
     store.put(namesake)
@@ -60,10 +63,15 @@ def test_a_qualified_name_never_resolves_to_a_namesake(authenticators, store):
     assert Authenticators(store).find_user(bob.qualified_name()) is None
 
 
+@pytest.mark.parametrize("description", ["", "bob", "1", '["bob"]', '["bob", 1, ""]', "[" * 9999])
+def test_a_malformed_qualified_name_finds_nobody(authenticators, description):
+    assert authenticators.find_user("directory\0" + description) is None
+
+
 def test_an_external_user_cannot_be_administered(house):
     core(house.node).authenticators.add("directory", Directory("bob", cached=True))
     bob = core(house.node).authenticators.cached_user(Credentials("bob", b"bob"))
-    assert users.find_user(core(house.node), bob.qualified_name()) is bob
+    assert users.find_user(core(house.node), bob.qualified_name()).name == "bob"
     with pytest.raises(ManagementError, match="does not exist"):
         users.clear_password(core(house.node), bob.qualified_name())
 
