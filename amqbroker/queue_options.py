@@ -65,6 +65,7 @@ CONSUMERS: Final = "Consumers"
 DEDUPLICATION: Final = "Deduplication"
 REPLICATION: Final = "Replication"
 EXCHANGES: Final = "Exchanges"
+FEDERATION: Final = "Federation"
 IGNORED: Final = "Accepted without effect"
 SECTIONS: Final = (
     LIMITS,
@@ -75,6 +76,7 @@ SECTIONS: Final = (
     GENERAL,
     REPLICATION,
     EXCHANGES,
+    FEDERATION,
     IGNORED,
 )
 
@@ -777,6 +779,45 @@ _TABLE: Final = [
         _integer(16, 255, "bytes"),
         "The size in bytes of a RabbitMQ stream's Bloom filter.",
         policy_noun="filter size. Valid range is 16-255",
+    ),
+    Option(
+        "federation-upstream",
+        "Upstream",
+        FEDERATION,
+        _STRING,
+        "Federate the exchange or queue: fetch messages from the upstream with this name.",
+        policy_noun="federation upstream name",
+        since=4,
+    ),
+    Option(
+        "federation-upstream-set",
+        "Upstream set",
+        FEDERATION,
+        _STRING,
+        "Federate with every upstream in this set. The set `all` contains all upstreams.",
+        policy_noun="federation upstream set name",
+        since=4,
+    ),
+    Option(
+        "federation-upstream-pattern",
+        "Upstream pattern",
+        FEDERATION,
+        _STRING,
+        "Federate with every upstream whose name matches this regular expression.",
+        policy_noun="federation upstream pattern",
+        since=4,
+    ),
+    Option(
+        "partition-homes",
+        "Home clusters",
+        FEDERATION,
+        AllowedValues(STRING, "a cluster name, or a list of cluster names", accepts_list=True),
+        "The clusters in which the queues are consumed. Partition n belongs to the cluster at "
+        "position n modulo the length of the list, and any other queue to the first cluster. "
+        "Elsewhere, the queue only holds messages until its home cluster fetches them.",
+        policy_noun="list of cluster names",
+        origin=AMQBROKER,
+        since=4,
     ),
 ]
 

@@ -16,6 +16,9 @@ _URL_PASSWORD: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
 _NAMED_SECRET: Final = re.compile(
     r"""(?:(?<!\.)|(?!\w+: ))((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
+# Matches the same two passwords in a string that is a single AMQP URI. The end of the URI is known,
+# so the passwords may contain quotes and spaces.
+_AMQP_URI_PASSWORDS: Final = re.compile(r"(?s)(^amqps?://[^:@/]*:).*(?=@)|([?&]password=)[^&]*")
 
 
 def without_secrets(value: object) -> object:
@@ -24,6 +27,8 @@ def without_secrets(value: object) -> object:
     This includes passwords in URLs such as `amqp://user:password@host`.
     """
     if isinstance(value, str):
+        if value.startswith(("amqp://", "amqps://")):
+            return _AMQP_URI_PASSWORDS.sub(rf"\1\2{HIDDEN}", value)
         return text_without_secrets(value)
     if isinstance(value, dict):
         return {

@@ -35,8 +35,8 @@ from amqbroker.api.metric_table import (
     MetricSpec,
     columns_for,
 )
-from amqbroker.api.nodes import cluster_label
 from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_name import cluster_name
 from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
@@ -124,7 +124,7 @@ class Metrics:
         build = {"rabbitmq_version": version, "product_version": __version__}
         identity = {
             "rabbitmq_node": broker.name,
-            "rabbitmq_cluster": cluster_label(broker),
+            "rabbitmq_cluster": cluster_name(broker),
             "rabbitmq_endpoint": endpoint,
         }
         return [

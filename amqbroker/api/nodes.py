@@ -6,7 +6,6 @@ the management plugin's API reference.
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
@@ -43,10 +42,9 @@ from amqbroker.api.samples import (
     vhost_totals,
 )
 from amqbroker.auth.sasl import MECHANISMS
-from amqbroker.config import ServerProperties
-from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_name import CLUSTER_NAME_PARAMETER, cluster_name
 from amqbroker.core.names import queue_resource
-from amqbroker.exchanges.registry import EXCHANGE_TYPES
+from amqbroker.exchanges.registry import PUBLIC_TYPES
 from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.management.statistics import CHANNEL_COUNTERS
@@ -58,8 +56,7 @@ PER_NODE_COUNTS: Final = ("connections", "channels", "consumers")
 # Counts that are the same on all nodes and must not be summed.
 CLUSTER_WIDE_COUNTS: Final = ("exchanges", "queues")
 EXCHANGE_TYPE_ITEMS: Final = [
-    {"name": name, "description": f"AMQP {name} exchange", "enabled": True}
-    for name in EXCHANGE_TYPES
+    {"name": name, "description": f"AMQP {name} exchange", "enabled": True} for name in PUBLIC_TYPES
 ]
 # RabbitMQ's limit on Erlang processes. Monitoring tools compare `proc_used` against it.
 PROCESSES_MAX: Final = 1_048_576
@@ -74,9 +71,6 @@ PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("http1", "http1.1", "http_api", "management", "management_ui", "ui"), "http"),
     **dict.fromkeys(("cli", "distribution"), "clustering"),
 }
-# The name of the global parameter that holds the cluster name.
-CLUSTER_NAME_PARAMETER: Final = "cluster_name"
-DEFAULT_CLUSTER_NAME: Final = ServerProperties().cluster_name
 DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
 SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
 # The queue used by the aliveness test.
@@ -161,7 +155,7 @@ async def overview(api: Api, request: Request) -> Response:
         "product_name": "amqbroker",
         "product_version": __version__,
         "python_version": sys.version.partition(" ")[0],
-        "cluster_name": cluster_label(api.broker),
+        "cluster_name": cluster_name(api.broker),
         "node": api.broker.name,
         "disable_stats": False,
         "enable_queue_totals": False,
@@ -215,27 +209,9 @@ def _use_minute_samples(request: Request, nodes: dict[str, Item], found: Item) -
     use_minute_samples(request, series, found["queue_totals"], "lengths")
 
 
-def cluster_label(broker: Broker) -> str:
-    """Return the cluster name to display.
-
-    The global parameter takes precedence, then a name configured in `server_properties`, then
-    `cluster.name`.
-    """
-    given = broker.global_parameters.get(CLUSTER_NAME_PARAMETER)
-    if given is not None:
-        return str(json.loads(given))
-    config = broker.config
-    properties = config.server_properties.cluster_name
-    return (
-        config.cluster.name
-        if config.cluster.name and properties == DEFAULT_CLUSTER_NAME
-        else properties
-    )
-
-
-async def cluster_name(api: Api, _request: Request) -> Response:
+async def get_cluster_name(api: Api, _request: Request) -> Response:
     """Return the cluster name."""
-    return Response({"name": cluster_label(api.broker)})
+    return Response({"name": cluster_name(api.broker)})
 
 
 async def put_cluster_name(api: Api, request: Request) -> Response:

@@ -74,14 +74,15 @@ def exchange_key(vhost: str, name: str) -> bytes:
 
 def exchange_value(exchange: Exchange) -> bytes:
     """Encode an exchange's properties, without its bindings."""
-    return encode(
-        {
-            "type": exchange.type_name,
-            "auto_delete": exchange.auto_delete,
-            "internal": exchange.internal,
-            "arguments": exchange.arguments,
-        }
-    )
+    table: Table = {
+        "type": exchange.type_name,
+        "auto_delete": exchange.auto_delete,
+        "internal": exchange.internal,
+        "arguments": exchange.arguments,
+    }
+    if exchange.first_release > 0:
+        table[REQUIRED_RELEASE_FIELD] = exchange.first_release
+    return encode(table)
 
 
 def queue_key(vhost: str, name: str) -> bytes:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from amqbroker.core import definitions
 from amqbroker.core.definitions import REQUIRED_RELEASE_FIELD, KeyReader
 from amqbroker.errors import precondition_failed
-from amqbroker.exchanges.base import Table
+from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.releases import release_for, release_for_argument
 from amqbroker.wire.tables import decode_table
 
@@ -51,6 +51,13 @@ def check_arguments(cluster: ClusterApi | None, resource: str, arguments: Table)
             raise precondition_failed(
                 f"invalid arg '{name}' for {resource}: {reason}", f"{resource}: {name}: {reason}"
             )
+
+
+def check_exchange_type(cluster: ClusterApi | None, exchange: Exchange) -> None:
+    """Raise 406 for an exchange whose type some cluster node may not support."""
+    reason = _unsupported_reason(cluster, exchange.first_release)
+    if reason:
+        raise precondition_failed(f"unsupported exchange type '{exchange.type_name}': {reason}")
 
 
 def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:

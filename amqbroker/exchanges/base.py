@@ -175,6 +175,8 @@ class Exchange:
     type_arguments: tuple[str, ...] = ()
     # Whether messages can be delayed before routing (delayed.py).
     delays: bool = False
+    # The first release that has this exchange type, or 0 if every release has it.
+    first_release: int = 0
 
     def __init__(
         self,

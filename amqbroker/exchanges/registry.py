@@ -10,6 +10,7 @@ from amqbroker.exchanges.consistent_hash import ConsistentHashExchange
 from amqbroker.exchanges.delayed import DelayedExchange, delayed_type
 from amqbroker.exchanges.direct import DirectExchange
 from amqbroker.exchanges.fanout import FanoutExchange
+from amqbroker.exchanges.federation_upstream import FederationUpstreamExchange
 from amqbroker.exchanges.headers import HeadersExchange
 from amqbroker.exchanges.modulus_hash import ModulusHashExchange
 from amqbroker.exchanges.topic import TopicExchange
@@ -21,8 +22,11 @@ TOPIC: Final = "topic"
 CONSISTENT_HASH: Final = "x-consistent-hash"
 MODULUS_HASH: Final = "x-modulus-hash"
 DELAYED: Final = "x-delayed-message"
+FEDERATION_UPSTREAM: Final = "x-federation-upstream"
 
-EXCHANGE_TYPES: Final = (DIRECT, FANOUT, HEADERS, TOPIC, CONSISTENT_HASH, MODULUS_HASH, DELAYED)
+# The types that applications use. The remaining type exists only for federation links.
+PUBLIC_TYPES: Final = (DIRECT, FANOUT, HEADERS, TOPIC, CONSISTENT_HASH, MODULUS_HASH, DELAYED)
+EXCHANGE_TYPES: Final = (*PUBLIC_TYPES, FEDERATION_UPSTREAM)
 
 DEFAULT_EXCHANGE: Final = ""
 TRACE_EXCHANGE: Final = "amq.rabbitmq.trace"
@@ -65,10 +69,16 @@ def make_exchange(
         return ConsistentHashExchange(name, type_name, durable, auto_delete, internal, arguments)
     if type_name == MODULUS_HASH:
         return ModulusHashExchange(name, type_name, durable, auto_delete, internal, arguments)
+    if type_name == FEDERATION_UPSTREAM:
+        return FederationUpstreamExchange(
+            name, type_name, durable, auto_delete, internal, arguments
+        )
     if type_name == DELAYED:
         inner_type = delayed_type(arguments)
         if inner_type == DELAYED:
             raise precondition_failed(f"an exchange of type '{DELAYED}' cannot delay another one")
+        if inner_type == FEDERATION_UPSTREAM:
+            raise precondition_failed(f"an exchange of type '{inner_type}' cannot be delayed")
         inner = make_exchange(name, inner_type, durable, auto_delete, internal, arguments)
         return DelayedExchange(name, type_name, durable, auto_delete, internal, arguments, inner)
     return TopicExchange(name, type_name, durable, auto_delete, internal, arguments)

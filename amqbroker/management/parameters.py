@@ -18,6 +18,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
+from amqbroker.redaction import without_secrets
 
 # The parameter components that RabbitMQ's bundled plugins define.
 COMPONENTS: Final = (
@@ -44,7 +45,7 @@ def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: 
     text = encode_value(value)
     found.parameters[(component, name)] = text
     event: Table = {"component": component, "name": name, "vhost": vhost}
-    broker.events.emit("parameter.set", {**event, "value": text})
+    broker.events.emit("parameter.set", {**event, "value": encode_value(without_secrets(value))})
     return broker.journal.define(
         definitions.parameter_key(vhost, component, name), definitions.parameter_value(text)
     )
@@ -76,7 +77,9 @@ def set_global_parameter(broker: Broker, name: str, value: object) -> int:
     check_name("a global parameter", name)
     text = encode_value(value)
     broker.global_parameters[name] = text
-    broker.events.emit("parameter.set", {"name": name, "value": text})
+    broker.events.emit(
+        "parameter.set", {"name": name, "value": encode_value(without_secrets(value))}
+    )
     return broker.journal.define(
         definitions.global_parameter_key(name), definitions.parameter_value(text)
     )

@@ -14,6 +14,7 @@ from typing import Final
 from amqbroker.management.erlang import json_term, pairs_term
 from amqbroker.management.errors import Reason
 from amqbroker.management.lookup import is_text
+from amqbroker.patterns import Pattern, PatternError
 from amqbroker.queue_options import (
     ALWAYS,
     BOOLEAN,
@@ -57,7 +58,7 @@ def definition_error(definition: Mapping[str, object], operator: bool) -> Reason
             return _invalid_value_reason(
                 f"{json_term(value)} is not a valid {option.policy_noun}", key, value
             )
-    error = _retry_error(given) or _mirroring_error(given)
+    error = _retry_error(given) or _federation_error(given) or _mirroring_error(given)
     if error is not None:
         return error
     unknown = {key: value for key, value in definition.items() if key not in known}
@@ -78,6 +79,9 @@ def _accepts(values: AllowedValues, value: object) -> bool:
         return isinstance(value, bool)
     if values.pattern:
         return isinstance(value, str) and re.fullmatch(values.pattern, value) is not None
+    if values.accepts_list:
+        items = value if isinstance(value, list) else [value]
+        return bool(items) and all(is_text(item) and item for item in items)
     return is_text(value)
 
 
@@ -102,6 +106,26 @@ def _retry_error(given: dict[str, object]) -> Reason | None:
     if isinstance(shortest, int) and isinstance(longest, int) and longest < shortest:
         text = "delayed-retry-max is smaller than delayed-retry-min"
         return Reason(text, text)
+    return None
+
+
+def _federation_error(given: dict[str, object]) -> Reason | None:
+    """Return an error unless the policy selects its upstreams in at most one, valid way."""
+    if sum(key.startswith("federation-upstream") for key in given) > 1:
+        text = (
+            "cannot specify federation-upstream, federation-upstream-set or "
+            "federation-upstream-pattern together"
+        )
+        return Reason(text, text)
+    pattern = str(given.get("federation-upstream-pattern", ""))
+    try:
+        Pattern(pattern)
+    except PatternError as error:
+        return Reason(
+            f"could not compile pattern {pattern} to a regular expression. "
+            f'Error: {{"{error.reason}",{error.position}}}',
+            f"federation-upstream-pattern is not a regular expression: {error.reason}",
+        )
     return None
 
 

@@ -13,6 +13,7 @@ from amqbroker import log
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
 from amqbroker.auth.users import INTERNAL, NO_LIMIT, User
+from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
 from amqbroker.sessions import events
@@ -29,7 +30,7 @@ def receive_header(client: Client, data: bytes) -> bytes:
     """Consume the protocol header and return the bytes that follow it."""
     verdict = client.handshake.receive_header(data)
     if verdict.verdict == handshake.ACCEPTED:
-        client.send(0, client.handshake.start())
+        client.send(0, client.handshake.start(cluster_name(client.broker)))
         return verdict.rest
     if verdict.verdict == handshake.REFUSED:
         client.log_refusal(verdict.diagnosis)

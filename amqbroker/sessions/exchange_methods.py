@@ -13,6 +13,7 @@ from amqbroker.core import delay_queues
 from amqbroker.core.cluster_api import require_controller
 from amqbroker.core.definitions import exchange_key
 from amqbroker.core.names import exchange_resource, strip_line_ends
+from amqbroker.core.older_nodes import check_exchange_type
 from amqbroker.core.partitions import (
     check_partitions,
     delete_exchange,
@@ -61,6 +62,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         )
         _check_alternate(channel, name, arguments)
         require_controller(channel.client.broker.cluster)
+        check_exchange_type(channel.client.broker.cluster, exchange)
         check_partitions(channel.client.broker.cluster, channel.client.user, vhost, exchange)
         position = vhost.add_exchange(exchange)
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))

@@ -182,12 +182,12 @@ class Handshake:
             self.state = STARTING
         return verdict
 
-    def start(self) -> ConnectionStart:
-        """Return the connection.start method to send."""
+    def start(self, cluster_name: str) -> ConnectionStart:
+        """Return the connection.start method, with the cluster's current name."""
         return ConnectionStart(
             version_major=0,
             version_minor=9,
-            server_properties=self.offer.properties,
+            server_properties={**self.offer.properties, "cluster_name": cluster_name},
             mechanisms=" ".join(self.offer.mechanisms),
             locales="en_US",
         )

@@ -6,8 +6,8 @@ import msgspec
 import pika
 import pytest
 
-from amqbroker.api.nodes import cluster_label
 from amqbroker.config import Config
+from amqbroker.core.cluster_name import cluster_name
 from amqbroker.testing import broker
 from tests.api.client import Api, path
 from tests.core.house import House, core
@@ -79,7 +79,7 @@ def test_a_cluster_is_called_by_its_own_name_or_as_its_clients_are_told():
     for told, expected in (("amqbroker", "west"), ("shop", "shop")):
         settings = {"cluster": {"name": "west"}, "server_properties": {"cluster_name": told}}
         core(house.node).config = msgspec.convert(settings, Config)
-        assert cluster_label(core(house.node)) == expected
+        assert cluster_name(core(house.node)) == expected
 
 
 def test_a_connection_is_listed_at_once_and_told_why_it_ends(api):

@@ -80,3 +80,20 @@ def test_several_headers_make_an_id_only_when_all_nodes_know_that():
     run_version(cluster, "b", "0.4.0")
     channel(cluster, "a").declare_queue("q", durable=True, arguments=several)
     assert queue(cluster, "b").settings().to_table()["needs"] == 4
+
+
+def test_the_federation_exchange_type_needs_all_nodes_to_know_it():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.3.0")
+    declare = commands.Exchange.Declare(
+        exchange="x", exchange_type="x-federation-upstream", arguments={"x-max-hops": 1}
+    )
+    refusal = (
+        "PRECONDITION_FAILED - unsupported exchange type 'x-federation-upstream': "
+        "node 'node-b' runs the older version 0.3.0"
+    )
+    channel(cluster, "a").fails(declare, 406, refusal)
+    run_version(cluster, "b", "0.4.0")
+    channel(cluster, "a").call(declare, commands.Exchange.DeclareOk)
+    run_version(cluster, "b", "0.3.0")
+    assert "exchange 'x'" in cluster.nodes["b"].node.cluster.refusal_reason

@@ -34,7 +34,7 @@ C = Destination(QUEUE, "c")
 # Types that choose one destination.
 CHOOSING = (CONSISTENT_HASH, MODULUS_HASH)
 # What one of the types cannot do without; to the others it means nothing.
-NEEDED: Table = {"x-delayed-type": "topic"}
+NEEDED: Table = {"x-delayed-type": "topic", "x-max-hops": 1}
 
 
 @pytest.fixture(params=EXCHANGE_TYPES)
@@ -160,7 +160,7 @@ def test_which_types_need_headers() -> None:
         for name in EXCHANGE_TYPES
         if make_exchange("x", name, True, False, False, NEEDED).needs_headers
     ]
-    assert needing == ["headers", "x-delayed-message"]
+    assert needing == ["headers", "x-delayed-message", "x-federation-upstream"]
 
 
 @pytest.mark.parametrize(

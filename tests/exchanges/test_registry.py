@@ -17,7 +17,7 @@ from amqbroker.exchanges.registry import (
 
 @pytest.mark.parametrize("type_name", EXCHANGE_TYPES)
 def test_an_exchange_keeps_its_definition(type_name: str) -> None:
-    arguments: Table = {"alternate-exchange": "y", "x-delayed-type": "direct"}
+    arguments: Table = {"alternate-exchange": "y", "x-delayed-type": "direct", "x-max-hops": 1}
     exchange = make_exchange("x", type_name, False, True, False, arguments)
     assert (exchange.name, exchange.type_name) == ("x", type_name)
     assert (exchange.durable, exchange.auto_delete, exchange.internal) == (False, True, False)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from amqbroker.management import parameters, policies, users, vhosts
 from tests.core.house import House, core
 from tests.semantics.peer import Channel
@@ -68,3 +70,18 @@ def test_every_change_is_an_event() -> None:
     ]
     vhosts.delete_vhost(broker, "v")
     assert _names(ch)[-1] == "vhost.deleted"
+
+
+@pytest.mark.parametrize("password", ["s3cret", "it's-s3cret", "a@b:s3cret"])
+def test_parameter_events_have_no_passwords(password: str) -> None:
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("events")
+    ch.bind("events", "amq.rabbitmq.event", "parameter.set")
+    value = {"uri": [f"amqp://ann:{password}@localhost", "amqps://localhost?password=it's-s3cret"]}
+    parameters.set_global_parameter(core(house.node), "g", value)
+    parameters.set_parameter(core(house.node), "/", "federation", "up", value)
+    for _ in range(2):
+        assert ch.must_get("events").properties.headers["value"] == (
+            '{"uri": ["amqp://ann:***@localhost", "amqps://localhost?password=***"]}'
+        )

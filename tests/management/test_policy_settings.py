@@ -169,3 +169,21 @@ def test_consumer_disconnected_timeout_is_accepted_without_effect() -> None:
     assert definition_error({setting: 5000}, operator=False) is None
     assert definition_error({setting: "soon"}, operator=False) is not None
     assert not has_effect(setting, in_cluster=True)
+
+
+@pytest.mark.parametrize(
+    ("definition", "error"),
+    [
+        ({"federation-upstream-set": "all", "partition-homes": ["east", "west"]}, ""),
+        ({"federation-upstream-pattern": "^e", "partition-homes": "east"}, ""),
+        ({"federation-upstream": 1}, "1 is not a valid federation upstream name"),
+        ({"federation-upstream": "a", "federation-upstream-set": "b"}, "cannot specify"),
+        ({"federation-upstream-pattern": "("}, "could not compile pattern ( to"),
+        ({"partition-homes": []}, "is not a valid list of cluster names"),
+        ({"partition-homes": ["east", 2]}, "is not a valid list of cluster names"),
+        ({"partition-homes": [""]}, "is not a valid list of cluster names"),
+    ],
+)
+def test_federation_keys(definition, error):
+    reason = definition_error(definition, False)
+    assert (reason is None) if not error else error in reason.text

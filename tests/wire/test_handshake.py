@@ -47,7 +47,7 @@ def test_the_whole_way() -> None:
     assert handshake.state_name() == "pre_init"
     assert handshake.receive_header(PROTOCOL_HEADER).verdict == ACCEPTED
     assert handshake.state_name() == "starting"
-    start = handshake.start()
+    start = handshake.start("a cluster")
     assert (start.version_major, start.version_minor) == (0, 9)
     assert (start.mechanisms, start.locales) == ("PLAIN AMQPLAIN", "en_US")
     login = handshake.start_ok_received(

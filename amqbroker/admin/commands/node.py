@@ -28,6 +28,7 @@ from amqbroker.admin.registry import (
     Result,
 )
 from amqbroker.config.display import redacted_settings
+from amqbroker.core.cluster_name import cluster_name
 from amqbroker.errors import DiskError
 from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
@@ -104,7 +105,7 @@ class NodeCommands:
         return {
             "version": __version__,
             "rabbitmq_version": claimed.version,
-            "cluster_name": claimed.cluster_name,
+            "cluster_name": cluster_name(self._node.broker),
             "pid": os.getpid(),
             "uptime_s": round(time.monotonic() - self._started_at, 3),
             "data_dir": str(self._data_dir),

@@ -13,7 +13,7 @@ from amqbroker.core import delay_queues
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.new_queues import add_queue_type
-from amqbroker.core.older_nodes import check_arguments
+from amqbroker.core.older_nodes import check_arguments, check_exchange_type
 from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, make_partitions, partition_names
 from amqbroker.core.settings_changes import change_settings
 from amqbroker.errors import AmqpError
@@ -72,6 +72,7 @@ class TopologyChecker:
             reader.add_error("arguments.alternate-exchange", "must be a string")
         try:
             exchange = make_exchange(name, kind, durable, auto_delete, internal, arguments)
+            check_exchange_type(self._broker.cluster, exchange)
             check_queue_arguments(resource, exchange.partition_arguments)
             check_arguments(self._broker.cluster, resource, exchange.partition_arguments)
         except AmqpError as error:

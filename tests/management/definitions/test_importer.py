@@ -328,7 +328,6 @@ def test_what_cannot_be_honoured_is_named() -> None:
         "parameters[0]: shovel 's' is stored but has no effect",
         "parameters[1]: component 'mqtt' is unknown; 'm' is skipped",
         "policies[0]: ha-mode of policy 'ha' has no effect",
-        "policies[0]: federation-upstream-set of policy 'ha' is unknown and has no effect",
         "policies[1]: shards-per-node of policy 'fed' is unknown and has no effect",
         "exchanges[0]: exchange 'late' in vhost '/' has the unsupported type 'x-recent-history'; "
         "skipped with its bindings",
