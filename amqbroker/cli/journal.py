@@ -296,11 +296,17 @@ def _shutdown_state(report: DirectoryReport) -> str:
 
 
 def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
-    from amqbroker.store.records import FORMAT_VERSION
+    from amqbroker.store.features import feature_names
+    from amqbroker.store.records import format_version
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
+    features = report.recovered.features if report.recovered is not None else 0
     print_json(
-        "folder", path=str(path), format_version=FORMAT_VERSION, stop=_shutdown_state(report)
+        "folder",
+        path=str(path),
+        format_version=format_version(features),
+        features=feature_names(features),
+        stop=_shutdown_state(report),
     )
     for file in report.files:
         print_json(
@@ -349,14 +355,17 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
 
 
 def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
-    from amqbroker.store.records import FORMAT_VERSION, SNAPSHOT_NAME, SNAPSHOT_NEW_NAME
+    from amqbroker.store.features import feature_names
+    from amqbroker.store.records import SNAPSHOT_NAME, SNAPSHOT_NEW_NAME, format_version
 
     stop = {
         "clean": "stopped cleanly",
         "unclean": "no shutdown record (normal for a backup or after a crash)",
         "unknown": "shutdown state unknown",
     }[_shutdown_state(report)]
-    _echo(f"{path}: format version {FORMAT_VERSION}, {stop}")
+    features = report.recovered.features if report.recovered is not None else 0
+    used = f" with {' and '.join(feature_names(features))}" if features else ""
+    _echo(f"{path}: format version {format_version(features)}{used}, {stop}")
     if report.files:
         _echo("\nFiles")
     for file in report.files:

@@ -26,7 +26,7 @@ class Batch:
        those in `truncations`. Truncation deletes a large segment in steps.
 
     `sequence` is the sequence number of the last block. `is_last` marks the batch of a clean
-    shutdown.
+    shutdown. `features` holds the directory's feature flags, for the mark.
     """
 
     def __init__(
@@ -43,6 +43,7 @@ class Batch:
         self.sync = False
         self.sequence: i64 = 0
         self.is_last = False
+        self.features = 0
         self.starts_file = starts_file
         self.snapshot = snapshot
         self.deletable_files = deletable

@@ -12,7 +12,7 @@ from amqbroker.store.records import (
     BLOCK_HEADER_BYTES,
     BLOCK_MARKER,
     FILE_HEADER_BYTES,
-    MAGIC_BYTES,
+    SEED_OFFSET,
     as_i32,
     file_header,
     header_crc,
@@ -25,14 +25,16 @@ INCOMPLETE_BLOCK: Final = "a block is incomplete"
 def guess_header_crc(data: bytes, magic: bytes, number: int) -> int | None:
     """Recover the initial value of the block CRCs in a file whose header is damaged.
 
-    There are two candidates: the stored header CRC, and the CRC of a header rebuilt from the known
-    magic and file number. Return the candidate that validates the first block, or None.
+    The candidates are the stored header CRC, and the CRC of a header of either version, rebuilt
+    from the known magic and file number. Return the one that validates the first block, or None.
     """
     if len(data) < FILE_HEADER_BYTES + BLOCK_HEADER_BYTES:
         return None
     stored: i64 = i64(read_i32_be(data, FILE_HEADER_BYTES - 4))
-    rebuilt = file_header(magic, number, data[MAGIC_BYTES + 12 : FILE_HEADER_BYTES - 4])
-    for crc in (stored & 0xFFFF_FFFF, header_crc(rebuilt)):
+    seed = data[SEED_OFFSET : FILE_HEADER_BYTES - 4]
+    unflagged = header_crc(file_header(magic, number, seed))
+    flagged = header_crc(file_header(magic, number, seed, seed[0]))
+    for crc in (stored & 0xFFFF_FFFF, unflagged, flagged):
         if _header_crc_matches(data, FILE_HEADER_BYTES, crc):
             return crc
     return None

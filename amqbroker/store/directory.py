@@ -337,7 +337,7 @@ class JournalFiles:
         oldest = self._file_numbers[0]
         if oldest == self._file_number and self._file_size <= FILE_HEADER_BYTES:
             oldest = 0  # the file is still empty, so the next startup may delete it
-        return Mark(batch.file_number, batch.sequence, oldest)
+        return Mark(batch.file_number, batch.sequence, oldest, batch.features)
 
     def _sync_directory(self) -> None:
         self._disk.sync_directory()
@@ -437,7 +437,7 @@ def _open_directory(
         _make_last_file_durable(disk, recovered)
     disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
-    header = file_header(JOURNAL_MAGIC, number, seed)
+    header = file_header(JOURNAL_MAGIC, number, seed, recovered.features)
     numbers = [found.number for found in recovered.files if found.blocks]
     file: DiskFile | None = None
     try:
@@ -449,7 +449,8 @@ def _open_directory(
             raise
     else:
         try:
-            _write_mark(disk, Mark(number, recovered.sequence, numbers[0] if numbers else 0))
+            oldest = numbers[0] if numbers else 0
+            _write_mark(disk, Mark(number, recovered.sequence, oldest, recovered.features))
             # Delete empty journal files only now, because the old mark file may have listed one of
             # them.
             _remove_empty_journal_files(disk, recovered)

@@ -12,6 +12,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import Entry
 from amqbroker.store.batch import Batch
+from amqbroker.store.file_format import FileFormat
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import SegmentRecord
@@ -19,11 +20,15 @@ from amqbroker.store.records import SegmentRecord
 
 @final
 class JournalFile:
-    """A journal file and its number of live entries."""
+    """A journal file and its number of live entries.
+
+    `format` is None until the file is started, and for the files of earlier runs.
+    """
 
     def __init__(self, number: i64) -> None:
         self.number: i64 = number
         self.live_count: i64 = 0
+        self.format: FileFormat | None = None
 
 
 @final

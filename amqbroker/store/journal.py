@@ -39,6 +39,7 @@ from amqbroker.message import IN_SEGMENT, PENDING, WRITTEN, Entry
 from amqbroker.store import encoding, replacing, rewriting
 from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.compaction_policy import CompactionPolicy
+from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
@@ -50,7 +51,6 @@ from amqbroker.store.records import (
     SETTLED_RANGES,
     BlockWriter,
     SegmentRecord,
-    file_header,
     header_crc,
 )
 from amqbroker.store.recovery import QueueState, Recovered
@@ -96,7 +96,7 @@ class Journal:
         self.broken = False
         self.failure = ""
         self.next_queue_id: i64 = recovered.next_queue_id
-        self.seed = seed
+        self.format = FileFormat(seed, recovered.features)
         self.file_bytes_max: i64 = file_bytes_max
         # Delay before settled ranges are written, unless another batch includes them sooner.
         self.settle_delay_s = settle_delay_s
@@ -148,8 +148,20 @@ class Journal:
         self._first_uncovered_file: i64 = file_number  # the snapshot covers all earlier files
         self._recover(recovered)
         self._file = self._add_file(file_number)
+        self._file.format = self.format
         self._file_bytes: i64 = FILE_HEADER_BYTES
-        self._file_crc = header_crc(file_header(JOURNAL_MAGIC, file_number, seed))
+        self._file_crc = header_crc(self.format.header(JOURNAL_MAGIC, file_number))
+
+    def require_feature(self, feature: int) -> bool:
+        """Mark the data directory with a feature (see features.py). Return whether it is new.
+
+        Call this before storing anything that depends on the feature. The next record starts a
+        journal file that older releases refuse. The directory keeps the feature permanently.
+        """
+        if self.format.features & feature:
+            return False
+        self.format = self.format.with_feature(feature)
+        return True
 
     def open_queue(self, queue_id: i64) -> QueueLog:
         """Open the log of a durable queue, restoring its recovered state if there is any."""
@@ -341,14 +353,14 @@ class Journal:
             # Cancel writes to obsolete segments, and record their messages as settled instead.
             for record in self.segments.prune():
                 self._ranges_to_retry.append((record.queue_id, [(record.added_from, record.last)]))
-        starts_file = self._must_create_file or self._file_bytes >= self.file_bytes_max
+        starts_file = self._needs_new_file()
         number = self._file.number
         header = b""
         crc = self._file_crc
         if starts_file:
             if not self._must_create_file:
                 number += 1
-            header = file_header(JOURNAL_MAGIC, number, self.seed)
+            header = self.format.header(JOURNAL_MAGIC, number)
             crc = header_crc(header)
         writer = self._writer
         writer.begin(crc)
@@ -376,6 +388,7 @@ class Journal:
             if not self._must_create_file:
                 self._file = self._add_file(number)
             self._must_create_file = False
+            self._file.format = self.format
             self._file_crc = crc
             self._file_bytes = FILE_HEADER_BYTES
         self._file_bytes += writer.chunk_bytes
@@ -383,6 +396,13 @@ class Journal:
             self._count_appended_as_live()
         rewriting.update_live_counts(in_flight, self.logs)
         return self._make_batch(in_flight, chunks, sync, starts_file, had_pending)
+
+    def _needs_new_file(self) -> bool:
+        return (
+            self._must_create_file
+            or self._file_bytes >= self.file_bytes_max
+            or self._file.format is not self.format
+        )
 
     def _make_batch(
         self,
@@ -418,6 +438,7 @@ class Journal:
         batch.position = self._in_flight_position
         batch.sequence = self._writer.sequence
         batch.is_last = in_flight.is_last
+        batch.features = self.format.features
         # The blocks that a snapshot covers must be durable before the snapshot is. Likewise, the
         # settlement of a segment's messages must be durable before the segment is deleted.
         batch.sync = sync or starts_file or snapshot is not None

@@ -5,7 +5,7 @@ mistake damage at the end of the journal for a torn write.
 
 The file consists of two file headers (see records.py) with the magic "AMQBLAST". The first holds
 the number of the last journal file, and the second the number of the oldest. The seed field of both
-holds the block's sequence number.
+holds the block's sequence number, whose highest byte is free for the directory's feature flags.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i64_be, write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.store.records import FILE_HEADER_BYTES, SEED_BYTES, file_header, read_file_header
+from amqbroker.store.records import FILE_HEADER_BYTES, SEED_OFFSET, file_header, read_file_header
 
 MARK_MAGIC: Final = b"AMQBLAST"
 MARK_NAME: Final = "journal.last"
 MARK_NEW_NAME: Final = "journal.last.new"
-SEQUENCE_OFFSET: Final = FILE_HEADER_BYTES - 4 - SEED_BYTES
+SEQUENCE_MASK: Final = (1 << 56) - 1
 
 
 @final
@@ -31,17 +31,18 @@ class Mark:
     oldest journal file that must exist, or 0 if unknown.
     """
 
-    def __init__(self, number: i64, sequence: i64, oldest: i64) -> None:
+    def __init__(self, number: i64, sequence: i64, oldest: i64, features: int = 0) -> None:
         self.number: i64 = number
         self.sequence: i64 = sequence
         self.oldest_file: i64 = oldest
+        self.features = features
 
     def encode(self) -> bytes:
         writer = BytesWriter()
         write_i64_be(writer, self.sequence)
         sequence = writer.getvalue()
-        last = file_header(MARK_MAGIC, self.number, sequence)
-        return last + file_header(MARK_MAGIC, self.oldest_file, sequence)
+        last = file_header(MARK_MAGIC, self.number, sequence, self.features)
+        return last + file_header(MARK_MAGIC, self.oldest_file, sequence, self.features)
 
 
 def read_mark(data: bytes) -> Mark | None:
@@ -52,10 +53,10 @@ def read_mark(data: bytes) -> Mark | None:
     last = read_file_header(MARK_NAME, data, MARK_MAGIC)
     if last is None:
         return None
-    sequence = read_i64_be(data, SEQUENCE_OFFSET)
+    sequence = read_i64_be(data, SEED_OFFSET) & SEQUENCE_MASK
     if len(data) == FILE_HEADER_BYTES:
         return Mark(last.number, sequence, 0)  # older format with a single header
     oldest = read_file_header(MARK_NAME, data[FILE_HEADER_BYTES:], MARK_MAGIC)
     if oldest is None or len(data) != 2 * FILE_HEADER_BYTES:
         return None
-    return Mark(last.number, sequence, oldest.number)
+    return Mark(last.number, sequence, oldest.number, last.features)

@@ -5,7 +5,7 @@ docs/internals/formats/journal.md.
 
 Records never span blocks, and a SAME record is in the same block as its MESSAGE, so each block can
 be used or discarded as a whole. No data is read from a block with a CRC mismatch. Changing any of
-these rules requires a new FORMAT_VERSION.
+these rules requires a new format version or feature flag (see features.py).
 """
 
 from __future__ import annotations
@@ -26,13 +26,17 @@ from mypy_extensions import i16, i32, i64, mypyc_attr
 from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.checksum import crc32
+from amqbroker.store.features import unknown_flags
 
 FORMAT_VERSION: Final = 3
+# The version of a file header with feature flags, which replace the first byte of the seed.
+FLAGGED_VERSION: Final = 4
 JOURNAL_MAGIC: Final = b"AMQBJRNL"
 SNAPSHOT_MAGIC: Final = b"AMQBDEFS"
 BLOCK_MARKER: Final = b"blok"
 MAGIC_BYTES: Final = 8
 SEED_BYTES: Final = 8
+SEED_OFFSET: Final = 20
 FILE_HEADER_BYTES: Final = 32
 BLOCK_HEADER_BYTES: Final = 24
 
@@ -157,15 +161,20 @@ class SegmentRecord:
         self.expires_until: i64 = expires_until
 
 
-def file_header(magic: bytes, number: int, seed: bytes) -> bytes:
+def format_version(features: int) -> int:
+    """Return the format version of a data directory that has these feature flags."""
+    return FLAGGED_VERSION if features else FORMAT_VERSION
+
+
+def file_header(magic: bytes, number: int, seed: bytes, features: int = 0) -> bytes:
     """Encode the header that starts a journal file, segment, snapshot or mark."""
     assert len(magic) == MAGIC_BYTES, magic
     assert len(seed) == SEED_BYTES, seed
     writer = BytesWriter()
     writer.write(magic)
-    write_i32_be(writer, FORMAT_VERSION)
+    write_i32_be(writer, i32(format_version(features)))
     write_i64_be(writer, number)
-    writer.write(seed)
+    writer.write(bytes([features]) + seed[1:] if features else seed)
     write_i32_be(writer, as_i32(crc32(writer.getvalue())))
     return writer.getvalue()
 
@@ -553,15 +562,16 @@ def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
 class FileHeader:
     """A validated file header. `crc` is the initial value of the block header CRCs."""
 
-    def __init__(self, number: i64, crc: int) -> None:
+    def __init__(self, number: i64, crc: int, features: int = 0) -> None:
         self.number: i64 = number
         self.crc = crc
+        self.features = features
 
 
 def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
     """Decode a file header, or return None if it is damaged.
 
-    Raise DiskError if its format version is unsupported.
+    Raise DiskError if its format version or one of its features is unsupported.
     """
     if len(data) < FILE_HEADER_BYTES or data[:MAGIC_BYTES] != magic:
         return None
@@ -569,10 +579,10 @@ def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
     if read_i32_be(data, FILE_HEADER_BYTES - 4) != as_i32(crc):
         return None
     version = read_i32_be(data, MAGIC_BYTES)
-    if version > FORMAT_VERSION:
+    if version > FLAGGED_VERSION:
         raise DiskError(
             f"{name} has format version {version}, this program reads versions up to"
-            f" {FORMAT_VERSION}: start the newer program"
+            f" {FLAGGED_VERSION}: start the newer program"
         )
     if version < FORMAT_VERSION:
         raise DiskError(
@@ -580,4 +590,11 @@ def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
             f" reads version {FORMAT_VERSION}: drain the queues with the older program, and start"
             " with an empty data directory"
         )
-    return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), crc)
+    features = data[SEED_OFFSET] if version == FLAGGED_VERSION else 0
+    unknown = unknown_flags(features)
+    if unknown:
+        raise DiskError(
+            f"{name} uses a feature that this program does not know (flag {unknown[0]}):"
+            " start the newer program"
+        )
+    return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), crc, features)

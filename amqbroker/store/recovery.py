@@ -94,6 +94,7 @@ class Recovered:
     - `next_index`, `next_segment`: the next unused index and segment number.
 
     For the journal as a whole:
+    - `features` combines the feature flags of all files (see features.py).
     - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
     - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
     - `superseded_definitions` lists the definitions that were replaced or deleted after the
@@ -115,6 +116,7 @@ class Recovered:
         self.numbers: dict[int, dict[int, int]] = {}
         self.next_queue_id = 1
         self.files: list[RecoveredFile] = []
+        self.features = 0
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_queue_id = 1
@@ -222,6 +224,7 @@ class Recovery(RecordVisitor):
         header = read_file_header(SNAPSHOT_NAME, data, SNAPSHOT_MAGIC)
         if header is None:
             raise _damaged_snapshot(0, "the file header is damaged")
+        self._result.features |= header.features
         reader = BlockReader(data, header.crc)
         while reader.next():
             try:
@@ -248,6 +251,7 @@ class Recovery(RecordVisitor):
             description = "damaged, so missing journal files cannot be detected"
             self._report_problem(MARK_NAME, 0, description)
             return
+        self._result.features |= mark.features
         self._result.marked_number = mark.number
         self._result.marked_sequence = mark.sequence
         self._result.marked_oldest_file = mark.oldest_file
@@ -268,6 +272,7 @@ class Recovery(RecordVisitor):
                     f"the header of {name} identifies it as {journal_name(header.number)}: it"
                     " was copied or renamed. Restore the original file names"
                 )
+            self._result.features |= header.features
             crc = header.crc
         else:
             guessed = guess_header_crc(data, JOURNAL_MAGIC, number)

@@ -111,6 +111,10 @@ class Segment:
         """Return the number of messages that would be recovered after a crash."""
         return self.count - self.settled.total
 
+    def reader(self, data: bytes, base: i64, end: i64, searching: bool = False) -> SegmentReader:
+        """Return a cursor over `data`, which was read from this segment at offset `base`."""
+        return SegmentReader(data, base, end, self.crc, searching)
+
     def to_record(self, added_from: i64) -> SegmentRecord:
         """Build the SEGMENT record that describes the current state."""
         return SegmentRecord(
@@ -187,7 +191,7 @@ class Segment:
 
     def _find_holes(self, data: bytes) -> list[tuple[int, int]]:
         """Return the index ranges that have no readable durable message."""
-        reader = SegmentReader(data, FILE_HEADER_BYTES, self.size, self.crc)
+        reader = self.reader(data, FILE_HEADER_BYTES, self.size)
         holes: list[tuple[int, int]] = []
         expected = self.first
         while reader.next_block():

@@ -12,7 +12,6 @@ from amqbroker.store.records import (
     SETTLED_RANGES,
     SNAPSHOT_MAGIC,
     BlockWriter,
-    file_header,
     header_crc,
 )
 from amqbroker.store.replacing import encode, in_segments
@@ -26,7 +25,7 @@ def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> b
 
     `replaced` lists the superseded entries whose settlement is in the batch being written.
     """
-    header = file_header(SNAPSHOT_MAGIC, sequence, journal.seed)
+    header = journal.format.header(SNAPSHOT_MAGIC, sequence)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
     writer.next_queue(journal.next_queue_id)

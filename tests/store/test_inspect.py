@@ -20,7 +20,7 @@ from amqbroker.store.inspect import (
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
-    FORMAT_VERSION,
+    FLAGGED_VERSION,
     file_header,
     journal_name,
 )
@@ -258,14 +258,14 @@ def test_a_newer_format_is_named_and_refused() -> None:
         content[: len(content)] = newer(bytes(content), magic)
         report = damaged(name, bytes(content))
         assert report.recovered is None
-        assert f"format version {FORMAT_VERSION + 1}" in report.refusal
+        assert f"format version {FLAGGED_VERSION + 1}" in report.refusal
         assert (name, 8) in places(report)
 
 
 def newer(content: bytes, magic: bytes) -> bytes:
     """The same file with a header of the next format version."""
     header = bytearray(file_header(magic, 4, SEED))
-    header[11] += 1
+    header[11] = FLAGGED_VERSION + 1
     header[28:32] = zlib.crc32(bytes(header[:28])).to_bytes(4, "big")
     return bytes(header) + content[FILE_HEADER_BYTES:]
 

@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.store.mark import MARK_MAGIC, Mark, read_mark
-from amqbroker.store.records import FILE_HEADER_BYTES, FORMAT_VERSION, header_crc
+from amqbroker.store.records import FILE_HEADER_BYTES, FLAGGED_VERSION, header_crc
 
 DATA = Mark(7, 1 << 40, 5).encode()
 
@@ -32,7 +32,7 @@ def test_a_flipped_bit_is_noticed(bit: int) -> None:
 
 
 def test_a_newer_format_is_refused() -> None:
-    data = MARK_MAGIC + (FORMAT_VERSION + 1).to_bytes(4, "big") + DATA[12:28]
+    data = MARK_MAGIC + (FLAGGED_VERSION + 1).to_bytes(4, "big") + DATA[12:28]
     data += header_crc(data + bytes(4)).to_bytes(4, "big")
-    with pytest.raises(DiskError, match=r"journal\.last has format version 4"):
+    with pytest.raises(DiskError, match=r"journal\.last has format version 5"):
         read_mark(data)

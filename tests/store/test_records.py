@@ -17,6 +17,7 @@ from amqbroker.store.records import (
     DEFINE,
     DELIVERIES,
     FILE_HEADER_BYTES,
+    FLAGGED_VERSION,
     FORMAT_VERSION,
     JOURNAL_MAGIC,
     LARGE_BODY_BYTES,
@@ -287,9 +288,9 @@ def header_of(version: int) -> bytes:
 
 
 def test_a_newer_version_is_refused_with_both_numbers() -> None:
-    text = "file has format version 4, this program reads versions up to 3"
+    text = "file has format version 5, this program reads versions up to 4"
     with pytest.raises(DiskError, match=text):
-        read_file_header("file", header_of(FORMAT_VERSION + 1), JOURNAL_MAGIC)
+        read_file_header("file", header_of(FLAGGED_VERSION + 1), JOURNAL_MAGIC)
 
 
 def test_an_older_version_is_refused_with_both_numbers() -> None:

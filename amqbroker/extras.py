@@ -1,0 +1,29 @@
+"""The optional extras of pyproject.toml, and the error for a feature whose extra is missing."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from typing import Final
+
+# The top-level modules that each extra installs.
+MODULES_BY_EXTRA: Final = {
+    "encryption": ("cryptography",),
+    "oauth": ("cryptography", "jwt"),
+    "proxy": ("proxyprotocol",),
+}
+
+
+class MissingExtraError(Exception):
+    """A feature is configured, but its libraries are not installed."""
+
+
+def require_extra(extra: str, feature: str) -> None:
+    """Raise MissingExtraError unless `extra` is installed. `feature` is the name for the error.
+
+    Call this before importing the module that uses the extra's libraries.
+    """
+    if any(find_spec(module) is None for module in MODULES_BY_EXTRA[extra]):
+        raise MissingExtraError(
+            f"{feature} needs the extra '{extra}', which is not installed:"
+            f" run pip install 'amqbroker[{extra}]'"
+        )

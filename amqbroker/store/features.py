@@ -1,0 +1,26 @@
+"""Features of a data directory that older releases must not open.
+
+A directory without any of these features has format version 3. A directory with one has version 4,
+and the headers of its journal files, snapshot and mark carry one flag for each feature. A release
+refuses a flag that it does not know, so a new feature needs a new flag but no new version.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+ENCRYPTION: Final = 1
+STREAMS: Final = 2
+
+FEATURE_NAMES: Final[dict[int, str]] = {ENCRYPTION: "encryption", STREAMS: "streams"}
+FEATURE_FLAGS: Final = (1, 2, 4, 8, 16, 32, 64, 128)
+
+
+def feature_names(features: int) -> list[str]:
+    """Return the names of the features whose flags are set."""
+    return [name for flag, name in FEATURE_NAMES.items() if features & flag]
+
+
+def unknown_flags(features: int) -> list[int]:
+    """Return the flags that are set but mean nothing to this release."""
+    return [flag for flag in FEATURE_FLAGS if features & flag and flag not in FEATURE_NAMES]
