@@ -17,7 +17,8 @@
 
 # AMQP listeners, as host:port or [ipv6]:port. The default port is 5672, and port 0 picks a free port. For all interfaces, use
 # ["0.0.0.0:5672", "[::]:5672"]. Listeners offer PLAIN and AMQPLAIN authentication unless you choose the mechanisms: {address:
-# "127.0.0.1:5672", mechanisms: [PLAIN]}.
+# "127.0.0.1:5672", mechanisms: [PLAIN]}. Behind a load balancer that sends the PROXY protocol, list the balancer's addresses or
+# networks: {address: "0.0.0.0:5672", proxy_protocol: [10.0.0.0/24]}. That setting requires the extra amqbroker[proxy].
 listeners:
   - "127.0.0.1:5672"
 
@@ -111,6 +112,25 @@ first_start:
 
 # Users who can log in only from localhost. RABBITMQ_DEFAULT_USER=guest changes the default to an empty list.
 loopback_users: [guest]
+
+# Back ends for external users, who are not stored in the broker. All nodes of a cluster need the same settings.
+auth:
+  # An HTTP service that speaks the protocol of rabbitmq_auth_backend_http. It handles every user name that is not an internal user.
+  http:
+    # The URLs that check a password, access to a virtual host, and access to a queue or exchange. Set all three or none.
+    user_path: ""
+    vhost_path: ""
+    resource_path: ""
+    # The URL that checks routing keys on topic exchanges. If empty, all routing keys are allowed.
+    topic_path: ""
+    # post or get. With get, passwords are part of the URL, and may appear in the service's access log.
+    method: post
+    # Seconds to wait for a response. If none arrives, access is refused.
+    timeout_s: 5
+    # Seconds for which an "allow" is cached. A "deny" is cached for at most 5 seconds, and a failure is not cached.
+    cache_s: 60
+    # The CAs that are trusted to sign the service's certificate. If empty, the system's CAs are used.
+    ca_certificates: ""
 
 limits:
   # Maximum frame size offered to clients, in bytes. At least 4096.

@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from amqbroker.config.load import load
-from amqbroker.config.model import Amount, Cluster, Config, Listener, Management
+from amqbroker.config.model import Amount, Auth, Cluster, Config, Listener, Management
 
 
 def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
@@ -24,6 +24,7 @@ def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, objec
 
 # Settings that are read only at startup.
 SETTINGS_NEEDING_RESTART: Final = (
+    *(path for path, _ in _iter_settings(Auth(), "auth.")),
     *(path for path, _ in _iter_settings(Cluster(), "cluster.")),
     *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",

@@ -26,9 +26,9 @@ def redacted_settings(config: Config) -> dict[str, object]:
 
 
 def _display_listener(listener: Listener) -> object:
-    if not listener.mechanisms:
-        return str(listener)
-    return {"address": str(listener), "mechanisms": list(listener.mechanisms)}
+    options = {"mechanisms": listener.mechanisms, "proxy_protocol": listener.proxy_protocol}
+    given = {key: list(values) for key, values in options.items() if values}
+    return {"address": str(listener), **given} if given else str(listener)
 
 
 def _display_amount(amount: Amount) -> int | float:

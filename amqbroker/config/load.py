@@ -13,11 +13,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from contextlib import suppress
+from ipaddress import ip_network
 from typing import Final
 
 from msgspec import inspect, structs
 
 from amqbroker.config.addresses import listeners_overlap, parse_listener
+from amqbroker.config.auth import auth_problems
 from amqbroker.config.clusters import cluster_problems
 from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
 from amqbroker.config.hashes import check_hash
@@ -215,6 +217,8 @@ class _Checker:
             self._check_user(result, tree, path)
         elif isinstance(result, Permission | TopicPermission):
             self._check_permission(result, tree, path)
+        elif isinstance(result, ListenerTable):
+            self._check_networks(result, tree, path)
         return result
 
     def _convert_tuple(self, kind: inspect.VarTupleType, tree: Tree, path: str) -> object:
@@ -316,7 +320,18 @@ class _Checker:
             examples = f"127.0.0.1:{port}, 0.0.0.0:{port} or [::1]:{port}"
             self._report_invalid(tree, path, f"host:port (such as {examples})")
             return None
-        return kind(listener.host, listener.port, result.mechanisms)
+        return kind(listener.host, listener.port, result.mechanisms, result.proxy_protocol)
+
+    def _check_networks(self, listener: ListenerTable, table: Table, path: str) -> None:
+        for i, network in enumerate(listener.proxy_protocol):
+            try:
+                ip_network(network)
+            except ValueError as error:
+                self._report(
+                    _locate(table, "proxy_protocol", i),
+                    f"{path}.proxy_protocol[{i}]",
+                    f"expected an IP address or a network such as 10.0.0.0/24: {error}",
+                )
 
     def _check_user(self, user: User, table: Table, path: str) -> None:
         if user.password is not None and user.password_hash is not None:
@@ -360,6 +375,8 @@ class _Checker:
                 "tls.certificate",
                 "management.tls_listeners require a PEM file with the broker's certificate",
             )
+        for key, text in auth_problems(config.auth):
+            self._report(_locate(tree, "auth", *key.split(".")), f"auth.{key}", text)
         for key, text in cluster_problems(config):
             self._report(_locate(tree, "cluster", *key.split(".")), f"cluster.{key}", text)
         for i, user in enumerate(config.users):

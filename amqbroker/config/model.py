@@ -54,13 +54,15 @@ EXTERNAL: Final = "EXTERNAL"
 class Listener(Struct, frozen=True):
     """An address to listen on, written as `host:port` or `[ipv6]:port`. Port 0 picks a free port.
 
-    The file may also give a mapping with `address` and `mechanisms`. If `mechanisms` is empty, the
-    listener offers the default SASL mechanisms for its type (plain or TLS).
+    The file may also give a mapping (`ListenerTable`). If `mechanisms` is empty, the listener
+    offers the default SASL mechanisms for its type (plain or TLS). `proxy_protocol` lists the
+    networks of trusted load balancers, whose connections must start with a PROXY protocol header.
     """
 
     host: str
     port: int = DEFAULT_PORT
     mechanisms: tuple[Mechanism, ...] = ()
+    proxy_protocol: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
@@ -101,6 +103,7 @@ class ListenerTable(Struct, frozen=True, forbid_unknown_fields=True):
 
     address: str
     mechanisms: tuple[Mechanism, ...] = ()
+    proxy_protocol: tuple[str, ...] = ()
 
 
 class Amount(Struct, frozen=True):
@@ -195,6 +198,29 @@ class Vhost(Struct, frozen=True, forbid_unknown_fields=True):
     max_queues: Count = 0
     max_publish_rate: Count = 0
     max_publish_byte_rate: Count = 0
+
+
+class HttpAuth(Struct, frozen=True, forbid_unknown_fields=True):
+    """An HTTP service that authenticates and authorizes users with RabbitMQ's protocol.
+
+    The back end is disabled if `user_path` is empty. Without `topic_path`, routing keys are not
+    checked.
+    """
+
+    user_path: str = ""
+    vhost_path: str = ""
+    resource_path: str = ""
+    topic_path: str = ""
+    method: Literal["post", "get"] = "post"
+    timeout_s: Annotated[int, Meta(ge=1, le=600)] = 5
+    cache_s: Annotated[int, Meta(ge=1, le=86_400)] = 60
+    ca_certificates: Path = ""
+
+
+class Auth(Struct, frozen=True, forbid_unknown_fields=True):
+    """The back ends for external users, who are not stored in the broker."""
+
+    http: HttpAuth = field(default_factory=HttpAuth)
 
 
 class Limits(Struct, frozen=True, forbid_unknown_fields=True):
@@ -351,6 +377,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     users: tuple[User, ...] = ()
     first_start: FirstStart = field(default_factory=FirstStart)
     loopback_users: tuple[str, ...] = ("guest",)
+    auth: Auth = field(default_factory=Auth)
     limits: Limits = field(default_factory=Limits)
     store: Store = field(default_factory=Store)
     memory: Memory = field(default_factory=Memory)
