@@ -447,6 +447,8 @@ class NewLeader:
         for each, settled_entry in zip(settlements, done, strict=True):
             if settled_entry is not None:
                 _apply_outcome(queue, settled_entry, each.outcome)
+        # A policy may have changed while the consumers had no leader.
+        queue.consumers.rules_changed()
         assert queue.vhost is not None, queue.name
         self._broker.start_expiry(self._broker.vhosts[queue.vhost.name], queue)
         queue.wake()

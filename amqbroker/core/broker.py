@@ -372,8 +372,7 @@ class Broker:
         """Set the default consumer timeout; 0 disables it."""
         self.consumer_timeout_ms = timeout_ms or NO_LIMIT
         for queue in self.all_queues():
-            for consumer in queue.consumers.all:
-                consumer.rules_changed()
+            queue.consumers.rules_changed()
 
     def change_rules(self, vhost: VirtualHost, queue: Queue, rules: Rules) -> None:
         """Apply new rules to a queue, and restart the idle timeout if its duration has changed."""
@@ -381,8 +380,7 @@ class Broker:
         queue.set_rules(rules)
         if self.cluster is not None:
             self.cluster.rules_changed(queue)
-        for consumer in queue.consumers.all:
-            consumer.rules_changed()
+        queue.consumers.rules_changed()
         if rules.expires_ms != before.expires_ms:
             self.start_expiry(vhost, queue)
 

@@ -268,6 +268,12 @@ class Consumers:
                 ):
                     self.active_consumer = candidate
 
+    def rules_changed(self) -> None:
+        """Notify all consumers that the queue's effective options have changed."""
+        # Iterate over a copy, because the new options may cancel a consumer.
+        for consumer in list(self.all):
+            consumer.rules_changed()
+
     def can_any_take(self) -> bool:
         """Return whether at least one consumer is unblocked and eligible for deliveries."""
         if self.is_single_active:

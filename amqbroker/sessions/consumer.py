@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
+from amqbroker.core.homes import consumer_refusal
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 from amqbroker.queues.consumers import Consumer
@@ -158,11 +159,18 @@ class ChannelConsumer(Consumer):
         channel.client.consumer_blocked()
 
     def rules_changed(self) -> None:
-        """Apply the queue's new consumer timeout."""
-        watch_consumer(self)
+        """Apply the queue's new consumer timeout, or cancel the consumer if the home has moved."""
+        if consumer_refusal(self.channel.client.broker, self.queue, self.arguments):
+            self._cancel()
+            self.queue.wake()
+        else:
+            watch_consumer(self)
 
     def queue_deleted(self) -> None:
-        """Cancel the consumer because its queue was deleted, and notify the client."""
+        self._cancel()
+
+    def _cancel(self) -> None:
+        """Cancel the consumer, and notify the client."""
         self.leave()
         self.channel.consumers.pop(self.tag, None)
         self.channel.client.cancel_notifier.notify(self.channel, self.tag)

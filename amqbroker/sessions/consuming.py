@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast, final
 from pamqp.base import Frame
 
 from amqbroker.core.cluster_api import require_leader
+from amqbroker.core.homes import consumer_refusal
 from amqbroker.core.names import REPLY_QUEUE, generate_name, queue_resource
 from amqbroker.errors import access_refused, not_allowed, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Table
@@ -66,6 +67,7 @@ def consume(channel: Channel, frame: Frame) -> None:
         _check_failover_argument(resource, arguments)
     check_consumer_arguments(resource, queue.type, arguments)
     _check_timeout_argument(resource, arguments)
+    _check_home(channel, queue, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (
         method.exclusive and (consumers.all or consumers.is_single_active)
@@ -92,6 +94,13 @@ def consume(channel: Channel, frame: Frame) -> None:
     consumer.join()
     watch_consumer(consumer)
     queue.wake()
+
+
+def _check_home(channel: Channel, queue: Queue, arguments: Table) -> None:
+    """Raise 403 if the queue's home cluster rules out a consumer with these arguments."""
+    refusal = consumer_refusal(channel.client.broker, queue, arguments)
+    if refusal:
+        raise access_refused(f"{queue_resource(queue.name, channel.vhost.name)} {refusal}")
 
 
 def _consumer_priority(resource: str, arguments: Table) -> int:
@@ -186,8 +195,10 @@ def get(channel: Channel, frame: Frame) -> None:
     require_leader(queue)
     if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
         return
-    client.broker.mark_queue_used(vhost, queue)
     # Connection id 0 marks an administrative command.
+    if queue.rules.policy is not None and client.id != 0:
+        _check_home(channel, queue, {})
+    client.broker.mark_queue_used(vhost, queue)
     if not queue.is_head_known(client.id == 0):
         request = PendingGet(channel, queue, method.no_ack)
         channel.waiting_get = request
