@@ -66,6 +66,12 @@ class Message:
         self.cost: i64 = MESSAGE_OVERHEAD_BYTES + i64(len(header)) + i64(len(body))
         self.holders: i64 = 0
 
+    def with_header(self, header: bytes) -> Message:
+        """Return a copy with another content header, or this message if the header is its own."""
+        if header is self.header:
+            return self
+        return Message(self.channel, self.address, self.bits, header, self.body, self.persistent)
+
     def is_evicted(self) -> bool:
         """Return whether this is a placeholder for a paged-out message, which has no header."""
         return len(self.header) == 0

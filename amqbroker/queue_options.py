@@ -27,6 +27,10 @@ TIME_MS_MAX: Final = 315_360_000_000
 ID_HEADERS_MAX: Final = 16
 DEFAULT_CACHE_TTL_MS: Final = 300_000
 DEFAULT_CACHE_SIZE: Final = 1_000_000
+# The defaults for a queue that deduplicates only by link ids. A link repeats at most one window of
+# messages, but may do so after a long outage.
+LINK_ID_CACHE_TTL_MS: Final = 604_800_000
+LINK_ID_CACHE_SIZE: Final = 100_000
 # The default delivery limit of a queue that has delayed retries and a dead-letter exchange.
 DEFAULT_RETRY_LIMIT: Final = 20
 
@@ -609,6 +613,19 @@ _TABLE: Final = [
         merge=SMALLER,
         origin=AMQBROKER,
         since=3,
+    ),
+    Option(
+        "link-ids",
+        "Exactly-once links",
+        DEDUPLICATION,
+        _BOOLEAN,
+        "Give each message a hidden id, and drop a message that a shovel or federation link sends "
+        "twice. Set it on both the source and the destination queue. Unless deduplication is on "
+        f"too, the cache defaults to {LINK_ID_CACHE_SIZE} ids and one week. Off by default.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="link ids value",
+        origin=AMQBROKER,
+        since=4,
     ),
     Option(
         "group-header",

@@ -60,6 +60,7 @@ from amqbroker.queues.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.link_ids import may_have_link_id, without_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
@@ -325,6 +326,9 @@ class DeadLettering(TimerTarget):
             queue.rules.dead_letter_key,
             broker.config.dead_letters.published_history == "believed",
         )
+        if queue.has_hidden_headers:
+            # A dead letter is a new message, so it must not inherit the link id.
+            message = message.with_header(without_link_id(message.header))
         letter = self._builder.build(message, death)
         targets = self._route(vhost, exchange, letter)
         if reason != REJECTED:
@@ -332,7 +336,7 @@ class DeadLettering(TimerTarget):
         position: i64 = 0
         for target in targets:
             if letter.has_bcc:
-                target.enable_bcc_stripping()
+                target.enable_header_hiding()
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
         self._copy_arrived(pending, position)
         return max(len(targets), 1)
@@ -369,8 +373,8 @@ class DeadLettering(TimerTarget):
         result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
         queues = self._broker.target_queues(vhost, result)
         for queue in queues:
-            if bcc:
-                queue.enable_bcc_stripping()
+            if bcc or may_have_link_id(header):
+                queue.enable_header_hiding()
             if flags_of(header) & EXPIRATION != 0:
                 queue.enable_expiry_checks()
         return queues

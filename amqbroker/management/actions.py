@@ -18,7 +18,7 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
-from amqbroker.queues.dead_letters import without_bcc
+from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
 from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header
@@ -171,7 +171,7 @@ def message_row(
         message.address[end + 1 :].decode("utf-8", "surrogateescape"),
         redelivered,
         deliveries,
-        table_to_json(dict(decode_properties(without_bcc(message.header)))),
+        table_to_json(dict(decode_properties(without_hidden_headers(message.header)))),
         len(message.body),
         encoding,
         payload,

@@ -1,8 +1,9 @@
 """Deduplication: a queue remembers the ids of recent messages and drops repeats.
 
 A publisher that misses a confirm cannot know whether its message arrived, so it publishes again.
-The id is taken from the headers (message_ids.py). It is recorded when the message is enqueued, and
-outlives the message.
+The id is taken from the headers that the publisher set (message_ids.py), or else from the header
+that a link added (link_ids.py). It is recorded when the message is enqueued, and outlives the
+message.
 
 Every replica receives the same messages and keeps its own cache. On disk the ids form a separate
 log, next to those of the queue's lines. An id is written in the same atomic batch as its message,
@@ -31,6 +32,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
 from amqbroker.queues.dead_letters import has_dead_letter_marker
+from amqbroker.queues.link_ids import received_link_id
 from amqbroker.queues.message_ids import (
     NO_ID,
     NUMBER_TYPES,
@@ -100,6 +102,7 @@ class DeduplicationCache(TimerTarget):
         "_header_digest",
         "_header_id",
         "_header_names",
+        "_is_link_id",
         "_is_write_scheduled",
         "_log",
         "_next_duplicate_log_at",
@@ -150,6 +153,7 @@ class DeduplicationCache(TimerTarget):
         self._header = b""
         self._header_id = NO_ID
         self._header_digest = b""
+        self._is_link_id = False
         self._timer: Timer | None = None
         self._has_warned_full = False
         # The earliest time at which another dropped duplicate is logged.
@@ -181,22 +185,23 @@ class DeduplicationCache(TimerTarget):
 
     # Checking and recording messages.
 
+    def with_link_id(self, message: Message) -> Message:
+        """Return the message for the leader to store: with a link id, if the queue assigns them."""
+        queue = self._queue
+        return queue.turn.link_ids.stamp(message) if queue.rules.has_link_ids else message
+
     def id_of(self, message: Message) -> bytes:
         """Return the message's deduplication id, normalized so that equal ids have equal bytes.
 
         The result is empty for messages that are never dropped: messages without an id, dead
         letters, and messages moved by an administrator.
         """
-        message_id = (
-            NO_ID if _is_exempt_from_deduplication(message) else self._read_id(message.header)
-        )
+        message_id = self._id_to_check(message)
         return normalize_id(message_id) if message_id else NO_ID
 
     def is_duplicate(self, message: Message) -> bool:
         """Return whether the queue would drop this message, without counting or logging it."""
-        message_id = (
-            NO_ID if _is_exempt_from_deduplication(message) else self._read_id(message.header)
-        )
+        message_id = self._id_to_check(message)
         if not message_id:
             return False
         wall_ms = self._queue.turn.wall_ms()
@@ -212,6 +217,12 @@ class DeduplicationCache(TimerTarget):
             # Release 0.3 stores compound ids without normalizing their numbers.
             return self._contains(digest_of(message_id), wall_ms)
         return False
+
+    def _id_to_check(self, message: Message) -> bytes:
+        message_id = self._read_id(message.header)
+        if message_id and not self._is_link_id and _is_exempt_from_deduplication(message):
+            return NO_ID
+        return message_id
 
     def _contains(self, digest: bytes, wall_ms: i64) -> bool:
         return self._deadlines[digest[0] % SHARD_COUNT].get(digest, 0) > wall_ms
@@ -229,7 +240,8 @@ class DeduplicationCache(TimerTarget):
         queue = self._queue
         self._next_duplicate_log_at = queue.turn.now + LOG_INTERVAL_S
         vhost = "" if queue.vhost is None else queue.vhost.name
-        headers = " and ".join([f"'{name}'" for name in self._header_names])
+        names = [f"'{name}'" for name in self._header_names]
+        headers = "link id" if self._is_link_id else " and ".join(names)
         queue.turn.log(
             log.INFO,
             f"queue '{queue.name}' in vhost '{vhost}' dropped a duplicate "
@@ -273,7 +285,10 @@ class DeduplicationCache(TimerTarget):
         `_header_digest`.
         """
         if header is not self._header:
-            message_id = read_id(header, self._header_names)
+            message_id = read_id(header, self._header_names) if self._header_names else NO_ID
+            self._is_link_id = not message_id and self._queue.rules.has_link_ids
+            if self._is_link_id:
+                message_id = received_link_id(header)
             self._header = header
             self._header_id = message_id
             if message_id:
@@ -397,6 +412,8 @@ class DeduplicationCache(TimerTarget):
 
     def rules_changed(self) -> None:
         """Schedule an eviction if the cache exceeds the queue's new size limit."""
+        # The id of the most recently parsed header depends on the rules.
+        self._header = b""
         if self.count() > self._queue.rules.cache_size:
             self._set_timer(EVICTION_PAUSE_S)
 
@@ -453,7 +470,8 @@ class DeduplicationCache(TimerTarget):
         return is_newest
 
     def _warn_full(self) -> None:
-        if not self._has_warned_full:
+        # A cache of link ids is normally full, because its ids expire only after a week.
+        if self._header_names and not self._has_warned_full:
             self._has_warned_full = True
             queue = self._queue
             queue.turn.log(

@@ -8,6 +8,8 @@ from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import TERM_BITS, Entry, Message
 from amqbroker.queues.dead_letters import without_bcc
+from amqbroker.queues.hidden_headers import without_hidden_headers
+from amqbroker.queues.link_ids import with_outgoing_link_id
 from amqbroker.wire.properties import with_edited_headers
 
 if TYPE_CHECKING:
@@ -69,15 +71,18 @@ class QueueEntry(Entry):
         """
         return self.index >> TERM_BITS < self.line.next_index >> TERM_BITS
 
-    def message_to_send(self) -> Message:
-        """Return the message to send to a client. BCC keys are removed, and a redelivery gets
+    def message_to_send(self, wants_link_id: bool = False) -> Message:
+        """Return the message to send to a client. Hidden headers are removed, and a redelivery gets
         delivery-count headers if the queue counts deliveries.
         """
         message = self.message
         header = message.header
         queue = self.line.queue
-        if queue.has_bcc:
-            header = without_bcc(header)
+        if queue.has_hidden_headers:
+            if wants_link_id:
+                header = with_outgoing_link_id(without_bcc(header), queue.id)
+            else:
+                header = without_hidden_headers(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:
             requeues = int(self.deliveries)
             counts: FieldTable = {DELIVERY_COUNT_HEADER: requeues, ACQUIRED_COUNT_HEADER: requeues}

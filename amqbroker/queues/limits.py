@@ -60,10 +60,13 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
     """Append an accepted message with its expiry deadline, and record its deduplication id. Return
     the journal position at which the message is durable, or 0 if it is not persisted.
     """
+    cache = queue.deduplication
+    if cache is None:
+        return line.append(message, deadline_of(queue, message))
+    message = cache.with_link_id(message)
     index = line.next_index
     position = line.append(message, deadline_of(queue, message))
-    if queue.deduplication is not None:
-        queue.deduplication.record(message, line.id - queue.id, index)
+    cache.record(message, line.id - queue.id, index)
     return position
 
 

@@ -13,8 +13,8 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
-from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED
 from amqbroker.timers import TimerTarget
@@ -97,7 +97,7 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
     size: i64 = 0
     body_bytes: i64 = 0
     durable_count: i64 = 0
-    # Consecutive messages usually share one header object, which is checked for BCC only once.
+    # Consecutive messages usually share one header object, which is searched only once.
     header = b""
     while reader.next_block():
         if not backlog.wants_block(reader):
@@ -136,8 +136,8 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             )
             if message.header is not header:
                 header = message.header
-                if has_bcc(header):
-                    queue.enable_bcc_stripping()
+                if may_have_hidden_headers(header):
+                    queue.enable_header_hiding()
             message.holders = 1
             size += message.cost
             body_bytes += len(message.body)

@@ -75,7 +75,7 @@ class Queue:
         "deleted",
         "durable",
         "groups",
-        "has_bcc",
+        "has_hidden_headers",
         "id",
         "idle_timeout",
         "is_delay_queue",
@@ -169,11 +169,11 @@ class Queue:
         # Whether deliveries are suspended because of too many blocked dead letters or delayed
         # retries.
         self.is_suspended = False
-        # Whether any message may have a BCC header.
-        self.has_bcc = False
-        # Whether deliveries may need their headers rewritten, to remove BCC or add the delivery
-        # count.
-        self.rewrites_headers = self.rules.counts_deliveries
+        # Whether any message may have a header that clients must not see (hidden_headers.py).
+        self.has_hidden_headers = self.rules.has_link_ids
+        # Whether deliveries may need their headers rewritten, to remove hidden headers or add the
+        # delivery count.
+        self.rewrites_headers = self.rules.counts_deliveries or self.has_hidden_headers
 
     @property
     def arguments(self) -> Table:
@@ -213,7 +213,8 @@ class Queue:
         has_same_headers = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
         self.groups = groups_for(self, self.groups)
-        self.rewrites_headers = rules.counts_deliveries or self.has_bcc
+        self.has_hidden_headers = self.has_hidden_headers or rules.has_link_ids
+        self.rewrites_headers = rules.counts_deliveries or self.has_hidden_headers
         if not has_same_headers:
             if self.deduplication is not None:
                 self.deduplication.close()
@@ -250,11 +251,11 @@ class Queue:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
         self.needs_message_checks = True
 
-    def enable_bcc_stripping(self) -> None:
-        """Enable BCC stripping, because a message that may have BCC keys has arrived or was loaded
-        from disk.
+    def enable_header_hiding(self) -> None:
+        """Remove hidden headers from deliveries, because a message that may have one has arrived or
+        was loaded from disk.
         """
-        self.has_bcc = True
+        self.has_hidden_headers = True
         self.rewrites_headers = True
 
     # Lines.

@@ -29,8 +29,8 @@ from amqbroker.message import (
     index_of,
 )
 from amqbroker.queues.arrivals import ArrivalTimes
-from amqbroker.queues.dead_letters import has_bcc
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
 from amqbroker.queues.replicator import Replicator
 from amqbroker.store.observer import LogObserver
@@ -426,15 +426,15 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
             if segment.expires_from != 0:
                 line.queue.enable_expiry_checks()
     requeued: list[QueueEntry] = []
-    # Consecutive messages usually share one header object, which is checked for BCC only once.
+    # Consecutive messages usually share one header object, which is searched only once.
     header = b""
     for entry in entries:
         if entry.expires_at != 0:
             line.queue.enable_expiry_checks()
         if entry.message.header is not header:
             header = entry.message.header
-            if has_bcc(header):
-                line.queue.enable_bcc_stripping()
+            if may_have_hidden_headers(header):
+                line.queue.enable_header_hiding()
         if entry.index > last:
             line.ready.append(entry)
         else:

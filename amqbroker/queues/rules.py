@@ -14,7 +14,13 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
-from amqbroker.queue_options import DEFAULT_CACHE_SIZE, DEFAULT_CACHE_TTL_MS, DEFAULT_RETRY_LIMIT
+from amqbroker.queue_options import (
+    DEFAULT_CACHE_SIZE,
+    DEFAULT_CACHE_TTL_MS,
+    DEFAULT_RETRY_LIMIT,
+    LINK_ID_CACHE_SIZE,
+    LINK_ID_CACHE_TTL_MS,
+)
 from amqbroker.queues.arguments import GROUP_LIMIT
 from amqbroker.queues.backoff import read_backoff
 from amqbroker.queues.policies import Policy, effective_definition, effective_value
@@ -41,9 +47,9 @@ _OVERFLOWS: Final = {
 class Rules:
     """The effective options of one queue. Times are in milliseconds; an unset limit is NO_LIMIT.
 
-    `deduplication_header` lists the headers that form a message's id, or is None if deduplication
-    is off. `group_header` is empty without message groups, and `backoff` is None without delayed
-    retries.
+    `deduplication_header` lists the headers that form a message's id. It is empty if the queue
+    deduplicates only by link ids, and None if deduplication is off. `group_header` is empty without
+    message groups, and `backoff` is None without delayed retries.
 
     `dead_letter_exchange` is None if there is none; an empty name is the default exchange.
     `dead_letter_key` is None if dead letters keep their routing keys. With `at_most_once`, dead
@@ -65,6 +71,7 @@ class Rules:
         "expires_ms",
         "group_header",
         "group_limit",
+        "has_link_ids",
         "max_length",
         "max_length_bytes",
         "max_priority",
@@ -119,8 +126,13 @@ class Rules:
         header = arguments.get(DEDUPLICATION_HEADER, DEDUPLICATION_HEADER)
         names = [str(name) for name in header] if isinstance(header, list) else [str(header)]
         self.deduplication_header = names if options.get("message-deduplication") is True else None
-        self.cache_ttl_ms: i64 = options.number("cache-ttl", DEFAULT_CACHE_TTL_MS)
-        self.cache_size: i64 = options.number("cache-size", DEFAULT_CACHE_SIZE)
+        self.has_link_ids = options.get("link-ids") is True
+        ttl_ms, size = DEFAULT_CACHE_TTL_MS, DEFAULT_CACHE_SIZE
+        if self.has_link_ids and self.deduplication_header is None:
+            self.deduplication_header = []
+            ttl_ms, size = LINK_ID_CACHE_TTL_MS, LINK_ID_CACHE_SIZE
+        self.cache_ttl_ms: i64 = options.number("cache-ttl", ttl_ms)
+        self.cache_size: i64 = options.number("cache-size", size)
 
     def has_length_limit(self) -> bool:
         """Return whether the number or the total size of ready messages is limited."""

@@ -8,6 +8,7 @@ lists; a flag on the object prevents duplicates.
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -18,6 +19,7 @@ from amqbroker.queues.discard import (
     PENDING_DEAD_LETTERS_MAX,
     REASONS,
 )
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.waiting import Quota
 from amqbroker.store.segment_outbox import SegmentOutbox
@@ -71,7 +73,10 @@ class Turn:
     """The work lists of the current turn, and the state that a node's queues share."""
 
     def __init__(
-        self, memory: Memory | None = None, holders: Callable[[], list[Holder]] | None = None
+        self,
+        memory: Memory | None = None,
+        holders: Callable[[], list[Holder]] | None = None,
+        random: Random | None = None,
     ) -> None:
         self.memory = memory if memory is not None else Memory(SegmentOutbox(bytes(8)))
         self.timers = Timers()
@@ -104,6 +109,7 @@ class Turn:
         self.limits_checked = False
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
+        self.link_ids = LinkIdGenerator(Random(0) if random is None else random)
         # The watermarks of queues with uncommitted messages.
         self.pending_watermarks: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.

@@ -9,6 +9,7 @@ from mypy_extensions import i64
 from amqbroker.core.homes import consumer_refusal
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
+from amqbroker.queues import link_ids
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.sessions import events
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 class ChannelConsumer(Consumer):
     """A consumer created by basic.consume."""
 
-    __slots__ = ("block_sequence", "channel", "deliver_frame_prefix")
+    __slots__ = ("block_sequence", "channel", "deliver_frame_prefix", "wants_link_ids")
 
     def __init__(
         self,
@@ -44,6 +45,7 @@ class ChannelConsumer(Consumer):
         # lower values are unblocked first.
         self.block_sequence: i64 = 0
         self.deliver_frame_prefix = deliver_prefix(tag)
+        self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
 
     def join(self) -> None:
         """Register the consumer with its queue."""
@@ -93,7 +95,7 @@ class ChannelConsumer(Consumer):
         original = entry.message
         message = original
         if self.queue.rewrites_headers:
-            message = entry.message_to_send()
+            message = entry.message_to_send(self.wants_link_ids)
         if channel.client.proxy_for and not self.no_ack:
             write_position(channel.client.output, channel.number, entry.queue_id, entry.index)
         tag = self.write(message, entry.redelivered)

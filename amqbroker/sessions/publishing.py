@@ -33,6 +33,7 @@ from amqbroker.queues.dead_letters import (
     without_bcc,
 )
 from amqbroker.queues.limits import REFUSED
+from amqbroker.queues.link_ids import may_have_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.sessions import access, remote_sessions
 from amqbroker.sessions.confirms import Confirms
@@ -157,8 +158,12 @@ def _process_properties(
         flags & properties.HEADERS != 0 and may_have_cc(message.header)
     ):
         queues = _route_by_headers(channel, message, route, keys)
-    if flags & properties.HEADERS != 0 and has_dead_letter_marker(message.header):
-        message.header = demote_marker(message.header)
+    if flags & properties.HEADERS != 0:
+        if has_dead_letter_marker(message.header):
+            message.header = demote_marker(message.header)
+        if may_have_link_id(message.header):
+            for queue in queues:
+                queue.enable_header_hiding()
     if flags & properties.USER_ID != 0:
         _check_user_id(channel, properties.property_text(message.header, properties.USER_ID) or "")
     expect_expiry(message, queues)
@@ -178,8 +183,10 @@ def expect_expiry(message: Message, queues: list[Queue]) -> None:
 
 def may_have_cc(header: bytes) -> bool:
     """Return whether the headers may contain CC or BCC. False positives only cost time."""
-    return properties.may_contain_field(header, CC_FIELD) or properties.may_contain_field(
-        header, BCC_FIELD
+    # Both names end in "CC", so one search rules out most messages.
+    return properties.may_contain_field(header, b"CC") and (
+        properties.may_contain_field(header, CC_FIELD)
+        or properties.may_contain_field(header, BCC_FIELD)
     )
 
 
@@ -203,7 +210,7 @@ def _route_by_headers(
         if not queues:
             message.header = header
         for queue in queues:
-            queue.enable_bcc_stripping()
+            queue.enable_header_hiding()
     return queues
 
 

@@ -19,7 +19,7 @@ from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import MANDATORY, Message
-from amqbroker.queues.dead_letters import without_bcc
+from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.wire.writer import write_deliver
 
 if TYPE_CHECKING:
@@ -71,7 +71,7 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
         if requester is None and not node:
             continue
         message.bits &= ~MANDATORY
-        header = without_bcc(message.header)
+        header = without_hidden_headers(message.header)
         if header is not message.header:
             message = Message(0, message.address, 0, header, message.body, False)
         if requester is not None:

@@ -16,7 +16,8 @@ from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import split_address, without_bcc
+from amqbroker.queues.dead_letters import split_address
+from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.wire.properties import HEADERS, decode_properties, encode_header, find
 from amqbroker.wire.tables import table_end
 
@@ -80,7 +81,7 @@ def _publish_copy(
         return
     if _is_nested_too_deep(message.header):
         return
-    properties = decode_properties(without_bcc(message.header))
+    properties = decode_properties(without_hidden_headers(message.header))
     headers: Table = {
         "exchange_name": exchange,
         "routing_keys": [routing_key],

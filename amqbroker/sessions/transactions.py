@@ -28,7 +28,7 @@ from pamqp.base import Frame
 from amqbroker import log
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import journal_failed_error, partial_commit_error, precondition_failed
-from amqbroker.queues.dead_letters import has_bcc
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
 from amqbroker.sessions.commit_checks import check, current_targets
@@ -158,9 +158,9 @@ def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64
 def _apply_publish(channel: Channel, transaction: Transaction, publish: BufferedPublish) -> None:
     queues = current_targets(channel, publish)
     expect_expiry(publish.message, queues)
-    if has_bcc(publish.message.header):
+    if may_have_hidden_headers(publish.message.header):
         for queue in queues:
-            queue.enable_bcc_stripping()
+            queue.enable_header_hiding()
     turn = channel.client.broker.turn
     turn.limits_checked = transaction.capacity_checked
     position = deliver(channel, publish.message, queues)

@@ -20,6 +20,7 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, has_bcc, origin_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits import REFUSED
+from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
@@ -313,7 +314,8 @@ class Move(ExternalHolder):
         self.scan.take(scanned)
         self.targets.add(target)
         original = scanned.message
-        message = Message(0, address, MOVED, original.header, original.body, original.persistent)
+        header = without_link_id(original.header)
+        message = Message(0, address, MOVED, header, original.body, original.persistent)
         sent = InFlightMessage(scanned, target)
         self._publisher.sent_messages.append(sent)
         if target.deleted or target.id in self._publisher.full_targets:
@@ -322,7 +324,7 @@ class Move(ExternalHolder):
         if flags_of(message.header) & EXPIRATION != 0:
             target.enable_expiry_checks()
         if has_bcc(message.header):
-            target.enable_bcc_stripping()
+            target.enable_header_hiding()
         if target.role == SOLE_REPLICA:
             sent.position = target.publish(message, 0)
         else:

@@ -70,6 +70,8 @@ HTTP_PREFIXES: Final = (
 )
 PROXY_PREFIXES: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
 
+# Announces that this broker hides link ids from consumers (queues/link_ids.py).
+LINK_IDS_CAPABILITY: Final = "link_ids"
 CAPABILITIES: Final = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -81,6 +83,7 @@ CAPABILITIES: Final = (
     "per_consumer_qos",
     "direct_reply_to",
     "accept_consumer_cancel_ok",
+    LINK_IDS_CAPABILITY,
 )
 
 CONNECTION_CLASS: Final = 10

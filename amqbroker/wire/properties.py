@@ -222,6 +222,29 @@ def with_last_entries(header: bytes, moved: list[str]) -> bytes:
     return _with_entries(header, kept + last)
 
 
+def with_appended_entries(header: bytes, entries: bytes) -> bytes:
+    """Return a copy of `header` with table `entries` appended."""
+    start, end = entries_span(header)
+    return _with_entries(header, header[start:end] + entries)
+
+
+def without_entry(header: bytes, start: i64, end: i64, keeps_empty_table: bool) -> bytes:
+    """Return a copy of `header` without the table entry between these offsets."""
+    first, last = entries_span(header)
+    entries = header[first:start] + header[end:last]
+    if entries or keeps_empty_table:
+        return _with_entries(header, entries)
+    return without_property(header, HEADERS)
+
+
+def entries_span(header: bytes) -> tuple[i64, i64]:
+    """Return the start and end offsets of the headers table's entries; (0, 0) if it is absent."""
+    position = find(header, HEADERS)
+    if position < 0:
+        return 0, 0
+    return position + 4, _end_of(header, HEADERS, position)
+
+
 def may_contain_field(header: bytes, field: bytes) -> bool:
     """Return whether `field`, a length-prefixed field name, occurs anywhere in the header.
 

@@ -30,7 +30,7 @@ from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import has_bcc
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
@@ -381,8 +381,8 @@ class Forwarding(ReplicaCountListener):
         flags = flags_of(message.header)
         if flags & EXPIRATION != 0:
             queue.enable_expiry_checks()
-        if flags & HEADERS != 0 and has_bcc(message.header):
-            queue.enable_bcc_stripping()
+        if flags & HEADERS != 0 and may_have_hidden_headers(message.header):
+            queue.enable_header_hiding()
         source, number = incoming.source_id, publish.number
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER)
         if result == REFUSED:

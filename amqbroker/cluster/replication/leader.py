@@ -591,6 +591,7 @@ class QueueLeader(Replicator):
         line = queue.line_for(message)
         replica = attach(line, self)
         if queue.deduplication is not None:
+            message = queue.deduplication.with_link_id(message)
             queue.deduplication.record(message, line.id - queue.id, line.next_index)
         return replica.put(message, line.next_index, deadline_of(queue, message), 0)
 

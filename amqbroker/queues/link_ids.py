@@ -1,0 +1,130 @@
+"""Link ids, which let a shovel or federation link move each message exactly once.
+
+A link that misses a confirm publishes the message again. With the option `link-ids`, the source
+queue gives every message an id, and the destination queue drops a message whose id it has already
+seen (deduplication.py). The id is a header, so it is stored and replicated with the message:
+
+    x-link-id   byte array   one byte of flags, then a 16-byte id
+
+A header with this name but another type or length is an ordinary header.
+
+Only consumers that pass CONSUMER_ARGUMENT receive the header. Other clients must not, because a
+message that they republished would be dropped as a duplicate. A link does not receive the stored id
+either, but a digest of that id and the queue's id. A message therefore has a new id after every
+hop, and can pass through the same queue twice:
+
+    queue A stores   a                 sends   b = digest(a, A)
+    queue B stores   b, remembers b    sends   c = digest(b, B)
+    queue A stores   c, remembers c
+
+Queue indexes cannot serve as ids, because a crash can give an index to a second message.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from random import Random
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.message import Message
+from amqbroker.wire import properties
+from amqbroker.wire.tables import checked_value_end
+
+# The boolean argument of basic.consume that requests link ids.
+CONSUMER_ARGUMENT: Final = "x-link-ids"
+
+ID_BYTES: Final = 16
+# The encoded table entry up to its value: the key, the type and the length.
+ENTRY_PREFIX: Final = b"\x09x-link-idx" + (1 + ID_BYTES).to_bytes(4, "big")
+FLAGS_OFFSET: Final = 15
+ID_OFFSET: Final = 16
+ENTRY_BYTES: Final = 32
+
+# Set if the id arrived over a link. A queue need not remember the ids that it has assigned itself.
+RECEIVED: Final = 1
+# Set if the message was published without a headers table, so that consumers receive none.
+TABLE_ADDED: Final = 2
+
+
+@final
+class LinkIdGenerator:
+    """The source of a node's link ids: eight random bytes, followed by a counter."""
+
+    __slots__ = ("_count", "_prefix", "_random")
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._prefix = b""
+        self._count = 0
+
+    def stamp(self, message: Message) -> Message:
+        """Return a copy of the message with a new id, or the message itself if it has an id."""
+        header = message.header
+        if _find_entry(header) >= 0:
+            return message
+        if not self._prefix:
+            self._prefix = self._random.randbytes(8)
+        self._count += 1
+        has_table = properties.flags_of(header) & properties.HEADERS != 0
+        entry = _encode_entry(
+            0 if has_table else TABLE_ADDED, self._prefix + self._count.to_bytes(8, "big")
+        )
+        # The entry is appended, because the first header marks a dead letter (dead_letters.py).
+        return message.with_header(properties.with_appended_entries(header, entry))
+
+
+def may_have_link_id(header: bytes) -> bool:
+    """Return whether the header may contain a link id. False positives are possible."""
+    return properties.may_contain_field(header, ENTRY_PREFIX)
+
+
+def received_link_id(header: bytes) -> bytes:
+    """Return the id with which a message arrived over a link, or b"" if there is none.
+
+    The result includes the key, so it cannot equal a publisher's deduplication id, which starts
+    with a type byte.
+    """
+    start = _find_entry(header)
+    if start < 0 or i64(header[start + FLAGS_OFFSET]) & RECEIVED == 0:
+        return b""
+    return header[start : start + ENTRY_BYTES]
+
+
+def with_outgoing_link_id(header: bytes, queue_id: i64) -> bytes:
+    """Return the header with its stored id replaced by the id that this queue sends to links."""
+    start = _find_entry(header)
+    if start < 0:
+        return header
+    end = start + ENTRY_BYTES
+    material = header[start + ID_OFFSET : end] + int(queue_id).to_bytes(8, "big")
+    digest = blake2b(material, digest_size=ID_BYTES).digest()
+    flags = i64(header[start + FLAGS_OFFSET]) | RECEIVED
+    return header[:start] + _encode_entry(flags, digest) + header[end:]
+
+
+def without_link_id(header: bytes) -> bytes:
+    """Return the header without its link id."""
+    start = _find_entry(header)
+    if start < 0:
+        return header
+    keeps_table = i64(header[start + FLAGS_OFFSET]) & TABLE_ADDED == 0
+    return properties.without_entry(header, start, start + ENTRY_BYTES, keeps_table)
+
+
+def _encode_entry(flags: i64, link_id: bytes) -> bytes:
+    return ENTRY_PREFIX + bytes([flags]) + link_id
+
+
+def _find_entry(header: bytes) -> i64:
+    """Return the offset of the link id's table entry, or -1 if there is none."""
+    if not may_have_link_id(header):
+        return -1
+    # Walk the table, because the match may be inside the value of another header.
+    position, end = properties.entries_span(header)
+    while position < end:
+        if header.startswith(ENTRY_PREFIX, int(position)):
+            return position
+        position = checked_value_end(header, position + 1 + i64(header[position]))
+    return -1
