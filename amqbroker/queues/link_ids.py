@@ -54,7 +54,8 @@ class LinkIdGenerator:
 
     __slots__ = ("_count", "_prefix", "_random")
 
-    def __init__(self, random: Random) -> None:
+    def __init__(self, random: Random | None) -> None:
+        """`random` may be None only for queues outside a node, whose ids need not be unique."""
         self._random = random
         self._prefix = b""
         self._count = 0
@@ -65,7 +66,7 @@ class LinkIdGenerator:
         if _find_entry(header) >= 0:
             return message
         if not self._prefix:
-            self._prefix = self._random.randbytes(8)
+            self._prefix = bytes(8) if self._random is None else self._random.randbytes(8)
         self._count += 1
         has_table = properties.flags_of(header) & properties.HEADERS != 0
         entry = _encode_entry(

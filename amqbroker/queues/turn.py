@@ -89,8 +89,7 @@ class Turn:
         self.scheduled_queues: list[Queue] = []
         # A counter that increases whenever a queue delivers, used to serve queues fairly.
         self.delivery_sequence: i64 = 0
-        # The last time that publishers outpaced consumers, meaning that a queue still had a long
-        # backlog after all its consumers were busy.
+        # The last time that a queue still had a long backlog after all its consumers were busy.
         self.outpaced_at = -1.0
         # Discarded messages that are waiting to be routed to a dead-letter exchange.
         self.discards: list[DiscardBatch] = []
@@ -99,17 +98,15 @@ class Turn:
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
-        # Whether the message being enqueued may be a duplicate, because it is a dead letter from a
-        # replicated queue.
+        # Whether the message being enqueued, a replicated queue's dead letter, may be a duplicate.
         self.may_be_duplicate = False
-        # Whether a full queue may refuse the message being enqueued, even though no publisher can
-        # be notified.
+        # Whether a full queue may refuse the message being enqueued, although it has no publisher.
         self.may_be_refused = False
         # Whether the length limits have already been checked for the message being enqueued.
         self.limits_checked = False
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
-        self.link_ids = LinkIdGenerator(Random(0) if random is None else random)
+        self.link_ids = LinkIdGenerator(random)
         # The watermarks of queues with uncommitted messages.
         self.pending_watermarks: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
@@ -137,8 +134,7 @@ class Turn:
         self.queueing_latency = WaitHistogram()
         # The number of messages lost because they could not be read from disk.
         self.messages_lost = 0
-        # The units of work done in this turn: commands, entries created or settled, and queues
-        # served.
+        # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0
         # The work budget of a turn. Input processing and deliveries each get this budget.
         self.work_max: i64 = WORK_PER_TURN
