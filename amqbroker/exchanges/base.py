@@ -201,6 +201,8 @@ class Exchange:
         self.partition_arguments: Table = {}
         self._by_destination: dict[Destination, dict[object, Binding]] = {}
         self._next_serial = 0
+        # Incremented whenever the bindings change.
+        self.bindings_version = 0
         self.traffic = Traffic()
 
     def bind(self, destination: Destination, key: str, arguments: Table) -> bool:
@@ -220,6 +222,7 @@ class Exchange:
         self._next_serial += 1
         by_identity[identity] = binding
         self._added(binding)
+        self.bindings_version += 1
         return True
 
     def check_binding(self, key: str, arguments: Table) -> None:
@@ -237,6 +240,7 @@ class Exchange:
         if not by_identity:
             del self._by_destination[destination]
         self._removed(binding)
+        self.bindings_version += 1
         return True
 
     def unbind_destination(self, destination: Destination) -> int:
@@ -249,6 +253,7 @@ class Exchange:
             return 0
         for binding in by_identity.values():
             self._removed(binding)
+        self.bindings_version += 1
         return len(by_identity)
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
