@@ -68,6 +68,7 @@ HOT = (
     "message",
     "queues.consumers",
     "queues.entry",
+    "queues.expiry",
     "queues.line",
     "queues.queue",
     "queues.ready",
@@ -82,6 +83,7 @@ HOT = (
     "wire.outbox",
     "wire.parser",
     "wire.properties",
+    "wire.tables",
     "wire.writer",
 )
 HOT_PIECE = "hot.c"

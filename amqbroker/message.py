@@ -15,6 +15,10 @@ MANDATORY: Final = 1
 IMMEDIATE: Final = 2
 # Set if an administrator moved the message from another queue.
 MOVED: Final = 4
+# Set by the parser if the headers contain neither CC nor BCC.
+WITHOUT_CC: Final = 8
+# Set by the parser if basic.publish need not validate or rewrite any property.
+PLAIN_PROPERTIES: Final = 16
 
 # Values of Entry.state, which tracks the entry's progress through the journal.
 VOLATILE: Final = 0  # never journaled: a transient message, or a queue that is not durable

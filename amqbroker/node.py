@@ -117,7 +117,7 @@ class Node:
         users = UserStore([], config.loopback_users)
         self._broker = Broker(config, make_offer(config), users, journal, random)
         self._broker.now = now
-        self._broker.turn.clock = clock
+        self._broker.turn.wall_clock.source = clock
         self._clock_offset = 0.0 if clock is None else clock() - now
         self._journal = journal
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
@@ -332,13 +332,17 @@ class Node:
         """
         self._broker.now = now
         turn = self._broker.turn
-        step = 0.0 if turn.clock is None else turn.clock() - now - self._clock_offset
+        step = (
+            0.0
+            if turn.wall_clock.source is None
+            else turn.wall_clock.source() - now - self._clock_offset
+        )
         if abs(step) < CLOCK_STEP_S:
             return
         self._clock_offset += step
         if self._broker.cluster is not None:
             # Cluster time must not follow a step of a single node's clock.
-            turn.clock_offset -= step
+            turn.wall_clock.offset -= step
             return
         for queue in self._broker.all_queues():
             handle_clock_jump(queue, step)

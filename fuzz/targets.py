@@ -73,7 +73,10 @@ def read(command: object) -> tuple[object, ...]:
     if sum(properties.FLAGS[name] for name in values) != properties.flags_of(header) & 0xFFFC:
         raise Failure(f"properties lost: {header.hex()}")
     changed = properties.with_edited_headers(header, {"x-death": [values]}, ["CC"])
-    if properties.check_properties(changed) is not command.persistent:
+    if (
+        bool(properties.check_properties(changed) & properties.IS_PERSISTENT)
+        is not command.persistent
+    ):
         raise Failure(f"persistence changed with the headers: {header.hex()}")
     return (command.channel, command.address, command.bits, header, command.body)
 

@@ -214,7 +214,7 @@ class BrokerHost(ClusterHost):
         self.gateway.retry_waiting()
 
     def set_wall_time(self, wall_s: float) -> None:
-        self._broker.turn.clock_offset += wall_s - self.wall_time()
+        self._broker.turn.wall_clock.offset += wall_s - self.wall_time()
 
     def wall_time(self) -> float:
         return self._broker.wall_ms() / 1000

@@ -125,6 +125,6 @@ def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()
         usage.bindings += bindings * BINDING_BYTES
-        usage.routes += i64(len(vhost.routes)) * ROUTE_BYTES
+        usage.routes += (i64(len(vhost.routes)) + vhost.class_routes.count) * ROUTE_BYTES
     usage.retained_by_allocator = broker.alarms.retained_bytes(usage.total())
     return usage

@@ -43,3 +43,12 @@ def strip_line_ends(name: str) -> str:
 def is_reply_address(address: bytes) -> bool:
     """Return whether an address (exchange and routing key) is a direct reply-to address."""
     return address[0] == 0 and address[2:REPLY_KEY_OFFSET] == REPLY_PREFIX_BYTES
+
+
+def decode_name(encoded: bytes) -> str:
+    """Decode an exchange name or routing key. Bytes that are not UTF-8 become surrogates."""
+    try:
+        # Compiled code decodes much faster without an error handler.
+        return encoded.decode()
+    except UnicodeDecodeError:
+        return encoded.decode("utf-8", "surrogateescape")

@@ -2,7 +2,8 @@
 
 Routes are cached by address, which is the exchange and routing key as encoded in basic.publish. A
 cached route is invalidated by any change that could affect it. A message is routed individually if
-it has CC or BCC headers, or passes an exchange that inspects headers or a property.
+it has CC or BCC headers, or passes an exchange that inspects headers or a property. For topic and
+headers exchanges, class_routes.py avoids most of the cost of new keys and of individual routing.
 
 Routing follows exchange-to-exchange bindings and visits each exchange once, and each queue gets at
 most one copy. An exchange that finds no destination passes the message to its alternate exchange,
@@ -20,7 +21,8 @@ from mypy_extensions import i64
 
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.core import definitions
-from amqbroker.core.names import exchange_resource, is_reply_address, queue_resource
+from amqbroker.core.class_routes import CLASS_BYTES_MAX, ClassRoutes
+from amqbroker.core.names import decode_name, exchange_resource, is_reply_address, queue_resource
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.errors import not_found
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
@@ -37,7 +39,7 @@ from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.types import CLASSIC_TYPE, type_of
 from amqbroker.store.journal import Journal
 from amqbroker.traffic import Traffic
-from amqbroker.wire.properties import property_as_text
+from amqbroker.wire.properties import headers_of, property_as_text, select_headers
 
 if TYPE_CHECKING:
     from amqbroker.core.events import Events
@@ -46,6 +48,9 @@ if TYPE_CHECKING:
 EVENT_VHOST: Final = "/"
 # The size limit of the route cache, needed because clients can use any number of routing keys.
 ROUTES_MAX: Final = 20_000
+# Of the routes that the class cache supplies, only one in this many enters the route cache. Keys
+# that repeat get there soon, and keys that never repeat do not displace them as quickly.
+ADMISSION_INTERVAL: Final = 16
 # The maximum number of bindings removed in one turn when a queue or exchange is deleted.
 UNBINDS_PER_TURN: Final = 2048
 # The name prefix of the internal queues that hold delayed messages.
@@ -93,6 +98,8 @@ class RoutingResult:
     def __init__(self) -> None:
         self.queues: dict[str, Queue] = {}
         self.depends_on_headers = False
+        # Whether the message was passed on to a bound or alternate exchange.
+        self.is_indirect = False
         # Exchanges that hold the message for `delay_ms` before routing it.
         self.delaying_exchanges: list[Exchange] = []
         self.delay_ms = 0
@@ -134,6 +141,8 @@ class VirtualHost(QueueHost):
         # Whether all messages are copied to the trace exchange.
         self.is_traced = False
         self.routes: dict[bytes, Route] = {}
+        self.class_routes = ClassRoutes()
+        self._routes_not_admitted: i64 = 0
         # Incremented whenever a route may have changed. A channel discards its cached route when
         # this number changes.
         self.routing_version: i64 = 0
@@ -463,6 +472,7 @@ class VirtualHost(QueueHost):
     def invalidate_routes(self) -> None:
         """Invalidate all cached routes."""
         self.routes = {}
+        self.class_routes.clear()
         self.routing_version += 1
 
     def permissions_changed(self) -> None:
@@ -474,27 +484,59 @@ class VirtualHost(QueueHost):
         self.routes.pop(b"\0" + definitions.encode_short_string(name), None)
         self.routing_version += 1
 
-    def route(self, address: bytes) -> Route:
+    def route(self, address: bytes, exchange: Exchange | None = None) -> Route:
         """Return the route for an address, computing and caching it if necessary.
 
-        Raise 404 if the exchange does not exist.
+        A caller that knows the address's exchange can pass it. Raise 404 if it does not exist.
         """
         route = self.routes.get(address)
-        if route is None:
-            route = self._make_route(address)
+        if route is not None:
+            return route
+        end: i64 = 1 + i64(address[0])
+        if exchange is None:
+            exchange = self.exchange(decode_name(address[1:end]))
+        routing_key = decode_name(address[end + 1 :])
+        key_class = exchange.key_class(routing_key)
+        queues = None if key_class is None else self.class_routes.find(exchange, key_class)
+        by_headers = self.is_traced
+        is_cached = True
+        if queues is None:
+            result = self.find_queues(exchange, [routing_key], None)
+            queues = list(result.queues.values())
+            by_headers = by_headers or result.depends_on_headers
+            if key_class is not None and not result.is_indirect:
+                self.class_routes.add(exchange, key_class, queues)
+        else:
+            self._routes_not_admitted = (self._routes_not_admitted + 1) % ADMISSION_INTERVAL
+            is_cached = self._routes_not_admitted == 0
+        route = Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
+        if is_cached:
             if len(self.routes) >= ROUTES_MAX:
                 self.routes = {}
             self.routes[address] = route
         return route
 
-    def _make_route(self, address: bytes) -> Route:
-        end: i64 = 1 + i64(address[0])
-        exchange = self.exchange(address[1:end].decode("utf-8", "surrogateescape"))
-        routing_key = address[end + 1 :].decode("utf-8", "surrogateescape")
-        result = self.find_queues(exchange, [routing_key], None)
-        by_headers = result.depends_on_headers or self.is_traced
-        queues = list(result.queues.values())
-        return Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
+    def route_by_headers_class(self, exchange: Exchange, header: bytes) -> list[Queue] | None:
+        """Return the target queues of a message without CC and BCC keys, or None if the message
+        must be routed with `find_queues`. The caller must not modify the list.
+        """
+        names = exchange.routed_headers()
+        if names is None:
+            return None
+        headers_class = select_headers(header, names)
+        if len(headers_class) > CLASS_BYTES_MAX:
+            return None
+        queues = self.class_routes.find(exchange, headers_class)
+        if queues is None:
+            queues = []
+            for destination in exchange.route("", dict(headers_of(header) or {})):
+                if destination.kind != QUEUE:
+                    return None
+                queues.append(self.queues[destination.name])
+            if not queues and exchange.alternate is not None:
+                return None
+            self.class_routes.add(exchange, headers_class, queues)
+        return queues
 
     def find_queues(
         self,
@@ -537,6 +579,7 @@ class VirtualHost(QueueHost):
                     result.queues[destination.name] = self.queues[destination.name]
                 elif destination.name not in visited:
                     visited[destination.name] = True
+                    result.is_indirect = True
                     target = self.exchanges.get(destination.name)
                     if target is not None:
                         to_visit.append(target)

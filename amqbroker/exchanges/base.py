@@ -277,6 +277,20 @@ class Exchange:
             found.extend(self.route(routing_key, headers))
         return found
 
+    def key_class(self, routing_key: str) -> object:
+        """Return a hashable value such that keys with equal values have the same destinations.
+
+        Return None if this exchange type cannot tell. Values are valid until a binding changes.
+        """
+        return None
+
+    def routed_headers(self) -> dict[bytes, int] | None:
+        """Return a dict whose keys are the encoded names of the headers that alone decide routing.
+
+        Return None if routing depends on anything else.
+        """
+        return None
+
     def bindings(self) -> list[Binding]:
         """Return all bindings in creation order."""
         by_serial: dict[int, Binding] = {}

@@ -87,6 +87,11 @@ class HeadersExchange(Exchange):
         self._index: dict[str, dict[object, dict[int, _Pattern]]] = {}
         self._unconditional_bindings: dict[int, Binding] = {}
         self._patterns: dict[int, _Pattern] = {}
+        # The number of conditions on each header name. The names are encoded.
+        self._condition_counts: dict[bytes, int] = {}
+
+    def routed_headers(self) -> dict[bytes, int] | None:
+        return self._condition_counts
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         found = self._unconditional_bindings.copy()
@@ -121,6 +126,7 @@ class HeadersExchange(Exchange):
     def _added(self, binding: Binding) -> None:
         pattern = _Pattern(binding)
         self._patterns[binding.serial] = pattern
+        self._count_conditions(pattern, 1)
         if pattern.is_any:
             pattern.indexed = pattern.conditions
         elif pattern.conditions:
@@ -140,6 +146,7 @@ class HeadersExchange(Exchange):
 
     def _removed(self, binding: Binding) -> None:
         pattern = self._patterns.pop(binding.serial)
+        self._count_conditions(pattern, -1)
         self._unconditional_bindings.pop(binding.serial, None)
         for condition in pattern.indexed:
             by_value = self._index[condition.name]
@@ -149,6 +156,13 @@ class HeadersExchange(Exchange):
                 del by_value[condition.value]
                 if not by_value:
                     del self._index[condition.name]
+
+    def _count_conditions(self, pattern: _Pattern, change: int) -> None:
+        for condition in pattern.conditions:
+            name = condition.name.encode(errors="surrogatepass")
+            count = self._condition_counts.pop(name, 0) + change
+            if count > 0:
+                self._condition_counts[name] = count
 
     def _rarest_condition(self, conditions: list[_Condition]) -> _Condition:
         """Return the condition with the fewest indexed patterns, preferring the first in a tie."""

@@ -40,13 +40,23 @@ def deadline_of(queue: Queue, message: Message) -> i64:
     The `expiration` property is known to be valid, because it was checked on publish.
     """
     ttl_ms = queue.rules.message_ttl_ms
-    if properties.flags_of(message.header) & properties.EXPIRATION != 0:
-        own_ms: i64 = int(properties.property_text(message.header, properties.EXPIRATION) or "0")
-        if ttl_ms == NO_LIMIT or own_ms < ttl_ms:
-            ttl_ms = own_ms
+    own_ms = properties.expiration_ms(message.header)
+    if own_ms >= 0 and (ttl_ms == NO_LIMIT or own_ms < ttl_ms):
+        ttl_ms = own_ms
     if ttl_ms == NO_LIMIT:
         return 0
-    return max(queue.turn.wall_ms() + ttl_ms, 1)
+    return max(queue.turn.wall_clock.arrival_ms(queue.turn.now) + ttl_ms, 1)
+
+
+def is_head_live(queue: Queue, wall_ms: i64) -> bool:
+    """Return True if no message can have expired at `wall_ms`. This is a quick test for the
+    delivery loop, which calls `drop_expired` if the result is False.
+    """
+    ready = queue.first_line().ready
+    if ready.count == 0 or ready.is_paged or queue.groups is not None or queue.skipped is not None:
+        return False
+    expires_at = ready.head().expires_at
+    return expires_at == 0 or expires_at > wall_ms
 
 
 def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:

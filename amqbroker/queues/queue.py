@@ -22,7 +22,7 @@ from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import create_deduplication_cache
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.expiry import drop_expired
+from amqbroker.queues.expiry import drop_expired, is_head_live
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
@@ -493,6 +493,7 @@ class Queue:
         # `pruner` is None unless `needs_message_checks` was set when the pass began.
         pruner = self.ensure_pruner() if self.needs_message_checks else None
         drops_max: i64 = 0 if pruner is None else pruner.drop_budget()
+        wall_ms: i64 = 0 if pruner is None else self.turn.wall_ms()
         drops: i64 = 0
         if pruner is not None and pruner.has_surplus():
             drops = limits.drop_surplus(self, drops_max)
@@ -501,7 +502,7 @@ class Queue:
         sent: i64 = 0
         awaits_head = False
         while sent < limit:
-            if pruner is not None:
+            if pruner is not None and (pruner.is_overdue or not is_head_live(self, wall_ms)):
                 drops += drop_expired(self, drops_max - drops, False)
                 if pruner.is_overdue:
                     break

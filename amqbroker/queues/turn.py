@@ -22,6 +22,7 @@ from amqbroker.queues.discard import (
 from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.waiting import Quota
+from amqbroker.queues.wall_clock import WallClock
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.timers import Timers
 from amqbroker.traffic import History, WaitHistogram
@@ -138,10 +139,7 @@ class Turn:
         self.work: i64 = 0
         # The work budget of a turn. Input processing and deliveries each get this budget.
         self.work_max: i64 = WORK_PER_TURN
-        # Returns the Unix time in seconds. If it is None, the monotonic time is used instead.
-        self.clock: Callable[[], float] | None = None
-        # The number of seconds by which `clock` lags the time that the cluster has agreed on.
-        self.clock_offset = 0.0
+        self.wall_clock = WallClock()
 
     def connection_work_limit(self) -> i64:
         """Return the value of `work` at which the current connection must yield.
@@ -158,10 +156,5 @@ class Turn:
         self.log_lines.append(LogLine(level, text, fields))
 
     def wall_ms(self) -> i64:
-        """Return the wall-clock time in Unix milliseconds.
-
-        It is not cached, because the wall clock can be set and keeps running while the machine is
-        suspended.
-        """
-        clock = self.clock
-        return i64(((self.now if clock is None else clock()) + self.clock_offset) * 1000)
+        """Return the wall-clock time in Unix milliseconds."""
+        return self.wall_clock.read_ms(self.now)

@@ -1,7 +1,7 @@
 """Handlers for basic.publish and confirm.select.
 
 On the hot path, `publish` reuses the route of the channel's previous publish, with no decoding or
-lookup. The property flags show whether a message needs further processing (expiration, user-id,
+lookup. The parser has noted whether a message needs further processing (expiration, user-id,
 reply-to, CC and BCC).
 
 Checks run in RabbitMQ's order: immediate, size, permission, exchange, internal, reply-to,
@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Final, cast
 from mypy_extensions import i64
 from pamqp.base import Frame
 
-from amqbroker.core.names import REPLY_QUEUE, exchange_resource
+from amqbroker.core.names import REPLY_QUEUE, decode_name, exchange_resource
 from amqbroker.errors import NO_ROUTE, access_refused, not_implemented, precondition_failed
-from amqbroker.exchanges.base import Table
+from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.terms import field_type
-from amqbroker.message import IMMEDIATE, MANDATORY, Message
+from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
@@ -49,10 +49,6 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# The flags of the properties that need validation or rewriting.
-SPECIAL_PROPERTIES: Final = (
-    properties.HEADERS | properties.REPLY_TO | properties.EXPIRATION | properties.USER_ID
-)
 NO_ROUTE_TEXT: Final = b"NO_ROUTE"
 
 
@@ -75,8 +71,10 @@ def publish(channel: Channel, message: Message) -> None:
         route = _find_route(channel, message.address)
     queues = route.queues
     flags = properties.flags_of(message.header)
-    if flags & SPECIAL_PROPERTIES != 0 or route.needs_per_message_routing or route.is_reply:
+    if message.bits & PLAIN_PROPERTIES == 0 or route.needs_per_message_routing or route.is_reply:
         queues = _process_properties(channel, message, route, flags)
+    elif flags & properties.EXPIRATION != 0:
+        expect_expiry(message, queues)
     channel.traffic.published += 1
     route.exchange.traffic.published += 1
     route.exchange.traffic.routed += len(queues)
@@ -128,10 +126,11 @@ def _handle_unroutable(channel: Channel, message: Message) -> None:
 
 def _find_route(channel: Channel, address: bytes) -> Route:
     """Look up the route for an address, check permissions, and cache the route on the channel."""
-    end: i64 = 1 + i64(address[0])
-    name = address[1:end].decode("utf-8", "surrogateescape")
-    access.check(channel.client, access.WRITE, access.EXCHANGE, name)
-    route = channel.vhost.route(address)
+    exchange = _last_exchange(channel, address)
+    if exchange is None:
+        name = decode_name(address[1 : 1 + address[0]])
+        access.check(channel.client, access.WRITE, access.EXCHANGE, name)
+    route = channel.vhost.route(address, exchange)
     if route.exchange.internal:
         resource = exchange_resource(route.exchange.name, channel.vhost.name)
         raise access_refused(f"cannot publish to internal {resource}")
@@ -140,6 +139,23 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     channel.last_route = route
     channel.last_routing_version = channel.vhost.routing_version
     return route
+
+
+def _last_exchange(channel: Channel, address: bytes) -> Exchange | None:
+    """Return the exchange of the channel's cached route, if the address names the same exchange.
+
+    The user's permission to publish to that exchange has been checked already.
+    """
+    route = channel.last_route
+    if route is None or channel.last_routing_version != channel.vhost.routing_version:
+        return None
+    last = route.address
+    position: i64 = 0
+    while position <= i64(last[0]):
+        if address[position] != last[position]:
+            return None
+        position += 1
+    return route.exchange
 
 
 def _process_properties(
@@ -154,10 +170,11 @@ def _process_properties(
         check_expiration(properties.property_text(message.header, properties.EXPIRATION) or "")
     queues = route.queues
     keys = [route.routing_key]
-    if route.needs_per_message_routing or (
-        flags & properties.HEADERS != 0 and may_have_cc(message.header)
-    ):
+    if message.bits & WITHOUT_CC == 0 and may_have_cc(message.header):
         queues = _route_by_headers(channel, message, route, keys)
+    elif route.needs_per_message_routing:
+        found = channel.vhost.route_by_headers_class(route.exchange, message.header)
+        queues = _route_by_headers(channel, message, route, keys) if found is None else found
     if flags & properties.HEADERS != 0:
         if has_dead_letter_marker(message.header):
             message.header = demote_marker(message.header)

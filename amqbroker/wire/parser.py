@@ -35,11 +35,11 @@ from amqbroker.errors import (
     syntax_error,
     unexpected_frame,
 )
-from amqbroker.message import Message
+from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
 from amqbroker.wire import frames
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import decode_method
-from amqbroker.wire.properties import check_properties
+from amqbroker.wire.properties import HAS_CC, IS_PERSISTENT, NEEDS_CHECKS, check_properties
 
 METHOD_DUE: Final = 0
 HEADER_DUE: Final = 1
@@ -65,6 +65,7 @@ class Assembly:
         "channel",
         "discard",
         "header",
+        "header_bits",
         "parts",
         "persistent",
         "remaining_bytes",
@@ -77,6 +78,8 @@ class Assembly:
         self.address = b""
         self.bits: i64 = 0
         self.header = b""
+        # The flags for Message.bits that follow from `header`.
+        self.header_bits: i64 = 0
         self.persistent = False
         # The number of body bytes not yet received in complete frames.
         self.remaining_bytes: i64 = 0
@@ -383,7 +386,7 @@ class Parser:
         if bits + 1 != end:
             raise syntax_error("basic.publish size does not match its routing key length")
         assembly.address = data[address:bits]
-        assembly.bits = data[bits]
+        assembly.bits = i64(data[bits]) & (MANDATORY | IMMEDIATE)
         assembly.state = HEADER_DUE
 
     def _parse_header(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
@@ -408,7 +411,11 @@ class Parser:
         header = data[start:end]
         # Consecutive messages often have identical headers, so validate and store only a new one.
         if header != assembly.header:
-            assembly.persistent = check_properties(header)
+            traits = check_properties(header)
+            assembly.persistent = traits & IS_PERSISTENT != 0
+            assembly.header_bits = 0 if traits & HAS_CC != 0 else WITHOUT_CC
+            if traits & NEEDS_CHECKS == 0:
+                assembly.header_bits |= PLAIN_PROPERTIES
             assembly.header = header
         assembly.discard = body_size > self.message_size_max
         if body_size == 0:
@@ -441,7 +448,7 @@ class Parser:
             Message(
                 assembly.channel,
                 assembly.address,
-                assembly.bits,
+                assembly.bits | assembly.header_bits,
                 assembly.header,
                 body,
                 assembly.persistent,

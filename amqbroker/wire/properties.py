@@ -33,10 +33,11 @@ from amqbroker.wire.frames import CLASS_BASIC
 from amqbroker.wire.tables import (
     PEER_DEPTH,
     checked_value_end,
+    container_end,
     decode_checked_table,
     decode_timestamp,
     encode_table,
-    table_end,
+    field_end,
     unix_seconds,
 )
 
@@ -85,43 +86,107 @@ PROPERTIES_OFFSET: Final = 14
 PERSISTENT: Final = 2
 SHORT_STRING_MAX: Final = 255
 
+# The traits of a header, which `check_properties` notes so that nothing has to scan it again.
+IS_PERSISTENT: Final = 1
+HAS_CC: Final = 2  # a CC or BCC header
+# A property that the broker may have to refuse or rewrite: CC, BCC, a header that starts with "x-",
+# a user id, a possible direct reply-to, or an expiration that is not obviously valid.
+NEEDS_CHECKS: Final = 4
 
-def check_properties(header: bytes) -> bool:
-    """Validate a content header from a peer, and return whether the message is persistent.
+# The first bytes of header names as big-endian integers.
+BCC_PREFIX: Final = 0x03424343  # the length 3 and "BCC"
+CC_PREFIX: Final = 0x024343  # the length 2 and "CC"
+RESERVED_PREFIX: Final = 0x782D  # "x-"
+DIRECT_REPLY_TO_LENGTH: Final = 21  # "amq.rabbitmq.reply-to"
+# Any expiration with this many digits is below the limit of ten years.
+PLAIN_EXPIRATION_DIGITS_MAX: Final = 11
+ZERO_DIGIT: Final = 0x30
+
+
+def check_properties(header: bytes) -> i64:
+    """Validate a content header from a peer, and return its traits, such as IS_PERSISTENT.
 
     Raises 502 for a truncated property, trailing bytes or a malformed headers table. The parser has
     already checked the 14-byte fixed part: class, weight and body size.
     """
     size: i64 = len(header)
-    flags: i64 = i64(read_i16_be(header, FLAGS_OFFSET)) & 0xFFFF
+    flags = flags_of(header)
     if flags & ANOTHER_FLAG_WORD != 0:
         raise syntax_error("content properties have a second flags word")
+    traits: i64 = NEEDS_CHECKS if flags & USER_ID != 0 else 0
     position: i64 = PROPERTIES_OFFSET
-    persistent = False
+    remaining: i64 = flags & -CLUSTER_ID
     flag: i64 = CONTENT_TYPE
-    while flag >= CLUSTER_ID:
-        if flags & flag != 0:
-            if flag & NON_STRING_FLAGS == 0:
-                if position >= size:
-                    raise syntax_error("content properties are truncated")
-                position += 1 + i64(header[position])
-            elif flag == HEADERS:
-                position = table_end(header, position, size, PEER_DEPTH)
-            elif flag == DELIVERY_MODE:
-                if position >= size:
-                    raise syntax_error("content properties are truncated")
-                persistent = i64(header[position]) == PERSISTENT
-                position += 1
-            elif flag == PRIORITY:
-                position += 1
+    while remaining != 0:
+        if remaining & flag != 0:
+            remaining ^= flag
+            if flag == HEADERS:
+                end = container_end(header, position, size, PEER_DEPTH)
+                traits |= _check_headers(header, position + 4, end)
             else:
-                position += 8
+                end = _end_of(header, flag, position) if position < size else size + 1
+                if end > size:
+                    raise syntax_error("content properties are truncated")
+                traits |= _traits_of(header, flag, position)
+            position = end
         flag >>= 1
     if position != size:
-        if position > size:
-            raise syntax_error("content properties are truncated")
         raise syntax_error(f"{size - position} extra bytes after the last content property")
-    return persistent
+    return traits
+
+
+def _check_headers(header: bytes, position: i64, end: i64) -> i64:
+    """Validate the entries of the headers table, and return the traits that their names imply."""
+    traits: i64 = 0
+    while position < end:
+        entry_end = field_end(header, position, end, PEER_DEPTH)
+        length: i64 = header[position]
+        if length >= 2:
+            # The length byte and three more bytes. At least a type code follows the name.
+            prefix = i64(read_i32_be(header, position))
+            if prefix == BCC_PREFIX or prefix >> 8 == CC_PREFIX:
+                traits |= HAS_CC | NEEDS_CHECKS
+            elif prefix >> 8 & 0xFFFF == RESERVED_PREFIX:
+                traits |= NEEDS_CHECKS
+        position = entry_end
+    return traits
+
+
+def _traits_of(header: bytes, flag: i64, position: i64) -> i64:
+    """Return the traits that a property other than the headers table implies."""
+    first: i64 = header[position]
+    if flag == DELIVERY_MODE:
+        return IS_PERSISTENT if first == PERSISTENT else 0
+    if flag == REPLY_TO:
+        return NEEDS_CHECKS if first == DIRECT_REPLY_TO_LENGTH else 0
+    if flag == EXPIRATION:
+        return NEEDS_CHECKS if _plain_expiration(header, position) < 0 else 0
+    return 0
+
+
+def _plain_expiration(header: bytes, position: i64) -> i64:
+    """Return the expiration at `position` if it is a short string of digits, or else -1."""
+    length: i64 = header[position]
+    if length == 0 or length > PLAIN_EXPIRATION_DIGITS_MAX:
+        return -1
+    value: i64 = 0
+    end: i64 = position + length
+    while position < end:
+        position += 1
+        digit: i64 = i64(header[position]) - ZERO_DIGIT
+        if digit < 0 or digit > 9:
+            return -1
+        value = value * 10 + digit
+    return value
+
+
+def expiration_ms(header: bytes) -> i64:
+    """Return the expiration, which basic.publish has validated, or -1 if it is absent."""
+    position = find(header, EXPIRATION)
+    if position < 0:
+        return -1
+    value = _plain_expiration(header, position)
+    return value if value >= 0 else int(property_text(header, EXPIRATION) or "0")
 
 
 def flags_of(header: bytes) -> i64:
@@ -176,11 +241,12 @@ def find(header: bytes, flag: i64) -> i64:
 
 def _offset_of(header: bytes, wanted: i64) -> i64:
     """Return the offset at which a property starts, or would start if it were present."""
-    flags = flags_of(header)
+    preceding: i64 = flags_of(header) & -(wanted << 1)
     position: i64 = PROPERTIES_OFFSET
     flag: i64 = CONTENT_TYPE
-    while flag > wanted:
-        if flags & flag != 0:
+    while preceding != 0:
+        if preceding & flag != 0:
+            preceding ^= flag
             position = _end_of(header, flag, position)
         flag >>= 1
     return position
@@ -267,6 +333,23 @@ def find_header(header: bytes, name: str) -> i64:
             return key_end
         position = checked_value_end(header, key_end)
     return -1
+
+
+def select_headers(header: bytes, names: dict[bytes, int]) -> bytes:
+    """Return the encoded entries of the headers table whose names are keys of `names`."""
+    position = find(header, HEADERS)
+    if position < 0:
+        return b""
+    end = _end_of(header, HEADERS, position)
+    position += 4
+    selected: list[bytes] = []
+    while position < end:
+        key_end: i64 = position + 1 + i64(header[position])
+        entry_end = checked_value_end(header, key_end)
+        if header[position + 1 : key_end] in names:
+            selected.append(header[position:entry_end])
+        position = entry_end
+    return selected[0] if len(selected) == 1 else b"".join(selected)
 
 
 def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:

@@ -36,6 +36,7 @@ from librt.strings import (
     read_i16_be,
     read_i32_be,
     read_i64_be,
+    read_i64_le,
     write_f64_be,
     write_i32_be,
     write_i64_be,
@@ -51,6 +52,8 @@ DEPTH_MAX: Final = 64
 # the table inside its own tables without exceeding DEPTH_MAX.
 PEER_DEPTH: Final = 4
 KEY_BYTES_MAX: Final = 255
+# The bits that may be set in eight ASCII characters.
+ASCII_BITS: Final[i64] = 0x7F7F7F7F7F7F7F7F
 
 # Field type codes.
 ARRAY: Final = 0x41
@@ -112,26 +115,31 @@ def table_end(data: bytes, offset: i64, limit: i64, depth: i64 = 0) -> i64:
 
     Raises 502 if the table is malformed or extends past `limit`.
     """
-    end = _container_end(data, offset, limit, depth)
+    end = container_end(data, offset, limit, depth)
     position: i64 = offset + 4
     while position < end:
-        key_end: i64 = position + 1 + i64(data[position])
-        if key_end >= end:
-            raise malformed_table_error("a field is truncated")
-        check_utf8(data, position + 1, key_end)
-        position = value_end(data, key_end, end, depth)
+        position = field_end(data, position, end, depth)
     return end
 
 
+def field_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
+    """Validate the table entry at `offset` and return its end offset. Raises 502."""
+    key_end: i64 = offset + 1 + i64(data[offset])
+    if key_end >= limit:
+        raise malformed_table_error("a field is truncated")
+    check_utf8(data, offset + 1, key_end)
+    return value_end(data, key_end, limit, depth)
+
+
 def _array_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
-    end = _container_end(data, offset, limit, depth)
+    end = container_end(data, offset, limit, depth)
     position: i64 = offset + 4
     while position < end:
         position = value_end(data, position, end, depth)
     return end
 
 
-def _container_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
+def container_end(data: bytes, offset: i64, limit: i64, depth: i64) -> i64:
     """Return the end offset of the table or array whose length prefix is at `offset`."""
     if depth >= DEPTH_MAX:
         raise malformed_table_error(f"nested deeper than {DEPTH_MAX} levels")
@@ -176,15 +184,28 @@ def checked_value_end(data: bytes, offset: i64) -> i64:
 
 def check_utf8(data: bytes, start: i64, end: i64) -> None:
     """Raise 502 unless `data[start:end]` is valid UTF-8. ASCII is checked without allocating."""
+    # Test eight bytes at a time. The last word may extend past `end`, so its excess is masked out.
+    high_bits: i64 = 0
     position: i64 = start
-    while position < end:
-        if i64(data[position]) >= 0x80:
-            try:
-                data[start:end].decode()
-            except UnicodeDecodeError:
-                raise syntax_error("a name is not UTF-8") from None
-            return
-        position += 1
+    while end - position >= 8:
+        high_bits |= read_i64_le(data, position)
+        position += 8
+    if position + 8 <= i64(len(data)):
+        one: i64 = 1
+        high_bits |= read_i64_le(data, position) & ((one << 8 * (end - position)) - 1)
+    else:
+        while position < end:
+            high_bits |= i64(data[position])
+            position += 1
+    if high_bits & ~ASCII_BITS != 0:
+        _check_decodable(data[start:end])
+
+
+def _check_decodable(name: bytes) -> None:
+    try:
+        name.decode()
+    except UnicodeDecodeError:
+        raise syntax_error("a name is not UTF-8") from None
 
 
 def malformed_table_error(reason: str) -> ConnectionException:

@@ -182,5 +182,5 @@ def test_the_time_of_day_is_read_whenever_it_is_asked_for() -> None:
     broker = make_broker()
     broker.now = 2.5
     assert broker.wall_ms() == 2_500
-    broker.turn.clock = iter([1_002.5, 1_000.25]).__next__
+    broker.turn.wall_clock.source = iter([1_002.5, 1_000.25]).__next__
     assert [broker.wall_ms(), broker.wall_ms()] == [1_002_500, 1_000_250]

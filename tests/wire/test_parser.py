@@ -6,7 +6,7 @@ import pytest
 from pamqp import body, commands, frame, header
 
 from amqbroker.errors import FRAME_ERROR, SYNTAX_ERROR, UNEXPECTED_FRAME, AmqpError
-from amqbroker.message import IMMEDIATE, MANDATORY, Message
+from amqbroker.message import IMMEDIATE, MANDATORY, MOVED, Message
 from amqbroker.wire import methods
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import encode_method
@@ -71,7 +71,7 @@ def test_a_publish_keeps_what_came_as_it_came() -> None:
     (message,) = parser.receive(method + frame.marshal(content, 7) + content_body(channel=7))
     assert isinstance(message, Message)
     assert (message.channel, message.address) == (7, b"\x02ex\x02rk")
-    assert message.bits == MANDATORY | IMMEDIATE
+    assert message.bits & (MANDATORY | IMMEDIATE | MOVED) == MANDATORY | IMMEDIATE
     assert message.header == content.marshal()
     assert (message.body, message.persistent) == (b"abc", True)
 
@@ -292,3 +292,9 @@ def test_a_large_frame_is_announced() -> None:
     (message,) = parser.receive(frame_octets[100:])
     assert isinstance(message, Message)
     assert not parser.awaits_large_frame()
+
+
+def test_undefined_bits_of_basic_publish_are_ignored() -> None:
+    method = publish()[:-2] + b"\xfc\xce"
+    (message,) = make().receive(method + content_header(size=0))
+    assert message.bits & MOVED == 0

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from pamqp import body, commands, frame, header, heartbeat
 from pamqp.base import Frame
 
-from amqbroker.message import Message
+from amqbroker.message import IMMEDIATE, MANDATORY, Message
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.parser import Parser
 from tests.wire.strategies import chunked, conversations, values_of
@@ -71,7 +71,7 @@ def as_the_parser_reads(chunks: list[bytes]) -> list[tuple[object, ...]]:
                         "publish",
                         command.channel,
                         command.address,
-                        command.bits,
+                        command.bits & (MANDATORY | IMMEDIATE),
                         command.header,
                         command.body,
                         command.persistent,

@@ -10,7 +10,9 @@ from hypothesis import strategies as st
 from pamqp import commands, header
 from pamqp.common import FieldTable, FieldValue
 
+from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.errors import SYNTAX_ERROR, ConnectionException
+from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.values import LateTimestamp
 from amqbroker.wire import properties as subject
 from tests.wire.strategies import all_tables, keys, names, pamqp_tables, properties
@@ -26,6 +28,10 @@ TEXTS = {
     "user_id": subject.USER_ID,
     "app_id": subject.APP_ID,
 }
+
+
+def is_persistent(header):
+    return bool(subject.check_properties(header) & subject.IS_PERSISTENT)
 
 
 def header_of(made: commands.Basic.Properties, body_size: int = 7) -> bytes:
@@ -47,7 +53,7 @@ def with_values(made: commands.Basic.Properties, **values: object) -> bytes:
 @given(properties)
 def test_every_property_is_found_where_pamqp_put_it(made: commands.Basic.Properties) -> None:
     octets = header_of(made)
-    assert subject.check_properties(octets) is (made.delivery_mode == 2)
+    assert is_persistent(octets) is (made.delivery_mode == 2)
     assert subject.priority_of(octets) == (made.priority or 0)
     assert subject.headers_of(octets) == made.headers
     assert subject.body_size_of(octets) == 7
@@ -105,7 +111,7 @@ def test_what_passes_the_check_never_fails_later(
     octets[data.draw(st.integers(12, len(octets) - 1))] = data.draw(st.integers(0, 255))
     lying = bytes(octets)
     try:
-        persistent = subject.check_properties(lying)
+        persistent = is_persistent(lying)
     except ConnectionException:
         return
     subject.decode_properties(lying)
@@ -117,7 +123,7 @@ def test_what_passes_the_check_never_fails_later(
         subject.with_reply_to(lying, "there"),
         subject.without_property(lying, subject.EXPIRATION),
     ):
-        assert subject.check_properties(changed) is persistent
+        assert is_persistent(changed) is persistent
 
 
 @pytest.mark.parametrize(
@@ -147,12 +153,12 @@ def test_malformed_properties_are_502(flags: int, octets: bytes) -> None:
 @pytest.mark.parametrize(("mode", "persistent"), [(0, False), (1, False), (2, True), (3, False)])
 def test_only_delivery_mode_2_is_persistent(mode: int, persistent: bool) -> None:
     octets = raw(subject.DELIVERY_MODE, bytes([mode]))
-    assert subject.check_properties(octets) is persistent
+    assert is_persistent(octets) is persistent
 
 
 def test_text_that_is_not_utf8_passes_and_is_shown() -> None:
     octets = raw(subject.USER_ID, b"\x02a\xff")
-    assert subject.check_properties(octets) is False
+    assert is_persistent(octets) is False
     assert subject.property_text(octets, subject.USER_ID) == "a\ufffd"
     assert subject.decode_properties(octets) == {"user_id": "a\ufffd"}
 
@@ -187,7 +193,7 @@ def test_edited_headers(table: FieldTable, changes: FieldTable, data: st.DataObj
     rest = {key: value for key, value in table.items() if key not in removed}
     assert subject.headers_of(changed) == {**rest, **changes}
     assert subject.priority_of(changed) == 3
-    assert subject.check_properties(changed) is False
+    assert is_persistent(changed) is False
 
 
 def test_headers_that_are_not_edited_keep_their_octets() -> None:
@@ -241,7 +247,7 @@ def test_headers_to_the_end(table: FieldTable, moved: list[str]) -> None:
     assert headers is not None
     if len(table) > 1 and not set(moved) & set(table):
         assert list(headers) == [*list(table)[1:], next(iter(table))]
-    assert subject.check_properties(changed) is False
+    assert is_persistent(changed) is False
 
 
 @given(all_tables, keys)
@@ -252,3 +258,38 @@ def test_finding_a_header(table: FieldTable, key: str) -> None:
         assert octets[:position].endswith(bytes([len(name.encode())]) + name.encode())
     assert (subject.find_header(octets, key) >= 0) == (key in table)
     assert subject.find_header(raw(0, b""), key) == -1
+
+
+@pytest.mark.parametrize(
+    ("properties", "traits"),
+    [
+        ({"headers": {"C": 1, "CCC": 2, "BC": 3, "note": "\x02CC", "": {"CC": []}}}, 0),
+        ({"headers": {"id": 1, "CC": None}}, subject.HAS_CC | subject.NEEDS_CHECKS),
+        ({"headers": {"BCC": []}}, subject.HAS_CC | subject.NEEDS_CHECKS),
+        ({"headers": {"x-last-death-reason": "expired"}}, subject.NEEDS_CHECKS),
+        ({"user_id": ""}, subject.NEEDS_CHECKS),
+        ({"reply_to": REPLY_QUEUE}, subject.NEEDS_CHECKS),
+        ({"reply_to": "replies", "expiration": "60000"}, 0),
+        ({"expiration": ""}, subject.NEEDS_CHECKS),
+        ({"expiration": "+1"}, subject.NEEDS_CHECKS),
+        ({"expiration": str(TIME_MS_MAX + 1)}, subject.NEEDS_CHECKS),
+    ],
+)
+def test_validation_notes_the_properties_that_need_checks(properties, traits):
+    assert subject.check_properties(subject.encode_header(0, properties)) == traits
+
+
+@pytest.mark.parametrize("text", ["0", "007", "+5", "-0", "99999999999", str(TIME_MS_MAX)])
+def test_expiration_is_read_as_a_number(text):
+    header = subject.encode_header(0, {"type": "t", "priority": 1, "expiration": text})
+    assert subject.expiration_ms(header) == int(text)
+
+
+@pytest.mark.parametrize("value", [None, "a long value after the name"])
+@pytest.mark.parametrize("length", range(1, 19))
+def test_invalid_utf8_is_found_at_every_position_of_a_name(length, value):
+    header = subject.encode_header(0, {"headers": {"n" * length: value}})
+    start = header.index(b"n")
+    for position in range(start, start + length):
+        with pytest.raises(ConnectionException, match="not UTF-8"):
+            subject.check_properties(header[:position] + b"\xff" + header[position + 1 :])

@@ -41,7 +41,7 @@ class Runner:
 def test_no_moment_comes_twice(monkeypatch):
     house, clock, moments = House(), Clock(), []
     broker = core(house.node)
-    broker.turn.clock = clock.time
+    broker.turn.wall_clock.source = clock.time
     monkeypatch.setattr(statistics, "time", clock)
     monkeypatch.setattr(statistics.anyio, "sleep", clock.sleep)
     kept = statistics.SamplingPass
