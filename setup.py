@@ -48,7 +48,11 @@ COMPILED = (
     "server/runner.py",
     "sessions",
     "store",
-    "transfer",
+    "transfer/leases.py",
+    "transfer/moves.py",
+    "transfer/relay/rewriter.py",
+    "transfer/selection.py",
+    "transfer/shovels/rewriter.py",
     "wire",
 )
 # Exceptions within compiled packages: I/O modules, and classes that mypyc cannot compile.

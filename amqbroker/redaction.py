@@ -18,7 +18,7 @@ _NAMED_SECRET: Final = re.compile(
 )
 # Matches the same two passwords in a string that is a single AMQP URI. The end of the URI is known,
 # so the passwords may contain quotes and spaces.
-_AMQP_URI_PASSWORDS: Final = re.compile(r"(?s)(^amqps?://[^:@/]*:).*(?=@)|([?&]password=)[^&]*")
+_AMQP_URI_PASSWORDS: Final = re.compile(r"(?s)(^amqps?://[^:/]*:).*(?=@)|([?&]password=)[^&]*")
 
 
 def without_secrets(value: object) -> object:

@@ -254,6 +254,12 @@ management:
   metrics_listeners:
     - "127.0.0.1:15692"
 
+# Shovels and federation.
+links:
+  # The networks to which links may connect if a policymaker created them, each with an optional port: "10.1.0.0/16:5671",
+  # "[fd00::/8]:5671" or "10.2.0.7". Host names in URIs are resolved before the check. Administrators may name any host.
+  allowed: []
+
 # Logs go to standard error.
 log:
   # debug, info, warning or error.

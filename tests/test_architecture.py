@@ -125,12 +125,13 @@ ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 35,
     "store/journal.py:Journal": 50,
     "sessions/client.py:Client": 46,
-    "core/broker.py:Broker": 44,
+    "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
 }
 
 # Entry points and dynamically imported modules, which no import statement mentions.
 ENTRY_POINTS = {
+    "amqbroker.transfer.relay.status",
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
@@ -214,6 +215,14 @@ TESTED_BY = {
     "store/snapshot.py": "store/test_backlog.py",
     "management/definitions/plan.py": "management/definitions/test_importer.py",
     "testing/brokers.py": "test_testing.py",
+    "core/parameters.py": "management/test_parameters.py",
+    "transfer/link_providers.py": "management/test_parameters.py",
+    "transfer/relay/rewriter.py": "transfer/shovels/test_rewriter.py",
+    "transfer/relay/rights.py": "management/test_parameters.py",
+    "transfer/relay/scripts.py": "transfer/shovels/test_provider.py",
+    "transfer/relay/spec.py": "transfer/shovels/test_provider.py",
+    "transfer/relay/status.py": "transfer/shovels/test_provider.py",
+    "transfer/relay/values.py": "transfer/shovels/test_settings.py",
     "__main__.py": "cli/test_serve.py",
     "pytest_plugin.py": "test_testing.py",
 }

@@ -31,7 +31,7 @@ from amqbroker.api.samples import (
 )
 from amqbroker.auth.users import INTERNAL
 from amqbroker.management.definitions.export import user_item
-from amqbroker.management.parameters import VHOST_LIMITS
+from amqbroker.management.parameters import VHOST_LIMITS, link_author, parameter_as_seen_by
 from amqbroker.management.statistics import CHANNEL_COUNTERS
 
 MATCH_ALL_PATTERN: Final = ".*"
@@ -366,7 +366,8 @@ async def delete_operator_policy(api: Api, request: Request) -> Response:
 
 async def _matching_parameters(api: Api, request: Request) -> list[Item]:
     columns = ["component", "name", "value", "vhost"]
-    rows = list(await api.iter_visible_rows("list_parameters", request, columns=columns))
+    found = await api.iter_visible_rows("list_parameters", request, columns=columns)
+    rows = [parameter_as_seen_by(api.broker, request.user, row) for row in found]
     limits = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
     rows += [
         {
@@ -407,7 +408,10 @@ async def put_parameter(api: Api, request: Request) -> Response:
         await api.run("set_vhost_limits", name=vhost, limits=value)
     else:
         name = request.path_param("name")
-        await api.run("set_parameter", vhost=vhost, component=component, name=name, value=value)
+        author = link_author(request.user)
+        await api.run(
+            "set_parameter", vhost=vhost, component=component, name=name, value=value, author=author
+        )
     return _created_or_no_content(is_new)
 
 

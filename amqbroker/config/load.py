@@ -18,7 +18,7 @@ from typing import Final
 
 from msgspec import inspect, structs
 
-from amqbroker.config.addresses import listeners_overlap, parse_listener
+from amqbroker.config.addresses import listeners_overlap, parse_allowed_network, parse_listener
 from amqbroker.config.auth import auth_problems
 from amqbroker.config.clusters import cluster_problems
 from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
@@ -377,6 +377,15 @@ class _Checker:
             )
         for key, text in auth_problems(config.auth):
             self._report(_locate(tree, "auth", *key.split(".")), f"auth.{key}", text)
+        for i, network in enumerate(config.links.allowed):
+            try:
+                parse_allowed_network(network)
+            except ValueError as error:
+                self._report(
+                    _locate(tree, "links", "allowed", i),
+                    f"links.allowed[{i}]",
+                    f"expected a network and an optional port, such as 10.0.0.0/24:5672: {error}",
+                )
         for key, text in cluster_problems(config):
             self._report(_locate(tree, "cluster", *key.split(".")), f"cluster.{key}", text)
         for i, user in enumerate(config.users):

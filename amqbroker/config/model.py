@@ -355,6 +355,16 @@ class Management(Struct, frozen=True, forbid_unknown_fields=True):
     metrics_listeners: tuple[MetricsListener, ...] = (MetricsListener("127.0.0.1"),)
 
 
+class Links(Struct, frozen=True, forbid_unknown_fields=True):
+    """Shovels and federation.
+
+    `allowed` lists the networks, each with an optional port, to which the links of users other than
+    administrators may connect.
+    """
+
+    allowed: tuple[str, ...] = ()
+
+
 class Log(Struct, frozen=True, forbid_unknown_fields=True):
     """The level and format of the log, which is written to standard error."""
 
@@ -387,6 +397,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     definitions: Definitions = field(default_factory=Definitions)
     cluster: Cluster = field(default_factory=Cluster)
     management: Management = field(default_factory=Management)
+    links: Links = field(default_factory=Links)
     log: Log = field(default_factory=Log)
 
 

@@ -12,6 +12,7 @@ from amqbroker.auth.users import User
 from amqbroker.core import definitions, delay_queues, policy_changes
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
+from amqbroker.core.parameters import read_parameter
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.settings_changes import apply_settings
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
@@ -80,12 +81,13 @@ def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transie
             component, name = name, reader.name()
             vhost.parameters.pop((component, name), None)
             if table is not None:
-                vhost.parameters[(component, name)] = str(table["json"])
+                vhost.parameters[(component, name)] = read_parameter(table)
         else:
             _apply_policy(broker, vhost, name, table, reader.kind)
             return
     # Users, virtual hosts and parameters are journaled here. The other kinds of definitions
     # returned early, because their handlers write to the journal.
+    broker.link_definitions_version += 1
     if value is None:
         broker.journal.undefine(key)
     else:

@@ -75,12 +75,14 @@ class Broker:
         self.users = users
         self.journal = journal
         self.random = random
-        self.turn = Turn(Memory(journal.segments, config.memory.queue_bytes_max), self.holders)
-        self.memory = self.turn.memory
+        self.memory = Memory(journal.segments, config.memory.queue_bytes_max)
+        self.turn = Turn(self.memory, self.holders, random)
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}
         self.global_parameters: dict[str, str] = {}
+        # Incremented when a parameter or policy changes, which may start or stop links.
+        self.link_definitions_version: i64 = 0
         # The interface to the rest of the cluster; None on a standalone broker.
         self.cluster: ClusterApi | None = None
         # In a cluster: all queues by id, because other nodes refer to queues by id.

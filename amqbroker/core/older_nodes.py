@@ -77,6 +77,8 @@ def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release:
 def _describe_definition(key: bytes) -> str:
     reader = KeyReader(key)
     name = reader.name()
+    if reader.kind == definitions.PARAMETER_KIND:
+        return f"{reader.name()} '{reader.name()}' in vhost '{name}'"
     if reader.kind in _KIND_NAMES:
         return f"{_KIND_NAMES[reader.kind]} '{reader.name()}' in vhost '{name}'"
     return f"{'user' if reader.kind == definitions.USER_KIND else 'vhost'} '{name}'"

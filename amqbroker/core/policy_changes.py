@@ -34,6 +34,7 @@ def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: boo
     replaced = _policies(vhost, operator).put(policy)
     PolicyChange(broker, vhost, policy, replaced, operator).begin()
     vhost.update_alternate_exchanges()
+    broker.link_definitions_version += 1
     fields: Table = {
         "name": policy.name,
         "vhost": vhost.name,
@@ -54,6 +55,7 @@ def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) 
     assert removed is not None, name
     PolicyChange(broker, vhost, None, removed, operator).begin()
     vhost.update_alternate_exchanges()
+    broker.link_definitions_version += 1
     event = "operator_policy.cleared" if operator else "policy.cleared"
     broker.events.emit(event, {"name": name, "vhost": vhost.name})
     return broker.journal.undefine(definitions.policy_key(vhost.name, name, operator))

@@ -14,6 +14,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.parameters import read_parameter
 from amqbroker.core.policy_changes import apply_all_policies
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
@@ -141,7 +142,7 @@ def _restore_definition(
     elif reader.kind == definitions.OPERATOR_POLICY_KIND:
         vhost.operator_policies.put(read_policy(broker, name, table))
     elif reader.kind == definitions.PARAMETER_KIND:
-        vhost.parameters[(name, reader.name())] = str(table["json"])
+        vhost.parameters[(name, reader.name())] = read_parameter(table)
 
 
 def _restore_binding(

@@ -23,6 +23,7 @@ from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.core import definitions
 from amqbroker.core.class_routes import CLASS_BYTES_MAX, ClassRoutes
 from amqbroker.core.names import decode_name, exchange_resource, is_reply_address, queue_resource
+from amqbroker.core.parameters import Parameter
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.errors import not_found
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
@@ -136,8 +137,8 @@ class VirtualHost(QueueHost):
         self.operator_policies = Policies()
         # Policy changes that have not been applied to all queues yet, oldest first.
         self.policy_changes: list[Work] = []
-        # JSON values of runtime parameters, by component and name.
-        self.parameters: dict[tuple[str, str], str] = {}
+        # Runtime parameters by component and name.
+        self.parameters: dict[tuple[str, str], Parameter] = {}
         # Whether all messages are copied to the trace exchange.
         self.is_traced = False
         self.routes: dict[bytes, Route] = {}

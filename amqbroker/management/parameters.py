@@ -1,8 +1,9 @@
 """Runtime parameters: JSON values stored per virtual host and component, or globally.
 
-They are stored and listed only for the benefit of external tools. The broker itself reads none of
-them: federation and shovels are not built in, and virtual host and user limits have their own
-functions.
+The parameters of a virtual host define shovels and federation upstreams, which the link engine
+runs (transfer/relay/). Virtual host and user limits have their own functions.
+
+In these functions, `author` is the qualified name of the acting user, or "" for an administrator.
 
 Source: RabbitMQ's `rabbit_runtime_parameters`.
 """
@@ -12,13 +13,20 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from amqbroker.auth.users import ADMINISTRATOR, User, parse_qualified_name
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.parameters import LINKS_RELEASE, Parameter, remove_parameter
+from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
 from amqbroker.redaction import without_secrets
+from amqbroker.transfer.link_providers import PROVIDERS
+from amqbroker.transfer.relay.rights import check_uri
+from amqbroker.transfer.relay.spec import InvalidLinkError
+from amqbroker.transfer.relay.uris import Uri
 
 # The parameter components that RabbitMQ's bundled plugins define.
 COMPONENTS: Final = (
@@ -32,9 +40,109 @@ POLICY_COMPONENTS: Final = ("policy", "operator_policy")
 VHOST_LIMITS: Final = "vhost-limits"
 
 
-def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: object) -> int:
-    """Create or replace a parameter. `value` is decoded JSON."""
+def set_parameter(
+    broker: Broker, vhost: str, component: str, name: str, value: object, author: str = ""
+) -> int:
+    """Create or replace a parameter. `value` is decoded JSON.
+
+    A paused parameter stays paused, except that a legacy one starts if its value changes. While the
+    cluster has a node that cannot run links, the parameter is stored as a legacy one.
+    """
     found = find_vhost(broker, vhost)
+    _check_identity(component, name)
+    text = encode_value(value)
+    old = found.parameters.get((component, name))
+    if old is not None and old.is_legacy and not author and json.loads(old.text) == value:
+        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+    check_link(broker, vhost, component, name, value, author)
+    is_paused = old is not None and old.is_paused and not old.is_legacy
+    new = Parameter(text, author, is_paused, is_legacy=bool(why_links_are_unsupported(broker)))
+    return _store(broker, found, component, name, new)
+
+
+def import_parameter(
+    broker: Broker, vhost: str, component: str, name: str, value: object, paused: bool = False
+) -> int:
+    """Set a parameter from imported definitions. With `paused`, its links do not start.
+
+    An equal parameter is left as it is, so that an import neither resumes a link nor lifts its
+    author's limits. An invalid value does not fail the import, but is stored as a legacy parameter.
+    """
+    found = find_vhost(broker, vhost)
+    _check_identity(component, name)
+    text = encode_value(value)
+    old = found.parameters.get((component, name))
+    if old is not None and json.loads(old.text) == value:
+        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+    is_paused = paused or (old is not None and old.is_paused and not old.is_legacy)
+    is_legacy = bool(why_link_cannot_run(broker, vhost, component, name, value))
+    return _store(broker, found, component, name, Parameter(text, "", is_paused, is_legacy))
+
+
+def set_paused(
+    broker: Broker, vhost: str, component: str, name: str, paused: bool, author: str = ""
+) -> int:
+    """Pause or resume the links that a parameter defines.
+
+    Nobody knows who set a legacy parameter, so the user who resumes it becomes its author.
+    """
+    found = find_vhost(broker, vhost)
+    old = found.parameters.get((component, name))
+    if old is None:
+        raise ManagementError(NOT_FOUND, "Parameter does not exist")
+    if old.is_paused == paused:
+        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+    if old.is_legacy:
+        if reason := why_links_are_unsupported(broker):
+            raise ManagementError(BAD_ARGUMENT, f"{component} '{name}' cannot run: {reason}")
+        check_link(broker, vhost, component, name, json.loads(old.text), author)
+    new = Parameter(old.text, author if old.is_legacy else old.author, paused)
+    return _store(broker, found, component, name, new)
+
+
+def check_link(
+    broker: Broker, vhost: str, component: str, name: str, value: object, author: str
+) -> None:
+    """Raise `ManagementError` if a parameter's value is invalid or exceeds the author's rights."""
+    try:
+        for uri in _checked_uris(broker, vhost, component, name, value, author):
+            if uri.is_local and uri.vhost not in broker.vhosts:
+                raise InvalidLinkError(
+                    f'a link may not connect to vhost "{uri.vhost}", which does not exist'
+                )
+    except InvalidLinkError as error:
+        raise ManagementError(BAD_ARGUMENT, f"Validation failed\n\n{error}", str(error)) from None
+
+
+def why_link_cannot_run(
+    broker: Broker, vhost: str, component: str, name: str, value: object
+) -> str:
+    """Return why an imported parameter has to stay paused, or "" if its links can run."""
+    try:
+        _checked_uris(broker, vhost, component, name, value, "")
+    except InvalidLinkError as error:
+        return str(error)
+    return why_links_are_unsupported(broker)
+
+
+def why_links_are_unsupported(broker: Broker) -> str:
+    """Return why the cluster cannot run links yet, or "" if it can."""
+    return "" if broker.cluster is None else broker.cluster.why_unsupported(LINKS_RELEASE)
+
+
+def _checked_uris(
+    broker: Broker, vhost: str, component: str, name: str, value: object, author: str
+) -> list[Uri]:
+    uris: list[Uri] = []
+    for provider in PROVIDERS:
+        if component in provider.components:
+            uris += provider.check(vhost, component, name, value)
+    for uri in uris:
+        check_uri(broker, uri, author)
+    return uris
+
+
+def _check_identity(component: str, name: str) -> None:
     if component in POLICY_COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, "policies may not be set using this method")
     if component == VHOST_LIMITS:
@@ -42,13 +150,18 @@ def set_parameter(broker: Broker, vhost: str, component: str, name: str, value: 
     if component not in COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, f"Validation failed\n\ncomponent {component} not found")
     check_name("a parameter", name)
-    text = encode_value(value)
-    found.parameters[(component, name)] = text
-    event: Table = {"component": component, "name": name, "vhost": vhost}
-    broker.events.emit("parameter.set", {**event, "value": encode_value(without_secrets(value))})
-    return broker.journal.define(
-        definitions.parameter_key(vhost, component, name), definitions.parameter_value(text)
-    )
+
+
+def _store(
+    broker: Broker, vhost: VirtualHost, component: str, name: str, parameter: Parameter
+) -> int:
+    vhost.parameters[(component, name)] = parameter
+    broker.link_definitions_version += 1
+    event: Table = {"component": component, "name": name, "vhost": vhost.name}
+    shown = encode_value(without_secrets(json.loads(parameter.text)))
+    broker.events.emit("parameter.set", {**event, "value": shown})
+    key = definitions.parameter_key(vhost.name, component, name)
+    return broker.journal.define(key, parameter.encode())
 
 
 def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> int:
@@ -56,20 +169,41 @@ def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> in
     found = find_vhost(broker, vhost)
     if component in POLICY_COMPONENTS:
         raise ManagementError(BAD_ARGUMENT, "policies may not be cleared using this method")
-    if found.parameters.pop((component, name), None) is None:
+    if (component, name) not in found.parameters:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
-    event: Table = {"component": component, "name": name, "vhost": vhost}
-    broker.events.emit("parameter.cleared", event)
-    return broker.journal.undefine(definitions.parameter_key(vhost, component, name))
+    return remove_parameter(broker, found, component, name)
 
 
 def list_parameters(broker: Broker, vhost: str) -> list[dict[str, object]]:
     """Return the parameters of a virtual host, sorted by component and name."""
     found = find_vhost(broker, vhost)
     return [
-        {"vhost": vhost, "component": component, "name": name, "value": json.loads(text)}
-        for (component, name), text in sorted(found.parameters.items())
+        {"vhost": vhost, "component": component, "name": name, "value": json.loads(stored.text)}
+        for (component, name), stored in sorted(found.parameters.items())
     ]
+
+
+def link_author(user: User) -> str:
+    """Return the `author` of the parameters that this user sets."""
+    return "" if ADMINISTRATOR in user.tags else user.qualified_name()
+
+
+def parameter_as_seen_by(broker: Broker, user: User, row: dict[str, object]) -> dict[str, object]:
+    """Redact a row of `list_parameters`, unless the user is an administrator or its author.
+
+    Those two get the passwords, because tools such as Terraform compare the whole value.
+    """
+    vhost = broker.vhosts.get(str(row["vhost"]))
+    stored = vhost and vhost.parameters.get((str(row["component"]), str(row["name"])))
+    # The qualified name of an external user changes with the grants, so compare only the identity.
+    is_author = (
+        stored is not None
+        and stored.author != ""
+        and parse_qualified_name(stored.author)[:2] == (user.source, user.name)
+    )
+    if is_author or ADMINISTRATOR in user.tags:
+        return row
+    return {**row, "value": without_secrets(row["value"])}
 
 
 def set_global_parameter(broker: Broker, name: str, value: object) -> int:
@@ -77,6 +211,7 @@ def set_global_parameter(broker: Broker, name: str, value: object) -> int:
     check_name("a global parameter", name)
     text = encode_value(value)
     broker.global_parameters[name] = text
+    broker.link_definitions_version += 1
     broker.events.emit(
         "parameter.set", {"name": name, "value": encode_value(without_secrets(value))}
     )
@@ -89,6 +224,7 @@ def clear_global_parameter(broker: Broker, name: str) -> int:
     """Remove a global parameter."""
     if broker.global_parameters.pop(name, None) is None:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
+    broker.link_definitions_version += 1
     broker.events.emit("parameter.cleared", {"name": name})
     return broker.journal.undefine(definitions.global_parameter_key(name))
 

@@ -2,14 +2,14 @@
 
 A `Message` (amqbroker.message) is a basic.publish with its complete content, and an `Ack` is a
 basic.ack. Every other method becomes a `Method` that wraps a pamqp frame object; wire/methods.py
-lists their classes.
+lists their classes. A server's basic.deliver with its content is a `Delivery`.
 """
 
 from __future__ import annotations
 
 from typing import final
 
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
 from pamqp.base import Frame
 
 
@@ -23,6 +23,23 @@ class Ack:
         self.channel: i64 = channel
         self.delivery_tag: i64 = delivery_tag
         self.multiple = multiple
+
+
+@final
+@mypyc_attr(acyclic=True)
+class Delivery:
+    """A basic.deliver with its content. `address` and `header` are encoded as in `Message`."""
+
+    __slots__ = ("address", "body", "header", "redelivered", "tag")
+
+    def __init__(
+        self, tag: i64, redelivered: bool, address: bytes, header: bytes, body: bytes
+    ) -> None:
+        self.tag: i64 = tag
+        self.redelivered = redelivered
+        self.address = address
+        self.header = header
+        self.body = body
 
 
 @final

@@ -380,6 +380,13 @@ def with_reply_to(header: bytes, reply_to: str) -> bytes:
     return _with_property(header, REPLY_TO, _short_string(reply_to))
 
 
+def with_properties(header: bytes, values: FieldTable) -> bytes:
+    """Return the header with the given properties replaced. Their names are keys of FLAGS."""
+    for name, value in values.items():
+        header = _with_property(header, FLAGS[name], _encode_property(name, FLAGS[name], value))
+    return header
+
+
 def without_property(header: bytes, flag: i64) -> bytes:
     """Return the header with one property removed."""
     return _with_property(header, flag, None)

@@ -37,7 +37,7 @@ def test_policies_and_parameters(api):
     assert api.get("policies/%2F/p") == {"vhost": "/", "name": "p", **policy}
     assert api.ask("PUT", "policies/%2F/p", {"pattern": "(", "definition": {}})[0] == 400
     assert api.ask("DELETE", "policies/%2F/p") == (204, None)
-    place = "parameters/shovel/%2F/s"
+    place = "parameters/federation/%2F/s"
     assert api.put(place, {"value": {"a": 1}}) == 201
     assert api.get(place)["value"] == {"a": 1}
     assert api.ask("PUT", "parameters/nonsense/%2F/s", {"value": 1})[0] == 400

@@ -27,7 +27,7 @@ def house() -> House:
     vhosts.set_vhost_limits(broker, "other", {"max-queues": 7})
     policies.set_policy(broker, "/", "p", "^q", {"max-length": 10}, 3, "queues")
     policies.set_operator_policy(broker, "other", "o", ".*", {"expires": 1000})
-    parameters.set_parameter(broker, "/", "shovel", "s", {"a": [1]})
+    parameters.set_parameter(broker, "/", "federation", "s", {"a": [1]})
     parameters.set_global_parameter(broker, "g", "v")
     return made
 
@@ -41,7 +41,7 @@ def test_each_list_has_rabbitmqctls_columns(house: House) -> None:
     assert rows(house, "vhost_limits") == []
     assert rows(house, "policies") == [["/", "p", "^q", "queues", {"max-length": 10}, 3]]
     assert rows(house, "operator_policies", "vhost", "name", vhost="") == [["other", "o"]]
-    assert rows(house, "parameters") == [["shovel", "s", {"a": [1]}]]
+    assert rows(house, "parameters") == [["federation", "s", {"a": [1]}]]
     assert ["g", "v"] in rows(house, "global_parameters")
 
 

@@ -20,20 +20,20 @@ VALUES: list[object] = [
 @pytest.mark.parametrize("value", VALUES)
 def test_any_json_value_comes_back(value: object) -> None:
     home = Restartable()
-    parameters.set_parameter(home.broker, "/", "shovel", "s", value)
+    parameters.set_parameter(home.broker, "/", "federation", "s", value)
     parameters.set_global_parameter(home.broker, "g", value)
     home.restart()
     assert parameters.list_parameters(home.broker, "/") == [
-        {"vhost": "/", "component": "shovel", "name": "s", "value": value}
+        {"vhost": "/", "component": "federation", "name": "s", "value": value}
     ]
     assert parameters.list_global_parameters(home.broker) == [{"name": "g", "value": value}]
 
 
 def test_clearing() -> None:
     home = Restartable()
-    parameters.set_parameter(home.broker, "/", "shovel", "s", 1)
+    parameters.set_parameter(home.broker, "/", "federation", "s", 1)
     parameters.set_global_parameter(home.broker, "g", 1)
-    parameters.clear_parameter(home.broker, "/", "shovel", "s")
+    parameters.clear_parameter(home.broker, "/", "federation", "s")
     parameters.clear_global_parameter(home.broker, "g")
     home.restart()
     assert parameters.list_parameters(home.broker, "/") == []
@@ -43,7 +43,7 @@ def test_clearing() -> None:
 def test_clearing_what_is_not_there() -> None:
     home = Restartable()
     with pytest.raises(ManagementError) as caught:
-        parameters.clear_parameter(home.broker, "/", "shovel", "s")
+        parameters.clear_parameter(home.broker, "/", "federation", "s")
     assert (caught.value.code, caught.value.text) == (NOT_FOUND, "Parameter does not exist")
     with pytest.raises(ManagementError, match="Parameter does not exist"):
         parameters.clear_global_parameter(home.broker, "g")
@@ -70,7 +70,7 @@ def test_components_that_there_are_not() -> None:
 def test_names_that_nothing_can_have(name: str) -> None:
     home = Restartable()
     with pytest.raises(ManagementError) as caught:
-        parameters.set_parameter(home.broker, "/", "shovel", name, 1)
+        parameters.set_parameter(home.broker, "/", "federation", name, 1)
     assert caught.value.code == BAD_ARGUMENT
     assert parameters.list_parameters(home.broker, "/") == []
 

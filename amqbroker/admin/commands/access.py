@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, wraps
-from typing import Any, final
+from typing import Annotated, Any, final
 
 import anyio.to_thread
 
@@ -23,6 +23,7 @@ from amqbroker.admin.registry import (
     On,
     Result,
     Rows,
+    Since,
 )
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
@@ -42,8 +43,9 @@ def _no_note(_broker: Broker, _name: str) -> str:
     return ""
 
 
-def _no_effect_note(_broker: Broker, name: str) -> str:
-    return f"'{name}' is stored, but has no effect in this broker"
+def _paused_link_note(broker: Broker, name: str) -> str:
+    reason = parameters.why_links_are_unsupported(broker)
+    return reason and f"'{name}' is stored but paused: {reason}"
 
 
 @final
@@ -83,7 +85,7 @@ class AccessCommands:
         self._add_change_command(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
         self._add_change_command(On.CONTROLLER, policies.clear_policy)
         self._add_change_command(On.CONTROLLER, policies.clear_operator_policy)
-        self._add_change_command(On.CONTROLLER, parameters.set_parameter, _no_effect_note)
+        commands.add(On.CONTROLLER, self.set_parameter)
         self._add_change_command(On.CONTROLLER, parameters.clear_parameter)
         self._add_change_command(On.CONTROLLER, parameters.set_global_parameter)
         self._add_change_command(On.CONTROLLER, parameters.clear_global_parameter)
@@ -168,6 +170,21 @@ class AccessCommands:
         if await authenticate(authenticators, Credentials(name, secret)) is None:
             raise CommandError(BAD_DATA, f"user '{name}' - invalid credentials")
         return {}
+
+    async def set_parameter(
+        self,
+        vhost: str,
+        component: str,
+        name: str,
+        value: object,
+        author: Annotated[str, Since(4)] = "",
+    ) -> Result:
+        """Create or replace a parameter, whose links have the rights of `author` if it is given."""
+        return await self._apply_change(
+            lambda broker: parameters.set_parameter(broker, vhost, component, name, value, author),
+            name,
+            _paused_link_note,
+        )
 
     async def set_policy(
         self,

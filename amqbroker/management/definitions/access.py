@@ -207,8 +207,10 @@ class AccessChecker:
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
             _run_validator(reader, "value", parameters.encode_value, value)
-            plan.add_note(reader, f"{component} '{name}' is stored but has no effect")
-            setter = parameters.set_parameter
+            reason = parameters.why_link_cannot_run(self._broker, vhost, component, name, value)
+            if reason:
+                plan.add_note(reader, f"{component} '{name}' is stored but paused: {reason}")
+            setter = parameters.import_parameter
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
             plan.add_note(reader, f"component '{component}' is unknown; '{name}' is skipped")

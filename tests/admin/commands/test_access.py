@@ -35,7 +35,7 @@ def test_what_was_answered_outlives_a_crash(process: BrokerProcess, tmp_path: Pa
     definition = {"max-length": 5}
     done(process, "set_policy", vhost="v", name="p", pattern="^q", definition=definition)
     done(process, "set_operator_policy", vhost="v", name="o", pattern="", definition=definition)
-    done(process, "set_parameter", vhost="v", component="shovel", name="s", value=[1])
+    done(process, "set_parameter", vhost="v", component="federation", name="s", value=[1])
     done(process, "set_global_parameter", name="g", value=None)
     process.end()
     with broker_process(tmp_path / "data") as again:
@@ -47,7 +47,7 @@ def test_what_was_answered_outlives_a_crash(process: BrokerProcess, tmp_path: Pa
         assert rows(again, "list_vhost_limits") == [["v", {"max-queues": 5}]]
         assert rows(again, "list_policies", columns=["name", "definition"]) == [["p", definition]]
         assert rows(again, "list_operator_policies", columns=["name"]) == [["o"]]
-        assert rows(again, "list_parameters") == [["shovel", "s", [1]]]
+        assert rows(again, "list_parameters") == [["federation", "s", [1]]]
         assert ["g", None] in rows(again, "list_global_parameters")
         assert done(again, "authenticate_user", name="ann", password="s3cret") == {}
         again.raw().handshake("ann", "s3cret", "v")
@@ -74,8 +74,8 @@ def test_everything_can_be_taken_back(process: BrokerProcess) -> None:
         done(process, f"set_{kind}", vhost="v", name="p", pattern="", definition={"expires": 9})
         done(process, f"clear_{kind}", vhost="v", name="p")
         assert error_of(ask(process, f"clear_{kind}", vhost="v", name="p"))[0] == "not-found"
-    done(process, "set_parameter", vhost="v", component="shovel", name="s", value=1)
-    done(process, "clear_parameter", vhost="v", component="shovel", name="s")
+    done(process, "set_parameter", vhost="v", component="federation", name="s", value=1)
+    done(process, "clear_parameter", vhost="v", component="federation", name="s")
     done(process, "set_global_parameter", name="g", value=1)
     done(process, "clear_global_parameter", name="g")
     done(process, "delete_vhost", name="v")

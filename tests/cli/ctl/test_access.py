@@ -121,14 +121,14 @@ def test_policies_and_parameters(running: Broker) -> None:
         }
     ]
     assert len(table(running, "list_operator_policies")) == 1
-    assert invoke(running, "set_parameter", "shovel", "s", '{"a": 1}').exit_code == 0
+    assert invoke(running, "set_parameter", "federation", "s", '{"a": 1}').exit_code == 0
     assert invoke(running, "set_global_parameter", "g", "7").exit_code == 0
     assert table(running, "list_parameters")[0]["value"] == {"a": 1}
     assert {"name": "g", "value": 7} in table(running, "list_global_parameters")
     for command in (
         ("clear_policy", "p"),
         ("clear_operator_policy", "o"),
-        ("clear_parameter", "shovel", "s"),
+        ("clear_parameter", "federation", "s"),
         ("clear_global_parameter", "g"),
     ):
         assert invoke(running, *command).exit_code == 0
@@ -221,10 +221,10 @@ def test_a_hash_of_a_password_is_one(running: Broker) -> None:
     assert invoke(running, "hash_password", "").exit_code == 64
 
 
-def test_a_parameter_without_effect_is_said_to_be_one(running: Broker) -> None:
+def test_an_invalid_shovel_is_refused(running: Broker) -> None:
     result = invoke(running, "set_parameter", "shovel", "s", '{"a": 1}')
-    assert result.stdout == "parameter 's' of shovel set in vhost '/'\n"
-    assert result.stderr == "amqbroker: 's' is stored, but has no effect in this broker\n"
+    assert result.exit_code != 0
+    assert 'Unrecognised terms ["a"] in s' in result.stderr
 
 
 def test_names_with_braces_are_names(running: Broker) -> None:

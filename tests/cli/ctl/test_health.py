@@ -84,7 +84,7 @@ def test_a_report_has_everything_but_passwords(tmp_path: Path) -> None:
     ):
         connection.channel().queue_declare("orders")
         shovel = '{"src-uri": "amqp://ann:s3cret@a", "dest-uri": ["amqp://b?password=s3cret"]}'
-        assert invoke(folder, "set_parameter", "shovel", "s", shovel).exit_code == 0
+        assert invoke(folder, "set_parameter", "federation", "s", shovel).exit_code == 0
         assert invoke(folder, "set_global_parameter", "g", shovel).exit_code == 0
         text = invoke(folder, "report").stdout
         document = json.loads(invoke(folder, "--json", "report").stdout)

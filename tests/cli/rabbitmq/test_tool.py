@@ -145,7 +145,7 @@ def test_passwords_come_from_standard_input_or_are_hashes(running: Broker) -> No
 
 def test_no_first_line_shows_a_password(running: Broker) -> None:
     shovel = '{"src-uri": "amqp://ann:s3cret@localhost"}'
-    result = invoke(running, "set_parameter", "shovel", "s", shovel)
+    result = invoke(running, "set_parameter", "federation", "s", shovel)
     assert result.exit_code == 0
     assert "s3cret" not in result.output
     assert "s3cret" in invoke(running, "list_parameters").stdout

@@ -43,7 +43,7 @@ def furnished() -> House:
     users.set_user_limits(broker, "ann", {"max-channels": 5})
     policies.set_policy(broker, "/", "p", "^q", {"max-length": 10}, 3, "queues")
     policies.set_operator_policy(broker, "v", "o", ".*", {"expires": 1000})
-    parameters.set_parameter(broker, "/", "shovel", "s", {"a": [1]})
+    parameters.import_parameter(broker, "/", "shovel", "s", {"a": [1]})
     parameters.set_global_parameter(broker, "g", "v")
     ch = house.channel()
     ch.declare_exchange("x", "topic", durable=True, arguments={"alternate-exchange": "amq.fanout"})

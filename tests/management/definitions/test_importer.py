@@ -325,7 +325,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
     assert work.notes == [
         "moons: unknown section; skipped",
         "vhosts[0]: default queue type 'stream' is not supported; using classic",
-        "parameters[0]: shovel 's' is stored but has no effect",
+        "parameters[0]: shovel 's' is stored but paused: Key \"src-uri\" not found in s",
         "parameters[1]: component 'mqtt' is unknown; 'm' is skipped",
         "policies[0]: ha-mode of policy 'ha' has no effect",
         "policies[1]: shards-per-node of policy 'fed' is unknown and has no effect",

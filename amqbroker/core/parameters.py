@@ -1,0 +1,64 @@
+"""A runtime parameter of a virtual host, and its encoding in the journal."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.core.definitions import REQUIRED_RELEASE_FIELD, encode, parameter_key
+from amqbroker.exchanges.base import Table
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.core.vhost import VirtualHost
+
+# The first release that runs the links that parameters describe.
+LINKS_RELEASE: Final = 4
+
+
+@final
+class Parameter:
+    """A parameter of a virtual host: a shovel, a federation upstream or a set of upstreams.
+
+    `text` is the value as JSON. `author` is the qualified name of the user whose rights limit the
+    parameter's links, or "" if an administrator set it.
+
+    A parameter that `is_legacy` was stored by a release without links, or while such a release was
+    in the cluster. It is paused and may be invalid. It probably came with imported definitions, and
+    starting it after an upgrade would take messages from the broker that they came from.
+    """
+
+    def __init__(
+        self, text: str, author: str = "", is_paused: bool = False, is_legacy: bool = False
+    ) -> None:
+        self.text = text
+        self.author = author
+        self.is_paused = is_paused or is_legacy
+        self.is_legacy = is_legacy
+
+    def encode(self) -> bytes:
+        """Return the parameter's value in the journal."""
+        table: Table = {"json": self.text}
+        if not self.is_legacy:
+            table["user"] = self.author
+            table["paused"] = self.is_paused
+            table[REQUIRED_RELEASE_FIELD] = LINKS_RELEASE
+        return encode(table)
+
+
+def read_parameter(table: Table) -> Parameter:
+    """Decode a parameter from its value in the journal."""
+    return Parameter(
+        str(table["json"]),
+        str(table.get("user", "")),
+        table.get("paused") is True,
+        REQUIRED_RELEASE_FIELD not in table,
+    )
+
+
+def remove_parameter(broker: Broker, vhost: VirtualHost, component: str, name: str) -> int:
+    """Remove an existing parameter, and return the journal position to wait for."""
+    del vhost.parameters[(component, name)]
+    broker.link_definitions_version += 1
+    event: Table = {"component": component, "name": name, "vhost": vhost.name}
+    broker.events.emit("parameter.cleared", event)
+    return broker.journal.undefine(parameter_key(vhost.name, component, name))

@@ -1,0 +1,10 @@
+"""The list of the kinds of links that the broker runs."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from amqbroker.transfer.relay.spec import LinkProvider
+from amqbroker.transfer.shovels.provider import ShovelProvider
+
+PROVIDERS: Final[tuple[LinkProvider, ...]] = (ShovelProvider(),)

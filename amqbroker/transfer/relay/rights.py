@@ -1,0 +1,112 @@
+"""The limits that a link inherits from its author, the user who set its parameter.
+
+An administrator's link has no author and no limits. Any other link
+
+- has the author's permissions at a local end, unless the URI logs in as another user;
+- connects only to the addresses in `links.allowed`. Otherwise `amqp://localhost` would lend the
+  author the user `guest`, and any other URI the broker's place in the network;
+- reads no files.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Final, final
+
+from amqbroker.auth.backends import Authenticator
+from amqbroker.auth.grants import Grants
+from amqbroker.auth.sasl import Credentials
+from amqbroker.auth.users import IMPERSONATOR, User, external_user, parse_qualified_name
+from amqbroker.config.addresses import is_allowed_address
+from amqbroker.core.broker import Broker
+from amqbroker.redaction import HIDDEN
+from amqbroker.transfer.relay.spec import InvalidLinkError
+from amqbroker.transfer.relay.uris import Uri
+
+# The name of the back end and of the user under which the links of administrators run.
+LINK_USER: Final = "amq.link"
+
+
+def check_uri(broker: Broker, uri: Uri, author: str) -> None:
+    """Raise `InvalidLinkError` if a link by this author could not use the URI.
+
+    A host name passes, because only the I/O layer can resolve it. The addresses and the author's
+    permissions are checked again at every connection.
+    """
+    if HIDDEN in (uri.password, uri.tls and uri.tls.key_password):
+        raise InvalidLinkError(f"the password for {uri} is {HIDDEN}: enter the real password")
+    if uri.is_local:
+        user = None if logs_in(uri, author) else local_user(broker, uri, author)
+        if user is not None and not user.may_access_vhost(uri.vhost):
+            raise InvalidLinkError(f'user "{user.name}" may not connect to vhost "{uri.vhost}"')
+    elif author:
+        if uri.files():
+            raise InvalidLinkError(f"only administrators may name files in the URI {uri}")
+        allowed = broker.config.links.allowed
+        if not allowed or (
+            _is_ip_address(uri.host) and not is_allowed_address(allowed, uri.host, uri.port)
+        ):
+            raise InvalidLinkError(f"only administrators may use {uri}: it is not in links.allowed")
+
+
+def logs_in(uri: Uri, author: str) -> bool:
+    """Return whether a local end must log in with the URI's password.
+
+    Like in RabbitMQ, an administrator may name a user without giving the password.
+    """
+    return uri.user is not None and (uri.password is not None or bool(author))
+
+
+def local_user(broker: Broker, uri: Uri, author: str) -> User:
+    """Return the user of a local end that does not log in, or raise `InvalidLinkError`."""
+    if author:
+        name, user = parse_qualified_name(author)[1], broker.authenticators.find_user(author)
+    elif uri.user is not None:
+        name, user = uri.user, broker.users.get(uri.user)
+    else:
+        return _link_user()
+    if user is None:
+        raise InvalidLinkError(f'the link runs as user "{name}", who does not exist')
+    return user
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _link_user() -> User:
+    user = external_user(LINK_USER, (IMPERSONATOR,), _Unrestricted())
+    user.source = LINK_USER
+    return user
+
+
+@final
+class _Unrestricted(Grants):
+    """Every permission in every virtual host."""
+
+    def may_access_vhost(self, vhost: str) -> bool:
+        return True
+
+    def has_permission(self, permission: str, kind: str, name: str, vhost: str) -> bool:
+        return True
+
+    def has_topic_permission(self, permission: str, exchange: str, key: str, vhost: str) -> bool:
+        return True
+
+    def encode(self) -> str:
+        return ""
+
+
+@final
+class LinkAuthenticator(Authenticator):
+    """The back end through which other nodes find the links' user. Nobody can log in with it."""
+
+    def handles(self, credentials: Credentials) -> bool:
+        return False
+
+    def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
+        return _Unrestricted()

@@ -1,0 +1,177 @@
+"""The interface between the link engine and the kinds of links (shovels and federation).
+
+A `LinkProvider` turns definitions into `LinkSpec` values. The engine compares them with the running
+links: it starts new links, restarts those whose specification differs, and stops the others. Each
+running link has a `LinkDriver`, whose hooks are scripts (scripts.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+from amqbroker.core.broker import Broker
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.transfer.relay.scripts import Script
+from amqbroker.transfer.relay.uris import Uri
+
+if TYPE_CHECKING:
+    from pamqp.common import FieldTable
+
+DEFAULT_PREFETCH_COUNT: Final = 1000
+DEFAULT_RECONNECT_DELAY_S: Final = 5.0
+
+
+@dataclass(frozen=True, order=True)
+class LinkId:
+    """The identity of a link, which is the same on all nodes."""
+
+    # "shovel" or "federation".
+    kind: str
+    vhost: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} '{self.name}' in vhost '{self.vhost}'"
+
+
+@dataclass(frozen=True)
+class EndSpec:
+    """The source or the destination of a link."""
+
+    # Alternative addresses, which are tried in order.
+    uris: tuple[Uri, ...]
+    # The queue at this end, if it has a fixed name. If the end is local, the queue's leader runs
+    # the link.
+    queue: str = ""
+    # Whether every message enters `queue` with its exchange and routing key unchanged. Only a local
+    # destination supports this.
+    keeps_address: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class LinkSpec:
+    """A link as the definitions describe it. Subclasses add the settings of their kind."""
+
+    id: LinkId
+    # The component and name of the parameter that defines the link, and by which it is paused.
+    parameter: tuple[str, str]
+    source: EndSpec
+    destination: EndSpec
+    # The user whose rights limit the link (`Parameter.author`); "" means no limits.
+    author: str = ""
+    is_paused: bool = False
+    # The reason why the link cannot run, if its parameter is invalid.
+    error: str = ""
+    connection_name: str = ""
+    prefetch_count: int = DEFAULT_PREFETCH_COUNT
+    # The pause after all URIs of an end have failed. With 0, the link does not reconnect.
+    reconnect_delay_s: float = DEFAULT_RECONNECT_DELAY_S
+    # The status fields that are specific to this kind of link, under their names in the HTTP API.
+    details: Mapping[str, object] = field(default_factory=dict)
+
+    def create_driver(self, broker: Broker) -> LinkDriver:
+        """Return a driver for one run of the link. The driver outlives reconnections."""
+        raise NotImplementedError
+
+
+@dataclass(frozen=True)
+class Peer:
+    """The broker at one end of a link."""
+
+    uri: Uri
+    # The server properties from connection.start.
+    properties: FieldTable
+
+    @property
+    def cluster_name(self) -> str:
+        """The name of the peer's cluster, or "" if it announces none."""
+        name = self.properties.get("cluster_name")
+        return name if isinstance(name, str) else ""
+
+    def has_capability(self, name: str) -> bool:
+        """Return whether the peer announces a protocol extension."""
+        capabilities = self.properties.get("capabilities")
+        return isinstance(capabilities, dict) and capabilities.get(name) is True
+
+
+@dataclass(frozen=True)
+class Subscription:
+    """The instructions for consuming from a source that has been prepared."""
+
+    queue: str
+    rewriter: Rewriter
+    arguments: FieldTable = field(default_factory=dict)
+    consumer_tag: str = "link"
+    # The number of messages after which the link deletes its parameter; None means never. Only the
+    # value from a run's first subscription counts.
+    limit: int | None = None
+
+
+class LinkDriver:
+    """The behaviour of one kind of link. At most one script runs on each end at a time.
+
+    If a script raises `RefusedError`, the engine reports the error and reconnects that end.
+    """
+
+    # Whether `wants_messages` is called again whenever the local destination queue has been served.
+    follows_demand = False
+
+    def prepare_destination(self, destination: Peer) -> Script[None]:
+        """Declare or check the target of the messages, after each connection to the destination."""
+        raise NotImplementedError
+
+    def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
+        """Declare the queue to consume from, after each connection to the source."""
+        raise NotImplementedError
+
+    def wants_messages(self) -> bool:
+        """Return whether to consume now. The engine consumes or cancels accordingly."""
+        return True
+
+    def update_source(self) -> Script[None] | None:
+        """Return a script that adapts the source to changed local bindings, if one is needed.
+
+        This is called some time after any change to the topology of the link's virtual host.
+        """
+        return None
+
+    def check_source(self) -> Script[None] | None:
+        """Return a script to run after the engine's periodic check that the queue exists."""
+        return None
+
+    def clean_up_source(self, source: Peer) -> Script[None] | None:
+        """Return a script to run on the source once the definitions no longer contain the link.
+
+        This is not called when the link is paused, changed, restarted or moved to another node. If
+        the source is disconnected, the engine tries once to connect.
+        """
+        return None
+
+
+class InvalidLinkError(ValueError):
+    """An invalid parameter value. The message must not contain credentials."""
+
+
+class LinkProvider:
+    """The source of the specifications of one kind of link."""
+
+    # The parameter components that the provider validates.
+    components: tuple[str, ...] = ()
+
+    def check(self, vhost: str, component: str, name: str, value: object) -> list[Uri]:
+        """Validate the decoded JSON value of a parameter, or raise `InvalidLinkError`.
+
+        Return all URIs that its links would use, so that the author's rights can be checked.
+        """
+        raise NotImplementedError
+
+    def links(self, broker: Broker, vhost: VirtualHost) -> Iterable[LinkSpec]:
+        """Return the links that the definitions of a virtual host ask for, including paused ones.
+
+        This is called after changes to parameters, policies or topology, and only for virtual hosts
+        that have parameters. It must not raise for a stored value that is invalid.
+        """
+        raise NotImplementedError

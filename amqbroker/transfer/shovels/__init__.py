@@ -1,0 +1,1 @@
+"""Dynamic shovels: links that move messages from a queue or exchange to another."""

@@ -1,0 +1,160 @@
+"""Turns shovel parameters into links, and declares the queues at their ends.
+
+Source: RabbitMQ's `rabbit_shovel_parameters` and `rabbit_amqp091_shovel`.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import TYPE_CHECKING, Final
+
+from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_name import cluster_name
+from amqbroker.core.parameters import Parameter
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.transfer.relay.scripts import Script, check_exchange, check_queue, ensure_queue
+from amqbroker.transfer.relay.spec import (
+    EndSpec,
+    InvalidLinkError,
+    LinkDriver,
+    LinkId,
+    LinkProvider,
+    LinkSpec,
+    Peer,
+    Subscription,
+)
+from amqbroker.transfer.relay.uris import Uri
+from amqbroker.transfer.shovels.rewriter import ShovelRewriter
+from amqbroker.transfer.shovels.settings import (
+    QUEUE_LENGTH,
+    ShovelEnd,
+    ShovelSettings,
+    read_settings,
+)
+from amqbroker.wire import methods as m
+
+if TYPE_CHECKING:
+    from pamqp.common import FieldTable
+
+SHOVEL: Final = "shovel"
+
+
+class ShovelProvider(LinkProvider):
+    """The provider of one link for each shovel parameter."""
+
+    components = (SHOVEL,)
+
+    def check(self, vhost: str, component: str, name: str, value: object) -> list[Uri]:
+        settings = read_settings(name, value)
+        return [*settings.source.spec.uris, *settings.destination.spec.uris]
+
+    def links(self, broker: Broker, vhost: VirtualHost) -> Iterator[LinkSpec]:
+        for (component, name), parameter in vhost.parameters.items():
+            if component == SHOVEL:
+                yield _spec_of(LinkId(SHOVEL, vhost.name, name), parameter)
+
+
+@lru_cache(maxsize=1024)
+def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
+    """Return a shovel's specification. Cached, because it is needed after every topology change."""
+    try:
+        settings = read_settings(link_id.name, json.loads(parameter.text))
+    except InvalidLinkError as error:
+        return LinkSpec(
+            id=link_id,
+            parameter=(SHOVEL, link_id.name),
+            source=EndSpec(()),
+            destination=EndSpec(()),
+            is_paused=parameter.is_paused,
+            error=str(error),
+        )
+    return ShovelSpec(
+        id=link_id,
+        parameter=(SHOVEL, link_id.name),
+        source=settings.source.spec,
+        destination=settings.destination.spec,
+        author=parameter.author,
+        is_paused=parameter.is_paused,
+        connection_name=f"Shovel {link_id.name}",
+        prefetch_count=settings.prefetch_count,
+        reconnect_delay_s=settings.reconnect_delay_s,
+        details={key.replace("-", "_"): value for key, value in settings.addresses().items()},
+        settings=settings,
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ShovelSpec(LinkSpec):
+    """The specification of a valid shovel."""
+
+    settings: ShovelSettings
+
+    def create_driver(self, broker: Broker) -> LinkDriver:
+        return ShovelDriver(broker, self.id, self.settings)
+
+
+class ShovelDriver(LinkDriver):
+    """The declarations that a shovel makes at its two ends."""
+
+    def __init__(self, broker: Broker, link_id: LinkId, settings: ShovelSettings) -> None:
+        self._broker = broker
+        self._id = link_id
+        self._settings = settings
+
+    def prepare_destination(self, destination: Peer) -> Script[None]:
+        end = self._settings.destination
+        if end.spec.queue:
+            yield from _prepare_queue(end)
+        elif end.exchange is not None:
+            yield from check_exchange(end.exchange)
+
+    def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
+        settings, end = self._settings, self._settings.source
+        queue, length = end.spec.queue, 0
+        if end.exchange is None:
+            length = yield from _prepare_queue(end)
+        else:
+            queue = (yield m.QueueDeclare(exclusive=True, arguments=end.queue_arguments)).queue
+            yield m.QueueBind(queue=queue, exchange=end.exchange, routing_key=end.routing_key or "")
+        limit = length if settings.delete_after == QUEUE_LENGTH else settings.delete_after
+        return Subscription(
+            queue,
+            self._rewriter(source, destination),
+            settings.consumer_arguments,
+            settings.consumer_tag,
+            limit if isinstance(limit, int) else None,
+        )
+
+    def _rewriter(self, source: Peer, destination: Peer) -> ShovelRewriter:
+        settings, end = self._settings, self._settings.destination
+        exchange, routing_key = end.exchange, end.routing_key
+        if end.spec.queue:
+            exchange, routing_key = (None, None) if end.spec.keeps_address else ("", end.spec.queue)
+        return ShovelRewriter(
+            bool(end.spec.queue),
+            exchange,
+            routing_key,
+            settings.publish_properties,
+            self._history_entry(source, destination) if settings.adds_forward_headers else None,
+            self._broker.turn if settings.adds_timestamp_header else None,
+        )
+
+    def _history_entry(self, source: Peer, destination: Peer) -> FieldTable:
+        return {
+            "shovelled-by": cluster_name(self._broker),
+            "shovel-type": "dynamic",
+            "shovel-name": self._id.name,
+            "shovel-vhost": self._id.vhost,
+            "src-uri": str(source.uri),
+            "dest-uri": str(destination.uri),
+            **self._settings.addresses(),
+        }
+
+
+def _prepare_queue(end: ShovelEnd) -> Script[int]:
+    if end.is_predeclared:
+        return check_queue(end.spec.queue)
+    return ensure_queue(end.spec.queue, end.queue_arguments)

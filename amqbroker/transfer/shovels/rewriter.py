@@ -1,0 +1,102 @@
+"""Gives a shovel's messages their new address, properties and headers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.core.definitions import encode_short_string
+from amqbroker.queues.turn import Turn
+from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.wire import properties
+from amqbroker.wire.commands import Delivery
+from amqbroker.wire.tables import ARRAY, TABLE, checked_value_end, encode_table
+
+if TYPE_CHECKING:
+    from pamqp.common import FieldTable
+
+HISTORY_HEADER: Final = "x-shovelled"
+TIMESTAMP_HEADER: Final = "x-shovelled-timestamp"
+# The number of shovels that the history lists. Without a limit, a message in a ring of shovels
+# would grow until its header no longer fitted into a frame.
+HISTORY_MAX: Final = 16
+_HISTORY_PREFIX: Final = encode_short_string(HISTORY_HEADER) + bytes([ARRAY])
+
+
+@final
+class ShovelRewriter(Rewriter):
+    """The changes that one shovel makes to its messages."""
+
+    def __init__(
+        self,
+        is_mandatory: bool,
+        exchange: str | None,
+        routing_key: str | None,
+        new_properties: FieldTable,
+        history_entry: FieldTable | None,
+        clock: Turn | None,
+    ) -> None:
+        """An argument that is None leaves its part of the message unchanged.
+
+        `history_entry` is prepended to `x-shovelled`, and `clock` provides the timestamp header.
+        """
+        super().__init__(is_mandatory)
+        # The encoded values are empty if they do not apply.
+        self._exchange = b"" if exchange is None else encode_short_string(exchange)
+        self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
+        self._address = self._exchange + self._routing_key
+        self._history_entry = (
+            b"" if history_entry is None else bytes([TABLE]) + encode_table(history_entry)
+        )
+        self._properties = new_properties
+        self._clock = clock
+        self._edits_header = bool(new_properties) or history_entry is not None or clock is not None
+        # The most recent edit. Consecutive messages often have the same header.
+        self._original = b""
+        self._edited = b""
+        self._edited_at_s: i64 = 0
+
+    def rewrite(self, delivery: Delivery) -> bool:
+        if len(self._address) > 0:
+            delivery.address = self._new_address(delivery.address)
+        if self._edits_header:
+            now_s: i64 = 0 if self._clock is None else self._clock.wall_ms() // 1000
+            if delivery.header != self._original or now_s != self._edited_at_s:
+                self._original = delivery.header
+                self._edited = self._new_header(delivery.header, now_s)
+                self._edited_at_s = now_s
+            delivery.header = self._edited
+        return True
+
+    def _new_address(self, address: bytes) -> bytes:
+        if len(self._routing_key) == 0:
+            return self._exchange + address[1 + address[0] :]
+        if len(self._exchange) == 0:
+            return address[: 1 + address[0]] + self._routing_key
+        return self._address
+
+    def _new_header(self, header: bytes, now_s: i64) -> bytes:
+        if self._properties:
+            header = properties.with_properties(header, self._properties)
+        if self._clock is not None:
+            header = properties.with_edited_headers(header, {TIMESTAMP_HEADER: int(now_s)}, [])
+        if self._history_entry:
+            items = self._history_entry + _recent_history(header)
+            entry = _HISTORY_PREFIX + len(items).to_bytes(4, "big") + items
+            header = properties.with_first_entries(header, entry, [HISTORY_HEADER])
+        return header
+
+
+def _recent_history(header: bytes) -> bytes:
+    """Return the encoded items of a message's history that remain after one more is prepended."""
+    position = properties.find_header(header, HISTORY_HEADER)
+    if position < 0 or header[position] != ARRAY:
+        return b""
+    array_end = checked_value_end(header, position)
+    start: i64 = position + 5
+    end = start
+    for _ in range(HISTORY_MAX - 1):
+        if end < array_end:
+            end = checked_value_end(header, end)
+    return header[start:end]
