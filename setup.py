@@ -48,6 +48,7 @@ COMPILED = (
     "server/runner.py",
     "sessions",
     "store",
+    "transfer/federation/rewriters.py",
     "transfer/leases.py",
     "transfer/moves.py",
     "transfer/relay/rewriter.py",

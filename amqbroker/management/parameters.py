@@ -13,9 +13,11 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from amqbroker import log
 from amqbroker.auth.users import ADMINISTRATOR, User, parse_qualified_name
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_name import CLUSTER_NAME_PARAMETER, DEFAULT_CLUSTER_NAME, cluster_name
 from amqbroker.core.parameters import LINKS_RELEASE, Parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
@@ -23,6 +25,7 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
 from amqbroker.redaction import without_secrets
+from amqbroker.transfer.federation.upstreams import UPSTREAM
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.rights import check_uri
 from amqbroker.transfer.relay.spec import InvalidLinkError
@@ -155,6 +158,8 @@ def _check_identity(component: str, name: str) -> None:
 def _store(
     broker: Broker, vhost: VirtualHost, component: str, name: str, parameter: Parameter
 ) -> int:
+    if component == UPSTREAM and not parameter.is_paused:
+        _ensure_unique_cluster_name(broker)
     vhost.parameters[(component, name)] = parameter
     broker.link_definitions_version += 1
     event: Table = {"component": component, "name": name, "vhost": vhost.name}
@@ -162,6 +167,14 @@ def _store(
     broker.events.emit("parameter.set", {**event, "value": shown})
     key = definitions.parameter_key(vhost.name, component, name)
     return broker.journal.define(key, parameter.encode())
+
+
+def _ensure_unique_cluster_name(broker: Broker) -> None:
+    """Replace the default cluster name, because federation tells clusters apart by name."""
+    if cluster_name(broker) == DEFAULT_CLUSTER_NAME:
+        name = f"{DEFAULT_CLUSTER_NAME}-{broker.random.randrange(10**8):08}"
+        set_global_parameter(broker, CLUSTER_NAME_PARAMETER, name)
+        broker.log(log.INFO, f"the cluster is now called '{name}': federation needs a unique name")
 
 
 def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> int:

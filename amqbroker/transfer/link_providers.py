@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from amqbroker.transfer.federation.provider import FederationProvider
 from amqbroker.transfer.relay.spec import LinkProvider
 from amqbroker.transfer.shovels.provider import ShovelProvider
 
-PROVIDERS: Final[tuple[LinkProvider, ...]] = (ShovelProvider(),)
+PROVIDERS: Final[tuple[LinkProvider, ...]] = (ShovelProvider(), FederationProvider())
