@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients management ansible puppet beside
+SUITES := clients management ansible puppet beside links
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
@@ -56,6 +56,7 @@ help:
 	@echo "                 ansible     Ansible's RabbitMQ modules"
 	@echo "                 puppet      Puppet's RabbitMQ module"
 	@echo '                 beside      the same scenarios on RabbitMQ and amqbroker, compared'
+	@echo '                 links       shovels and federation, between amqbroker and RabbitMQ'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
 	@echo 'make fuzz      send corrupt and random input to the broker'
 	@echo 'make crash     kill a loaded broker repeatedly and check that no confirmed message is lost'
@@ -136,6 +137,9 @@ beside: $(DEV)/.ready $(REFERENCE)/.ready
 	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python -m interop.beside $(ARGS)
 	$(DEV)/bin/python $(QUIET) -m interop.definitions
+
+links: $(DEV)/.ready $(REFERENCE)/.ready
+	$(DEV)/bin/python -m pytest -q interop/links --pairs=all $(ARGS)
 
 management: $(DEV)/.ready
 	$(INSTALL) -r interop/requirements.txt

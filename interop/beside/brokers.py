@@ -9,7 +9,7 @@ import signal
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -77,10 +77,28 @@ class Node(Controls):
     def __init__(
         self, name: str, installed: Installed, cookie: str, environment: dict[str, str]
     ) -> None:
+        self._running = ExitStack()
         self._name = name
         self.installed = installed
         self._cookie = cookie
         self.environment = environment
+
+    def start(self) -> None:
+        """Start the node, and wait until it accepts connections."""
+        directory = Path(self.environment["RABBITMQ_BASE"])
+        command, log = [str(self.installed.scripts / "rabbitmq-server")], directory / "out"
+        running = _running(command, directory, self.environment, log)
+        self._process = self._running.enter_context(running)
+        _wait_answers(int(self.environment["RABBITMQ_NODE_PORT"]), self._process, log)
+
+    def stop(self) -> None:
+        """Stop the node gracefully."""
+        self._running.close()
+
+    def kill(self) -> None:
+        """Kill the node with SIGKILL."""
+        os.killpg(self._process.pid, signal.SIGKILL)
+        self.stop()
 
     def control(self, *arguments: str) -> str:
         """Run rabbitmqctl and return its output."""
@@ -199,16 +217,18 @@ def rabbitmq(
     furnished: bool = True,
     http_port: int = 0,
     installed: Installed | None = None,
+    plugins: Sequence[str] = (),
 ) -> Iterator[Broker]:
     """Run a RabbitMQ node (by default the reference version) with a private epmd.
 
-    `furnished` imports the scenarios' definitions. The HTTP API is enabled if a port is given.
+    `furnished` imports the scenarios' definitions. The HTTP API is enabled if a port is given,
+    together with the given plugins.
     """
     installed = installed or reference()
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(installed))
         node = node or f"beside{os.getpid()}@localhost"
-        yield stack.enter_context(_rabbitmq(installed, epmd, node, furnished, http_port))
+        yield stack.enter_context(_rabbitmq(installed, epmd, node, furnished, http_port, plugins))
 
 
 @contextmanager
@@ -217,7 +237,7 @@ def rabbitmq_cluster(count: int) -> Iterator[list[Broker]]:
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(SYSTEM))
         names = [f"beside{os.getpid()}-{number}@localhost" for number in range(count)]
-        nodes = [stack.enter_context(_rabbitmq(SYSTEM, epmd, name, False, 0)) for name in names]
+        nodes = [stack.enter_context(_rabbitmq(SYSTEM, epmd, name, False, 0, ())) for name in names]
         for node in nodes[1:]:
             assert node.controls is not None
             for command in (["stop_app"], ["join_cluster", names[0]], ["start_app"]):
@@ -238,7 +258,12 @@ def _names(installed: Installed) -> Iterator[int]:
 
 @contextmanager
 def _rabbitmq(
-    installed: Installed, epmd: int, node: str, furnished: bool, http_port: int
+    installed: Installed,
+    epmd: int,
+    node: str,
+    furnished: bool,
+    http_port: int,
+    plugins: Sequence[str],
 ) -> Iterator[Broker]:
     with TemporaryDirectory(prefix="beside-rabbitmq-") as name, ExitStack() as stack:
         folder = Path(name)
@@ -248,19 +273,14 @@ def _rabbitmq(
             "PATH": installed.path,
         }
         if http_port:
-            _add_management(folder, http_port)
+            _add_management(folder, http_port, plugins)
         cookie = folder / ".erlang.cookie"
         cookie.write_text(f"beside{os.getpid()}")
         cookie.chmod(0o400)
-        log = folder / "out"
-        server = str(installed.scripts / "rabbitmq-server")
-        process = stack.enter_context(_running([server], folder, environment, log))
-        _wait_answers(port, process, log)
-        yield Broker(
-            "RabbitMQ",
-            Address("127.0.0.1", port, "guest", "guest", "/"),
-            Node(node, installed, cookie.read_text(), environment),
-        )
+        controls = Node(node, installed, cookie.read_text(), environment)
+        stack.callback(controls.stop)
+        controls.start()
+        yield Broker("RabbitMQ", Address("127.0.0.1", port, "guest", "guest", "/"), controls)
 
 
 @contextmanager
@@ -318,11 +338,11 @@ def _environment(
     }
 
 
-def _add_management(folder: Path, port: int) -> None:
-    """Enable the management plugin, which provides the HTTP API."""
+def _add_management(folder: Path, port: int, others: Sequence[str]) -> None:
+    """Enable the management plugin, which provides the HTTP API, and the other given plugins."""
     plugins, settings = folder / "plugins", folder / "rabbitmq.conf"
     names = plugins.read_text().strip().removeprefix("[").removesuffix("].")
-    plugins.write_text(f"[{', '.join(filter(None, [names, 'rabbitmq_management']))}].\n")
+    plugins.write_text(f"[{', '.join(filter(None, [names, 'rabbitmq_management', *others]))}].\n")
     with settings.open("a") as file:
         file.write(f"management.tcp.port = {port}\nmanagement.tcp.ip = 127.0.0.1\n")
 

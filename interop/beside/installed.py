@@ -26,7 +26,10 @@ SYSTEM: Final = Installed(Path("/usr/lib/rabbitmq/bin"))
 
 
 def reference() -> Installed:
-    """The one whose behaviour counts."""
-    if not (_OWN / ".ready").exists():
-        return SYSTEM
-    return Installed(_OWN / "lib/rabbitmq/sbin", f"{_OWN / 'bin'}:{_OWN / 'lib/erlang/bin'}")
+    """Return the RabbitMQ that amqbroker is compared with."""
+    return in_prefix(_OWN) if (_OWN / ".ready").exists() else SYSTEM
+
+
+def in_prefix(prefix: Path) -> Installed:
+    """Return the RabbitMQ of a conda environment."""
+    return Installed(prefix / "lib/rabbitmq/sbin", f"{prefix / 'bin'}:{prefix / 'lib/erlang/bin'}")

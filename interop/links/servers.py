@@ -1,0 +1,69 @@
+"""Starts amqbroker or RabbitMQ with the HTTP API, shovels and federation."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, Generic, TypeVar
+
+from interop import broker
+from interop.beside import brokers
+from interop.beside.installed import in_prefix
+from interop.clients.python.address import Address
+from interop.management.api import Api
+from tests.ports import free_port
+
+_PLUGINS: Final = (
+    "rabbitmq_shovel_management",
+    "rabbitmq_federation",
+    "rabbitmq_federation_management",
+)
+#: How often RabbitMQ updates the statistics in its API. Its default is 5,000 ms.
+_STATISTICS_INTERVAL_MS: Final = 250
+
+Process = TypeVar("Process", broker.Broker, brokers.Node)
+
+
+@dataclass(frozen=True, slots=True)
+class Server(Generic[Process]):
+    """A running broker, in which `guest` is an administrator."""
+
+    address: Address
+    api: Api
+    process: Process
+
+
+@contextmanager
+def amqbroker(cluster_name: str) -> Iterator[Server[broker.Broker]]:
+    """Run this checkout's amqbroker."""
+    http_port = free_port()
+    settings = {
+        "server_properties": {"cluster_name": cluster_name},
+        "management": {"listeners": [f"127.0.0.1:{http_port}"], "metrics_listeners": []},
+    }
+    with TemporaryDirectory(prefix="links-") as directory:
+        file = Path(directory, "amqbroker.yaml")
+        file.write_text(json.dumps(settings))
+        with broker.started(f"{broker.DEFAULT_COMMAND} --config {file}") as process:
+            yield Server(Address.parse(process.uri), Api(http_port), process)
+
+
+@contextmanager
+def rabbitmq(prefix: Path | None = None) -> Iterator[Server[brokers.Node]]:
+    """Run the RabbitMQ of a conda environment, or by default the reference version."""
+    http_port = free_port()
+    installed = prefix and in_prefix(prefix)
+    with brokers.rabbitmq("", False, http_port, installed, _PLUGINS) as running:
+        assert isinstance(running.controls, brokers.Node)
+        yield Server(running.address, Api(http_port), running.controls)
+
+
+def speed_up_statistics(server: Server[brokers.Node]) -> None:
+    """Make RabbitMQ report on new connections, channels and queues without its usual delay."""
+    server.process.call(
+        f"application:set_env(rabbit, collect_statistics_interval, {_STATISTICS_INTERVAL_MS})"
+    )

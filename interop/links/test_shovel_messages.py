@@ -1,0 +1,87 @@
+"""How a shovel forwards messages: order, properties, addresses and headers."""
+
+import time
+
+import pytest
+
+from interop.links.parameters import pull, push
+from interop.links.sites import numbers
+
+
+@pytest.mark.parametrize("mode", ["on-confirm", "on-publish", "no-ack"])
+def test_pushes_messages_in_order(local, remote, mode):
+    push(local, remote, ack_mode=mode)
+    local.publish("in", numbers(50))
+    assert remote.bodies("out", 50) == numbers(50)
+
+
+def test_pulls_old_and_large_messages(local, remote):
+    bodies = ["", "x" * 300_000, "last"]
+    remote.queue("in")
+    remote.publish("in", bodies)
+    pull(local, remote)
+    assert local.bodies("out", 3) == bodies
+
+
+def test_keeps_properties_but_not_the_address(local, remote):
+    sent = {"content_type": "a/b", "delivery_mode": 2, "priority": 3, "correlation_id": "c"}
+    sent |= {"reply_to": "r", "expiration": "60000", "message_id": "i", "timestamp": 7}
+    sent |= {"type": "t", "app_id": "a", "headers": {"n": 1, "t": {"l": [True, "s"]}}}
+    local.queue("in", bound_to="amq.topic", key="k")
+    push(local, remote)
+    local.publish("k", exchange="amq.topic", **sent)
+    [(method, properties, _)] = remote.take("out")
+    assert (method.exchange, method.routing_key) == ("", "out")
+    assert {name: getattr(properties, name) for name in sent} == sent
+
+
+@pytest.mark.parametrize(
+    ("keys", "address"),
+    [
+        ({}, ("amq.topic", "k")),
+        ({"dest_exchange": "amq.direct"}, ("amq.direct", "k")),
+        ({"dest_exchange": "amq.direct", "dest_exchange_key": "new"}, ("amq.direct", "new")),
+    ],
+    ids=["neither", "exchange", "both"],
+)
+def test_replaces_only_the_given_parts_of_the_address(local, remote, keys, address):
+    local.queue("in", bound_to="amq.topic", key="k")
+    remote.queue("out", bound_to=address[0], key=address[1])
+    push(local, remote, dest_queue=None, **keys)
+    local.publish("k", exchange="amq.topic")
+    [(method, _, _)] = remote.take("out")
+    assert (method.exchange, method.routing_key) == address
+
+
+def test_exchange_source_binds_an_exclusive_queue(local, remote):
+    status = pull(local, remote, src_queue=None, src_exchange="amq.topic", src_exchange_key="a.*")
+    assert (status["src_exchange"], status["src_exchange_key"]) == ("amq.topic", "a.*")
+    remote.publish("b.1", ["no"], "amq.topic")
+    remote.publish("a.1", ["yes"], "amq.topic")
+    assert local.bodies("out", 1) == ["yes"]
+    [queue] = remote.get(f"queues/{remote.vhost}")
+    assert queue["exclusive"]
+
+
+def test_adds_forward_headers_before_older_ones(local, remote):
+    push(local, remote, dest_add_forward_headers=True, dest_add_timestamp_header=True)
+    local.publish("in", headers={"x-shovelled": [{"shovel-name": "older"}]})
+    headers = remote.take("out")[0][1].headers
+    newest = {"shovelled-by": local.cluster, "shovel-type": "dynamic", "shovel-name": "s"}
+    newest |= {
+        "shovel-vhost": local.vhost,
+        "src-uri": local.local_uri,
+        "dest-uri": remote.public_uri,
+    }
+    newest |= {"src-queue": "in", "dest-queue": "out"}
+    assert headers["x-shovelled"] == [newest, {"shovel-name": "older"}]
+    assert abs(headers["x-shovelled-timestamp"] - time.time()) < 60
+
+
+def test_sets_properties_and_accepts_legacy_keys(local, remote):
+    old = {"publish_properties": {"delivery_mode": 2, "app_id": "new"}, "add_forward_headers": True}
+    push(local, remote, prefetch_count=5, delete_after="never", **old)
+    local.publish("in", app_id="old", type="kept")
+    [(_, properties, _)] = remote.take("out")
+    assert (properties.delivery_mode, properties.app_id, properties.type) == (2, "new", "kept")
+    assert "x-shovelled" in properties.headers
