@@ -130,7 +130,7 @@ class Upstreams:
 
     def __init__(self, vhost: VirtualHost) -> None:
         self.vhost = vhost
-        self._by_name = {
+        self.by_name = {
             name: _stored_upstream(name, parameter)
             for (component, name), parameter in vhost.parameters.items()
             if component == UPSTREAM
@@ -138,7 +138,7 @@ class Upstreams:
         self._by_policy: dict[Policy, list[Upstream]] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._by_name)
+        return bool(self.by_name)
 
     def selected_by(self, policy: Policy) -> list[Upstream]:
         """Return the upstreams that a policy names. Unknown names select nothing."""
@@ -150,10 +150,10 @@ class Upstreams:
     def _select(self, definition: Table) -> list[Upstream]:
         name = definition.get(UPSTREAM)
         if isinstance(name, str):
-            return [self._by_name[name]] if name in self._by_name else []
+            return [self.by_name[name]] if name in self.by_name else []
         name = definition.get(UPSTREAM_SET)
         if isinstance(name, str):
-            return list(self._by_name.values()) if name == ALL_UPSTREAMS else self._members(name)
+            return list(self.by_name.values()) if name == ALL_UPSTREAMS else self._members(name)
         text = definition.get(UPSTREAM_PATTERN)
         if not isinstance(text, str):
             return []
@@ -162,7 +162,7 @@ class Upstreams:
         except PatternError:
             # Releases without federation imported this key without validating it.
             return []
-        return [upstream for name, upstream in self._by_name.items() if pattern.matches(name)]
+        return [upstream for name, upstream in self.by_name.items() if pattern.matches(name)]
 
     def _members(self, set_name: str) -> list[Upstream]:
         key = (UPSTREAM_SET, set_name)
@@ -176,7 +176,7 @@ class Upstreams:
             return [Upstream(name=set_name, parameter=key, is_paused=is_paused, error=str(error))]
         selected = []
         for member in members:
-            upstream = self._by_name.get(member.name("upstream"))
+            upstream = self.by_name.get(member.name("upstream"))
             if upstream is None:
                 continue
             settings = _read_settings(member, upstream.settings)
