@@ -131,6 +131,28 @@ auth:
     cache_s: 60
     # The CAs that are trusted to sign the service's certificate. If empty, the system's CAs are used.
     ca_certificates: ""
+  # An OAuth 2 or OpenID Connect provider, whose access tokens are accepted as passwords. Requires the extra amqbroker[oauth].
+  oauth:
+    # The provider's URL, exactly as in the iss claim of its tokens. If empty, tokens are not accepted.
+    issuer: ""
+    # The name of this broker in the aud claim of a token.
+    resource_server_id: ""
+    # The URL of the provider's keys. If empty, it is read from ISSUER/.well-known/openid-configuration.
+    jwks_uri: ""
+    # The prefix of the scopes that are meant for this broker. null means resource_server_id and a dot.
+    scope_prefix: null
+    # Names in a token that stand for lists of scopes: {operator: ["rabbitmq.tag:monitoring", "rabbitmq.read:*/*"]}.
+    scope_aliases: {}
+    # The claims that contain scopes or aliases in addition to the scope claim, as dotted paths: [realm_access.roles].
+    additional_scopes_key: []
+    # The claims to take the user name from, in order. If the token has none of them, sub and then client_id are used.
+    preferred_username_claims: []
+    # The id of a public client that is registered for the web UI. If set, the login page offers single sign-on.
+    client_id: ""
+    # The scopes that the web UI requests.
+    client_scopes: [openid, profile]
+    # The CAs that are trusted to sign the provider's certificate. If empty, the system's CAs are used.
+    ca_certificates: ""
 
 limits:
   # Maximum frame size offered to clients, in bytes. At least 4096.

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from typing import Final
 from urllib.parse import urlsplit
 
-from amqbroker.config.model import Auth, HttpAuth
+from amqbroker.config.model import Auth, HttpAuth, OAuth
+
+# A host and port without a user name or password, and without characters that would have a meaning
+# in a content security policy.
+_AUTHORITY: Final = re.compile(r"[\w.:\[\]-]+", re.ASCII)
+_LOOPBACK_HOST: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
 
 
 def auth_problems(auth: Auth) -> Iterator[tuple[str, str]]:
     """Yield (key, error message) for each invalid setting in the `auth` section."""
     yield from _http_problems(auth.http)
+    yield from _oauth_problems(auth.oauth)
 
 
 def _http_problems(http: HttpAuth) -> Iterator[tuple[str, str]]:
@@ -28,6 +36,32 @@ def _http_problems(http: HttpAuth) -> Iterator[tuple[str, str]]:
         elif url and not _is_http_url(url):
             # The value is not quoted, because a URL may contain a password.
             yield f"http.{key}", "expected a URL that starts with http:// or https://"
+
+
+def _oauth_problems(oauth: OAuth) -> Iterator[tuple[str, str]]:
+    if oauth == OAuth():
+        return
+    if not oauth.issuer:
+        yield "oauth.issuer", "the URL of the identity provider is required"
+    if not oauth.resource_server_id:
+        yield "oauth.resource_server_id", "the audience (aud) of the broker's tokens is required"
+    for key, url in (("issuer", oauth.issuer), ("jwks_uri", oauth.jwks_uri)):
+        # If the broker never contacts the issuer, it is only a name to compare with.
+        is_contacted = key == "jwks_uri" or oauth.client_id or not oauth.jwks_uri
+        if url and is_contacted and not is_secure_url(url):
+            yield (
+                f"oauth.{key}",
+                "expected an https:// URL (or http:// on localhost) without a user",
+            )
+
+
+def is_secure_url(text: str) -> bool:
+    """Return whether a URL is safe from tampering: it uses HTTPS, or HTTP on this machine."""
+    if not _is_http_url(text):
+        return False
+    url = urlsplit(text)
+    is_protected = url.scheme == "https" or _LOOPBACK_HOST.fullmatch(url.hostname or "")
+    return bool(is_protected and _AUTHORITY.fullmatch(url.netloc))
 
 
 def _is_http_url(text: str) -> bool:

@@ -217,10 +217,30 @@ class HttpAuth(Struct, frozen=True, forbid_unknown_fields=True):
     ca_certificates: Path = ""
 
 
+class OAuth(Struct, frozen=True, forbid_unknown_fields=True):
+    """An OpenID Connect provider whose access tokens are accepted as passwords.
+
+    The back end is disabled if `issuer` is empty. If `scope_prefix` is None, the prefix is
+    `resource_server_id` and a dot. Setting `client_id` enables single sign-on in the web UI.
+    """
+
+    issuer: str = ""
+    resource_server_id: str = ""
+    jwks_uri: str = ""
+    scope_prefix: str | None = None
+    scope_aliases: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    additional_scopes_key: tuple[str, ...] = ()
+    preferred_username_claims: tuple[str, ...] = ()
+    client_id: str = ""
+    client_scopes: tuple[str, ...] = ("openid", "profile")
+    ca_certificates: Path = ""
+
+
 class Auth(Struct, frozen=True, forbid_unknown_fields=True):
     """The back ends for external users, who are not stored in the broker."""
 
     http: HttpAuth = field(default_factory=HttpAuth)
+    oauth: OAuth = field(default_factory=OAuth)
 
 
 class Limits(Struct, frozen=True, forbid_unknown_fields=True):

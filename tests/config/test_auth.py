@@ -30,3 +30,37 @@ def test_an_invalid_url_is_reported_without_its_value(url):
     assert problems(**URLS, topic_path=url) == [
         "auth.http.topic_path: expected a URL that starts with http:// or https://"
     ]
+
+
+OAUTH = {"issuer": "https://id.test/realm", "resource_server_id": "rabbitmq"}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"issuer": "http://localhost:8080"},
+        {"issuer": "http://[::1]:8080/realm"},
+        {"issuer": "just a name", "jwks_uri": "http://127.0.0.1/keys"},
+    ],
+)
+def test_a_provider_on_this_machine_needs_no_tls(changes):
+    assert load(options={"auth": {"oauth": OAUTH | changes}}).auth.oauth.issuer
+
+
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        ("issuer", ""),
+        ("issuer", "http://id.test"),
+        ("issuer", "http://127.0.0.1.id.test"),
+        ("issuer", "https://ann:secret@id.test"),
+        ("jwks_uri", "http://id.test/keys"),
+        ("jwks_uri", "https://id.test;script-src/keys"),
+        ("resource_server_id", ""),
+    ],
+)
+def test_invalid_oauth_settings_are_reported(key, value):
+    with pytest.raises(ConfigError) as caught:
+        load(options={"auth": {"oauth": OAUTH | {key: value}}})
+    (problem,) = caught.value.problems
+    assert problem.text.startswith(f"auth.oauth.{key}: ")
