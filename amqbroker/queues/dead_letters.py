@@ -344,11 +344,13 @@ def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
     return list(entries.values())
 
 
-def origin_of(header: bytes) -> DeadLetterOrigin | None:
-    """Return the last death that the broker recorded, or None if the message is not a dead
-    letter.
+def origin_of(header: bytes, trust_publisher: bool) -> DeadLetterOrigin | None:
+    """Return a message's last death, or None if the message is not a dead letter.
+
+    A dead letter that a shovel brought from another broker has a publisher's `x-death`, so it has
+    an origin only with `trust_publisher`.
     """
-    entries = x_death_entries(header) if has_dead_letter_marker(header) else []
+    entries = history_of(header, trust_publisher)
     if not entries:
         return None
     death = decode_checked_table(entries[0], 1)

@@ -217,6 +217,7 @@ class Move(ExternalHolder):
         self._broker = broker
         self._selection = selection
         self._user = user
+        self._trusts_publishers = broker.config.dead_letters.published_history == "believed"
         self._publisher = MovePublisher()
         broker.external_holders.append(self)
 
@@ -285,7 +286,7 @@ class Move(ExternalHolder):
 
     def _send(self, scanned: ScannedMessage) -> bool:
         """Publish a message if it is selected and has a target. Return whether it was published."""
-        origin = origin_of(scanned.message.header)
+        origin = origin_of(scanned.message.header, self._trusts_publishers)
         if not self._selection.matches(scanned.message, origin):
             return False
         if self.target is not None:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from pamqp.commands import Basic
 
+from amqbroker.config.model import DeadLetters
 from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
@@ -147,6 +149,22 @@ def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
     # Its history goes on.
     ch.reject(back.tag, requeue=False)
     assert ch.must_get("dead").properties.headers["x-death"][0]["count"] == 2
+
+
+@pytest.mark.parametrize(("history", "moved"), [("believed", [b"m"]), ("ignored", [])])
+def test_a_dead_letter_from_another_broker_returns_if_its_history_is_trusted(
+    ch: Channel, house: House, history: str, moved: list[bytes]
+) -> None:
+    broker = core(house.node)
+    broker.config = replace(broker.config, dead_letters=DeadLetters(published_history=history))
+    for name in ("q", "dead"):
+        ch.declare_queue(name, durable=True)
+    death = {"queue": "q", "reason": "expired", "count": 1, "exchange": "x", "routing-keys": ["k"]}
+    ch.publish(b"m", key="dead", headers={"x-death": [{"queue": 7}, death]})
+    move = begin(house, "dead", reason="expired")
+    carry_out(house, move)
+    move.end()
+    assert ch.get_bodies("q") == moved
 
 
 def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, house: House) -> None:

@@ -22,7 +22,7 @@ def dead(message, queue="q", reason="rejected"):
 
 
 def has(fields, message):
-    return Selection(fields).matches(message, origin_of(message.header))
+    return Selection(fields).matches(message, origin_of(message.header, False))
 
 
 @pytest.mark.parametrize(
@@ -64,10 +64,10 @@ def test_the_last_death_counts():
     assert not has({"died_in": "second"}, message_with({}))
 
 
-def test_a_publisher_cannot_say_where_its_message_died():
+def test_an_untrusted_publisher_cannot_forge_an_origin():
     forged = dead(message_with({}))
     forged.header = demote_marker(forged.header)
-    assert origin_of(forged.header) is None
+    assert origin_of(forged.header, False) is None
 
 
 @pytest.mark.parametrize(
