@@ -63,7 +63,7 @@ class PeerInfo:
     Empty `mechanisms` selects the defaults. `tls` is None on a plain connection.
     """
 
-    __slots__ = ("host", "local_host", "local_port", "mechanisms", "port", "tls")
+    __slots__ = ("host", "load_balancer", "local_host", "local_port", "mechanisms", "port", "tls")
 
     def __init__(
         self,
@@ -80,6 +80,8 @@ class PeerInfo:
         self.local_port = local_port
         self.mechanisms = mechanisms
         self.tls = tls
+        # The address of the load balancer that sent a PROXY protocol header; empty if none did.
+        self.load_balancer = ""
 
     def __str__(self) -> str:
         return f"{self.host}:{self.port} -> {self.local_host}:{self.local_port}"
@@ -142,6 +144,7 @@ class Node:
         """Register a newly accepted connection."""
         self._broker.now = now
         client = Client(self._broker, connection_id, str(peer), peer.host, now, peer.tls)
+        client.load_balancer = peer.load_balancer
         if peer.mechanisms:
             client.set_mechanisms(
                 offered_mechanisms(
@@ -214,6 +217,8 @@ class Node:
     def password_checked(self, check: PasswordCheck, is_valid: bool, now: float) -> None:
         """Continue a login with the result of its password check."""
         self._broker.now = now
+        if check.request is not None:
+            self._broker.authenticators.pending_checks.request_finished(check)
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
             connection_methods.password_checked(client, check, is_valid)
@@ -685,19 +690,26 @@ class Node:
         return reads
 
     def take_password_checks(self, count: int) -> list[PasswordCheck]:
-        """Take up to `count` pending password checks. The caller computes each hash and reports the
-        result with `password_checked`.
+        """Take up to `count` password hashes, and the requests that external back ends can start.
+
+        The caller runs each check and reports the result with `password_checked`.
         """
+        pending = self._broker.authenticators.pending_checks
         checks: list[PasswordCheck] = []
-        while len(checks) < count:
-            check = self._broker.authenticators.pending_checks.take()
-            if check is None:
-                break
-            # Skip the expensive hash for clients that have disconnected or timed out.
-            client = self._broker.clients.get(check.connection_id)
-            if client is not None and not client.is_closing():
+        while len(checks) < count and (check := pending.take_hash()) is not None:
+            if self._is_awaited(check):
                 checks.append(check)
+        while (check := pending.take_request()) is not None:
+            if self._is_awaited(check):
+                checks.append(check)
+            else:
+                pending.request_finished(check)
         return checks
+
+    def _is_awaited(self, check: PasswordCheck) -> bool:
+        """Return False if the check's client has disconnected or timed out."""
+        client = self._broker.clients.get(check.connection_id)
+        return client is not None and not client.is_closing()
 
     def take_log_lines(self) -> list[log.LogLine]:
         """Take the pending log lines."""

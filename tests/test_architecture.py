@@ -80,7 +80,12 @@ THIRD_PARTY = {
         "amqbroker.admin.commands.topology",
     ],
     "msgspec": ["amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"],
-    "aiohttp": ["amqbroker.api.bodies", "amqbroker.api.server", "amqbroker.api.sockets"],
+    "aiohttp": [
+        "amqbroker.api.bodies",
+        "amqbroker.api.server",
+        "amqbroker.api.sockets",
+        "amqbroker.server.http_backend",
+    ],
     "prometheus_client": ["amqbroker.api.metrics"],
     "psutil": ["amqbroker.server.monitor"],
     "pcre2": ["amqbroker.patterns"],
@@ -124,7 +129,7 @@ FILE_LINES_MAX = 900
 ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 35,
     "store/journal.py:Journal": 50,
-    "sessions/client.py:Client": 46,
+    "sessions/client.py:Client": 48,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
 }

@@ -25,7 +25,7 @@ from typing import final
 from mypy_extensions import mypyc_attr
 
 from amqbroker.auth.grants import Grants
-from amqbroker.auth.logins import LoginQueue, PasswordCheck
+from amqbroker.auth.logins import PasswordCheck, PendingChecks
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import (
     INTERNAL,
@@ -104,7 +104,7 @@ class Authenticators:
         # The back ends by name, in order of precedence.
         self._backends: dict[str, Authenticator] = {INTERNAL: InternalAuthenticator(users)}
         # Password checks of AMQP clients that the I/O layer has not started yet.
-        self.pending_checks = LoginQueue()
+        self.pending_checks = PendingChecks()
 
     def add(self, source: str, backend: Authenticator) -> None:
         """Register a back end with the lowest precedence so far.

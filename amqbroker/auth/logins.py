@@ -4,6 +4,8 @@ The I/O layer runs only a few checks at a time. They are served round-robin by c
 within an address by user name. A flood of wrong passwords therefore slows down logins from its own
 address but barely affects others. An IPv6 /64 network counts as one address, because a single
 client can use any address in it.
+
+Each external back end has its own queue, so a slow service delays only the logins that need it.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from typing import Final, final
 from amqbroker.auth.users import INTERNAL, User
 
 IPV6_PREFIX_BITS: Final = 64
+# The maximum number of concurrent login requests of one external back end.
+REQUESTS_MAX: Final = 64
 
 
 @final
@@ -26,7 +30,7 @@ class PasswordCheck:
 
     A back end that consults an external service supplies `request` instead of a hash. The I/O layer
     awaits `request()` on the event loop and assigns the result to `user`; a result of None refuses
-    the login. The request must enforce its own timeout, because only a few checks run at a time.
+    the login. The request must enforce its own timeout, because concurrent requests are limited.
     """
 
     def __init__(
@@ -70,6 +74,42 @@ class LoginQueue:
                 self._by_address[address] = users
             return check
         return None
+
+
+@final
+class PendingChecks:
+    """The checks that have not started: a queue of hashes, and a queue of requests per back end."""
+
+    def __init__(self) -> None:
+        self._hashes = LoginQueue()
+        self._requests: dict[str, LoginQueue] = {}
+        # The number of running requests of each back end.
+        self._running: dict[str, int] = {}
+
+    def add(self, host: str, user: str, check: PasswordCheck) -> None:
+        """Enqueue a check for `user`, who connects from `host`."""
+        if check.request is None:
+            self._hashes.add(host, user, check)
+        else:
+            self._requests.setdefault(check.source, LoginQueue()).add(host, user, check)
+
+    def take_hash(self) -> PasswordCheck | None:
+        """Remove and return the next check that needs a hash, if there is one."""
+        return self._hashes.take()
+
+    def take_request(self) -> PasswordCheck | None:
+        """Remove and return a request that may start. The caller must call `request_finished`."""
+        for source, queue in self._requests.items():
+            running = self._running.get(source, 0)
+            check = queue.take() if running < REQUESTS_MAX else None
+            if check is not None:
+                self._running[source] = running + 1
+                return check
+        return None
+
+    def request_finished(self, check: PasswordCheck) -> None:
+        """Let the next request of this check's back end start."""
+        self._running[check.source] -= 1
 
 
 def _take_round_robin(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:

@@ -31,9 +31,11 @@ MECHANISMS: Final = (PLAIN, AMQPLAIN)
 class Credentials:
     """The user name and password that a client presents at login."""
 
-    def __init__(self, user: str, password: bytes) -> None:
+    def __init__(self, user: str, password: bytes, host: str = "") -> None:
         self.user = user
         self.password = password
+        # The client's address, for access control. It is empty for the control socket.
+        self.host = host
 
 
 def read_response(

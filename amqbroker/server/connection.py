@@ -61,6 +61,7 @@ class Connection:
         "_is_writable",
         "_linger",
         "_mechanisms",
+        "_peer",
         "_runner",
         "_slices",
         "_tls",
@@ -75,14 +76,17 @@ class Connection:
         runner: Runner,
         mechanisms: tuple[str, ...] = (),
         tls: Callable[[asyncio.BaseTransport], TlsPeer] | None = None,
+        peer: PeerInfo | None = None,
     ) -> None:
         """`mechanisms` overrides the default SASL mechanisms, unless it is empty.
 
-        On a TLS listener, `tls` is a function that returns the peer's TLS details.
+        On a TLS listener, `tls` is a function that returns the peer's TLS details. `peer`
+        replaces the socket's addresses, which may be those of a load balancer.
         """
         self._runner = runner
         self._mechanisms = mechanisms
         self._tls = tls
+        self._peer = peer
         self._transport: asyncio.Transport | None = None
         self._write_pieces: Callable[[list[Piece]], None]
         self._linger: Linger | None = None
@@ -97,17 +101,17 @@ class Connection:
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the accepted socket. asyncio and uvloop already disable Nagle's algorithm."""
-        host, port = address_of(transport.get_extra_info("peername"))
+        peer = self._peer or _socket_addresses(transport)
+        self._peer = None
         descriptor = transport.get_extra_info("socket").fileno()
-        is_within_limit = self._runner.file_limit.admit(descriptor, f"{host}:{port}")
+        is_within_limit = self._runner.file_limit.admit(descriptor, f"{peer.host}:{peer.port}")
         if not is_within_limit or self._runner.refuses_clients:
             cast("asyncio.Transport", transport).abort()
             return
         self._transport = cast("asyncio.Transport", transport)
         self._write_pieces = writelines_of(self._transport)
-        local_host, local_port = address_of(transport.get_extra_info("sockname"))
-        tls = None if self._tls is None else self._tls(transport)
-        peer = PeerInfo(host, port, local_host, local_port, self._mechanisms, tls)
+        peer.mechanisms = self._mechanisms
+        peer.tls = None if self._tls is None else self._tls(transport)
         self.id = self._runner.on_connected(self, peer)
 
     def get_buffer(self, sizehint: int) -> memoryview:
@@ -256,6 +260,12 @@ def writelines_of(transport: asyncio.Transport) -> Callable[[list[Piece]], None]
     if is_faulty and type(transport).__module__ == "asyncio.selector_events":
         return partial(asyncio.WriteTransport.writelines, transport)
     return transport.writelines
+
+
+def _socket_addresses(transport: asyncio.BaseTransport) -> PeerInfo:
+    host, port = address_of(transport.get_extra_info("peername"))
+    local_host, local_port = address_of(transport.get_extra_info("sockname"))
+    return PeerInfo(host, port, local_host, local_port)
 
 
 def address_of(name: object) -> tuple[str, int]:

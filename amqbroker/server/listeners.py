@@ -10,12 +10,12 @@ from typing import Final
 
 from amqbroker.config import Config, Listener, Tls
 from amqbroker.config.addresses import listeners_overlap
-from amqbroker.config.model import Mechanism
+from amqbroker.extras import MissingExtraError, require_extra
+from amqbroker.server.acceptor import Acceptor
 from amqbroker.server.connection import address_of
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates, TlsError
-from amqbroker.server.tls_handshakes import TlsHandshakes
 
 # The listen backlog: large enough for a thousand clients that reconnect at once.
 BACKLOG: Final = 4096
@@ -39,10 +39,10 @@ class Listeners:
         # Pairs of (configured listener, resolved address), for detecting overlapping listeners.
         self._resolved_addresses: list[tuple[Listener, Listener]] = []
         self._servers: list[tuple[asyncio.Server, socket.socket]] = []
-        # The TLS sockets and the SASL mechanisms that each offers.
-        self._tls_sockets: list[tuple[socket.socket, tuple[Mechanism, ...]]] = []
+        # The sockets that use TLS or the PROXY protocol, which `_acceptor` serves.
+        self._acceptor_sockets: list[tuple[socket.socket, Listener, Certificates | None]] = []
+        self._acceptor = Acceptor(runner)
         self._certificates: Certificates | None = None
-        self._handshakes: TlsHandshakes | None = None
         # The bound addresses, without and with TLS. They are kept while the listeners are
         # suspended, so that `resume` can bind them again.
         self._plain_listeners: list[Listener] = []
@@ -66,24 +66,37 @@ class Listeners:
 
         Raises StartError if an address is unavailable or the certificates are invalid.
         """
+        if any(each.proxy_protocol for each in (*config.listeners, *config.tls_listeners)):
+            try:
+                require_extra("proxy", "proxy_protocol")
+            except MissingExtraError as error:
+                raise StartConfigError(str(error)) from None
         for listener in config.listeners:
-            for bound in await self._bind(listener):
-                await self._add_server(bound, listener.mechanisms)
-                self._plain_listeners.append(_listener_of(bound, listener.mechanisms))
+            self._plain_listeners += await self._open_listener(listener, None)
         if not config.tls_listeners:
             return
         try:
             self._certificates = Certificates(config.tls)
         except TlsError as error:
             raise StartError(str(error)) from error
-        self._handshakes = TlsHandshakes(
-            self._runner, self._certificates, config.limits.handshake_timeout_s
-        )
-        for listener in config.tls_listeners:
-            mechanisms = listener.mechanisms or config.tls.mechanisms
-            for bound in await self._bind(listener):
-                self._tls_sockets.append((bound, mechanisms))
-                self._tls_listeners.append(_listener_of(bound, mechanisms))
+        for each in config.tls_listeners:
+            mechanisms = each.mechanisms or config.tls.mechanisms
+            listener = Listener(each.host, each.port, mechanisms, each.proxy_protocol)
+            self._tls_listeners += await self._open_listener(listener, self._certificates)
+
+    async def _open_listener(
+        self, listener: Listener, certificates: Certificates | None
+    ) -> list[Listener]:
+        """Bind a listener's sockets, and return a copy of the listener for each bound address."""
+        opened = []
+        for bound in await self._bind(listener):
+            host, port = address_of(bound.getsockname())
+            opened.append(Listener(host, port, listener.mechanisms, listener.proxy_protocol))
+            if certificates is None and not listener.proxy_protocol:
+                await self._add_server(bound, listener.mechanisms)
+            else:
+                self._acceptor_sockets.append((bound, opened[-1], certificates))
+        return opened
 
     async def _bind(self, listener: Listener) -> list[socket.socket]:
         """Bind one socket for each address that the listener resolves to. Raises StartError."""
@@ -136,10 +149,9 @@ class Listeners:
             # start_serving() resets the backlog to 1, so call listen() again afterwards.
             await server.start_serving()
             _listen(bound)
-        for bound, mechanisms in self._tls_sockets:
+        for bound, listener, certificates in self._acceptor_sockets:
             _listen(bound)
-            assert self._handshakes is not None
-            self._handshakes.accept(bound, mechanisms)
+            self._acceptor.accept(bound, listener, certificates)
 
     def describe(self) -> list[dict[str, object]]:
         """Return the host, port and protocol of every listener, using RabbitMQ's protocol names."""
@@ -156,16 +168,15 @@ class Listeners:
         """Stop accepting connections. Existing connections stay open."""
         for server, _ in self._servers:
             server.close()
-        if self._handshakes is not None:
-            self._handshakes.close()
-        for bound, _ in self._tls_sockets:
+        self._acceptor.close()
+        for bound, _, _ in self._acceptor_sockets:
             bound.close()
 
     def suspend(self) -> None:
         """Refuse new connections until `resume` is called. Existing connections stay open."""
         self.close()
         self._servers.clear()
-        self._tls_sockets.clear()
+        self._acceptor_sockets.clear()
         self._resolved_addresses.clear()
         self.are_suspended = True
 
@@ -176,11 +187,9 @@ class Listeners:
         """
         try:
             for listener in self._plain_listeners:
-                for bound in await self._bind(listener):
-                    await self._add_server(bound, listener.mechanisms)
+                await self._open_listener(listener, None)
             for listener in self._tls_listeners:
-                for bound in await self._bind(listener):
-                    self._tls_sockets.append((bound, listener.mechanisms))
+                await self._open_listener(listener, self._certificates)
             await self.accept()
         except StartError:
             self.suspend()
@@ -197,15 +206,6 @@ class Listeners:
     def renewed_certificates(self) -> list[str]:
         """Return the names of the TLS settings whose files had changed at the last reload."""
         return [] if self._certificates is None else self._certificates.renewed_settings
-
-    def set_handshake_timeout(self, timeout_s: float) -> None:
-        """Set the timeout for future TLS handshakes."""
-        if self._handshakes is not None:
-            self._handshakes.timeout_s = timeout_s
-
-
-def _listener_of(bound: socket.socket, mechanisms: tuple[Mechanism, ...]) -> Listener:
-    return Listener(*address_of(bound.getsockname()), mechanisms)
 
 
 def _listen(bound: socket.socket) -> None:

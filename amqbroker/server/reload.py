@@ -99,7 +99,6 @@ class ConfigReloader:
         if config.log != before.log:
             logs.configure(config.log.level, config.log.format)
         apply_limits(runner, config)
-        self._listeners.set_handshake_timeout(config.limits.handshake_timeout_s)
         position = runner.node.reconfigure(config, runner.now)
         runner.end_turn()
         return position

@@ -31,7 +31,7 @@ from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
-from amqbroker.server.authentication import run_check
+from amqbroker.server.authentication import repeat_until_authorized, run_check
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.tasks import start
@@ -123,7 +123,7 @@ class Runner:
         self._timer_deadline = 0.0
         self._batch: Batch | None = None
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
-        self._running_password_checks = 0
+        self._running_hashes = 0
         self._tasks: TaskGroup | None = None
         self._connection_lost = anyio.Event()
         self._failed = anyio.Event()
@@ -245,8 +245,12 @@ class Runner:
     async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
         """Run an action on the broker, repeating it in each turn until it finishes.
 
-        The action raises TurnExhausted to indicate that it has more work to do.
+        The action raises TurnExhausted to indicate that it has more work to do. It is also
+        repeated after it has raised AuthorizationPending.
         """
+        return await repeat_until_authorized(lambda: self._repeat_across_turns(action))
+
+    async def _repeat_across_turns(self, action: Callable[[Broker], T]) -> T:
         while True:
             try:
                 return self.administer(action)
@@ -320,9 +324,10 @@ class Runner:
             if index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
                 assert self._tasks is not None
                 start(self._tasks, self._read, request)
-        for check in node.take_password_checks(PASSWORD_THREADS - self._running_password_checks):
+        for check in node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
             assert self._tasks is not None
-            self._running_password_checks += 1
+            if check.request is None:
+                self._running_hashes += 1
             start(self._tasks, self._check_password, check)
         for line in node.take_log_lines():
             logger.log(line.level, line.text, extra=line.fields)
@@ -438,6 +443,7 @@ class Runner:
 
     async def _check_password(self, check: PasswordCheck) -> None:
         is_valid = await run_check(check, self._password_limiter)
-        self._running_password_checks -= 1
+        if check.request is None:
+            self._running_hashes -= 1
         self.node.password_checked(check, is_valid, self.now)
         self.end_turn()

@@ -27,6 +27,7 @@ from typing import Final
 
 import anyio
 import anyio.lowlevel
+from anyio.abc import TaskGroup
 
 from amqbroker import __version__, build, not_compiled_warning
 from amqbroker.admin.commands.access import AccessCommands
@@ -204,6 +205,7 @@ async def serve(
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
+                _start_login_backends(runner, config, tasks)
                 start(tasks, runner.run)
                 tasks.start_soon(monitor.run)
                 tasks.start_soon(StallDetector(runner).run)
@@ -242,6 +244,15 @@ def _make_runner(
     clock = environment.clock if local_node is None else cluster_clock
     node = make_node(config, directory, clock(), environment.wall_time, local_node)
     return Runner(node, directory.writer.write, directory.read_at, directory.read_cached, clock)
+
+
+def _start_login_backends(runner: Runner, config: Config, tasks: TaskGroup) -> None:
+    """Register the configured back ends for external users. Raises StartConfigError."""
+    if config.auth.http.user_path:
+        # Imported lazily, because loading aiohttp slows down the start.
+        from amqbroker.server.http_backend import ServiceClient
+
+        tasks.start_soon(ServiceClient(runner, config.auth.http).run)
 
 
 async def _start_serving(

@@ -1,8 +1,6 @@
-"""Accepts connections on TLS listeners and performs their handshakes.
+"""Performs the TLS handshake on a socket that acceptor.py has accepted.
 
-asyncio's own TLS servers neither report why a handshake failed nor allow replacing the context, so
-the sockets are accepted here. A successful handshake creates a `ClientProtocol`. A failed one is
-logged with OpenSSL's reason.
+A successful handshake creates a `ClientProtocol`. A failed one is logged with OpenSSL's reason.
 """
 
 from __future__ import annotations
@@ -12,7 +10,7 @@ import logging
 import socket
 import ssl
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Mapping
 from typing import Final, cast, final
 
 from amqbroker.auth.certificates import (
@@ -22,7 +20,6 @@ from amqbroker.auth.certificates import (
     distinguished_name,
 )
 from amqbroker.node import PeerInfo
-from amqbroker.server.connection import address_of
 from amqbroker.server.linger import CLOSE_TIMEOUT_S
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
@@ -47,69 +44,37 @@ NON_TLS_REASONS: Final = (
     "UNEXPECTED_MESSAGE",
     "HTTP_REQUEST",
 )
-# The delay before accepting again after an error, such as running out of file descriptors.
-ACCEPT_RETRY_S: Final = 1.0
 
 logger = logging.getLogger("amqbroker")
 
 
 @final
-class TlsHandshakes:
-    """The accept loops and pending handshakes of all TLS listeners."""
+class TlsHandshake:
+    """The TLS handshake with one client."""
 
-    def __init__(self, runner: Runner, certificates: Certificates, timeout_s: float) -> None:
+    def __init__(
+        self, runner: Runner, certificates: Certificates, peer: PeerInfo, timeout_s: float
+    ) -> None:
         self._runner = runner
         self._certificates = certificates
-        self.timeout_s = timeout_s
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._peer = peer
+        self._timeout_s = timeout_s
+        self._started_at = runner.now
 
-    def accept(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
-        """Start accepting connections on this socket."""
-        self._start_task(self._accept_loop(listening, mechanisms))
-
-    def close(self) -> None:
-        """Stop accepting connections and cancel the handshakes in progress."""
-        for task in self._tasks:
-            task.cancel()
-
-    def _start_task(self, coroutine: Coroutine[None, None, None]) -> None:
-        task = self._runner.loop.create_task(coroutine)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-
-    async def _accept_loop(self, listening: socket.socket, mechanisms: tuple[str, ...]) -> None:
-        while True:
-            try:
-                accepted, _ = await self._runner.loop.sock_accept(listening)
-            except OSError as error:
-                logger.error("cannot accept a TLS connection: %s", error)
-                await asyncio.sleep(ACCEPT_RETRY_S)
-            else:
-                limit = self._runner.file_limit
-                if not limit.admit(accepted.fileno(), connection_name(accepted)):
-                    accepted.close()
-                    continue
-                self._start_task(self._handshake(accepted, mechanisms))
-
-    async def _handshake(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
-        started_at = self._runner.now
-        name = connection_name(accepted)
+    async def run(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
+        """Perform the handshake, and start an AMQP connection if it succeeds."""
         try:
             await self._runner.loop.connect_accepted_socket(
-                lambda: ClientProtocol(
-                    self._runner,
-                    mechanisms,
-                    lambda transport: self._describe_peer(transport, started_at),
-                ),
+                lambda: ClientProtocol(self._runner, mechanisms, self._describe_peer, self._peer),
                 accepted,
                 ssl=self._certificates.context,
-                ssl_handshake_timeout=self.timeout_s,
+                ssl_handshake_timeout=self._timeout_s,
                 ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
             )
         except OSError as error:
-            self._log_failure(name, error)
+            self._log_failure(str(self._peer), error)
 
-    def _describe_peer(self, transport: asyncio.BaseTransport, started_at: float) -> TlsPeer:
+    def _describe_peer(self, transport: asyncio.BaseTransport) -> TlsPeer:
         tls = cast("ssl.SSLObject", transport.get_extra_info("ssl_object"))
         cipher = tls.cipher()
         # getpeercert() returns an empty dict for a certificate that was not verified.
@@ -119,7 +84,7 @@ class TlsHandshakes:
             cipher[0] if cipher else "",
             bool(certificate),
             self._user_name(tls, certificate),
-            self._runner.now - started_at,
+            self._runner.now - self._started_at,
             seconds_until_expiry(certificate),
         )
 
@@ -133,7 +98,7 @@ class TlsHandshakes:
 
     def _log_failure(self, name: str, error: OSError) -> None:
         if isinstance(error, ConnectionAbortedError):
-            explanation = f"no TLS handshake within {self.timeout_s:g} s"
+            explanation = f"no TLS handshake within {self._timeout_s:g} s"
         elif isinstance(error, ssl.SSLError):
             explanation = self._describe_error(error)
         else:
@@ -159,15 +124,6 @@ class TlsHandshakes:
         if reason in NON_TLS_REASONS:
             return f"non-TLS data on a TLS port; is the client configured for TLS? ({reason})"
         return f"the TLS handshake failed ({reason or error})"
-
-
-def connection_name(accepted: socket.socket) -> str:
-    """Return the connection's name for log lines, made of the peer's and the local address."""
-    try:
-        host, port = address_of(accepted.getpeername())
-    except OSError:
-        host, port = "unknown", 0  # The peer has already disconnected.
-    return str(PeerInfo(host, port, *address_of(accepted.getsockname())))
 
 
 def seconds_until_expiry(certificate: Mapping[str, object]) -> float:

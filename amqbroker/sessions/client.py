@@ -22,6 +22,7 @@ from pamqp.base import Frame
 
 from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
+from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
@@ -42,6 +43,7 @@ from amqbroker.errors import (
 )
 from amqbroker.message import Message
 from amqbroker.sessions import connection_methods, events, remote_sessions
+from amqbroker.sessions.authorization import Authorization, authorization_of
 from amqbroker.sessions.blocking import block_publisher
 from amqbroker.sessions.cancels import CancelNotifier
 from amqbroker.sessions.channel import Channel
@@ -92,7 +94,12 @@ UNLIMITED_PAYLOAD: Final = 0x7FFFFFFF
 
 @final
 class Client(TimerTarget):
-    """An AMQP client connection."""
+    """An AMQP client connection.
+
+    `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
+    and `host` come from the header, and `load_balancer` is the address that sent it.
+    `authorization` is set only for users of the HTTP back end.
+    """
 
     def __init__(
         self,
@@ -112,9 +119,9 @@ class Client(TimerTarget):
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
-        # The connection name, in RabbitMQ's format: `address:port -> address:port`.
         self.name = name
         self.host = host
+        self.load_balancer = ""
         self.tls = tls
         # The expiry time of the certificate used to log in; 0 for other logins.
         self.credential_expires_at = 0.0
@@ -124,6 +131,7 @@ class Client(TimerTarget):
         self.parser = Parser(frames.FRAME_SIZE_MIN, limits.message_size_bytes_max)
         self.state = RUNNING
         self.user = User("", None, (), {})
+        self.authorization: Authorization | None = None
         self.vhost_name = ""
         self.credentials: Credentials | None = None
         self.vhost: VirtualHost | None = None
@@ -153,7 +161,6 @@ class Client(TimerTarget):
         self.is_throttled = False
         self.blocked_notice_sent = False
         self.has_published = False
-        # The remote node that the client most recently published to.
         self.last_publish_node = ""
         self.heartbeat_s = 0
         self._has_received_data = False
@@ -289,9 +296,9 @@ class Client(TimerTarget):
     def run(self, commands: list[object]) -> None:
         """Execute commands in order until the turn's work budget is used up.
 
-        Execution also stops while a password is being checked, and at a publish during an alarm.
-        Unexecuted commands are put at the front of the pending list, because they were received
-        before the commands that are already in the list.
+        Execution also stops while a password or a permission is being checked, and at a publish
+        during an alarm. Unexecuted commands are put at the front of the pending list, because they
+        were received before the commands that are already in the list.
         """
         turn = self.broker.turn
         work_max = turn.connection_work_limit()
@@ -309,6 +316,10 @@ class Client(TimerTarget):
             except TurnExhausted:
                 self.pending_commands.prepend(commands[done - 1 :])
                 return
+            except AuthorizationPending as pending:
+                self._suspend(commands[done - 1 :], pending.decision)
+                if not self.proxy_for:
+                    return
             except Redirect as redirect:
                 self._forward_command(command, redirect)
             except ChannelException as error:
@@ -322,11 +333,28 @@ class Client(TimerTarget):
                 self.pending_commands.prepend(commands[done:])
                 return
 
+    def _suspend(self, commands: list[object], decision: Decision) -> None:
+        """Make the first of the commands wait for a decision of the HTTP back end."""
+        authorization = authorization_of(self)
+        assert authorization is not None, self.name
+        if self.proxy_for:
+            authorization.suspend_channel(commands[0], decision)
+            return
+        authorization.suspend_connection(commands, decision)
+        if self.vhost is not None:
+            ensure_read_ahead(self)
+
     def can_resume(self) -> bool:
         """Return whether pending commands can be executed now."""
         if self.state != RUNNING:
             return True
-        return self.credentials is None and not self.reading_blocked and not self.is_throttled
+        if self.credentials is not None or self.awaits_authorization():
+            return False
+        return not self.reading_blocked and not self.is_throttled
+
+    def awaits_authorization(self) -> bool:
+        """Return whether the connection is waiting for the result of a permission check."""
+        return self.authorization is not None and self.authorization.is_waiting()
 
     def _forward_command(self, command: object, redirect: Redirect) -> None:
         """Forward a command to another node for execution."""
@@ -347,7 +375,7 @@ class Client(TimerTarget):
                     if not self.broker.journal.broken:
                         raise TurnExhausted
                 self.has_published = True
-                if self.broker.has_publish_limits and throttle_if_needed(self, len(command.body)):
+                if self.broker.has_publish_limits and self._is_over_limit(command):
                     ensure_read_ahead(self)
                     raise TurnExhausted
                 publish(channel, command)
@@ -364,6 +392,12 @@ class Client(TimerTarget):
             # The parser reported malformed input.
             timeout_s = SILENT_CLOSE_DELAY_S if self.parser.framing_lost else CLOSE_OK_TIMEOUT_S
             self._handle_connection_error(command, timeout_s)
+
+    def _is_over_limit(self, message: Message) -> bool:
+        if self.authorization is not None and self.authorization.is_suspended(message):
+            # The message was charged against the limits before its permission check.
+            return False
+        return throttle_if_needed(self, len(message.body))
 
     def _find_channel(self, number: i64, command: object) -> Channel | None:
         """Return the channel on which to execute the command.
@@ -582,6 +616,8 @@ class Client(TimerTarget):
         self.pending_commands.commands = []
         if self.read_ahead is not None:
             self.read_ahead.close()
+        if self.authorization is not None:
+            self.authorization.stop()
         self.tear_down()
         self.state = DONE
         self.stop_timers()

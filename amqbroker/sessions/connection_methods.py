@@ -5,14 +5,14 @@ Source: RabbitMQ's `rabbit_reader` (`handle_method0`), `rabbit_access_control`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from pamqp.base import Frame
 
 from amqbroker import log
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
-from amqbroker.auth.users import INTERNAL, NO_LIMIT, User
+from amqbroker.auth.users import INTERNAL, NO_LIMIT, User, is_loopback
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
@@ -24,6 +24,9 @@ from amqbroker.wire.tables import decode_table
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
+
+# RabbitMQ's placeholder for a client address that it does not know.
+UNKNOWN_HOST: Final = "unknown"
 
 
 def receive_header(client: Client, data: bytes) -> bytes:
@@ -68,10 +71,11 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
         _log_in_by_certificate(client)
         return
     credentials = read_response(mechanism, client.hello.response, decode_table)
+    credentials.host = _host_for_access_control(client)
     authenticators = client.broker.authenticators
     # Skip the login cache if a loopback-only user connects from another host. A fast refusal would
     # otherwise reveal that the password was correct.
-    if client.broker.users.may_connect_from(credentials.user, client.host):
+    if client.broker.users.may_connect_from(credentials.user, credentials.host):
         user = authenticators.cached_user(credentials)
         if user is not None:
             _accept_login(client, user)
@@ -81,16 +85,25 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
     authenticators.pending_checks.add(client.host, credentials.user, check)
 
 
+def _host_for_access_control(client: Client) -> str:
+    """Return the client's address, unless a client behind a load balancer would appear local.
+
+    A loopback address in a PROXY protocol header refers to the load balancer's machine. A header
+    without addresses leaves the socket's address, which is loopback if the balancer runs here.
+    """
+    return UNKNOWN_HOST if client.load_balancer and is_loopback(client.host) else client.host
+
+
 def _log_in_by_certificate(client: Client) -> None:
     """Log in with SASL EXTERNAL, taking the user name from the verified client certificate."""
     assert client.tls is not None
     assert client.tls.has_certificate
-    credentials = Credentials(client.tls.user, b"")
+    credentials = Credentials(client.tls.user, b"", _host_for_access_control(client))
     users = client.broker.users
     user = users.get(credentials.user)
     if not credentials.user:
         _refuse_login(client, credentials, "the client's certificate contains no user name")
-    elif not users.may_connect_from(credentials.user, client.host):
+    elif not users.may_connect_from(credentials.user, credentials.host):
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     elif user is None:
         _refuse_login(client, credentials, f"user '{credentials.user}' does not exist")
@@ -109,8 +122,15 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
     client.credentials = None
     if credentials is None or client.is_closing():
         return
-    users = client.broker.users
-    if not users.may_connect_from(credentials.user, client.host):
+    may_connect = client.broker.users.may_connect_from(credentials.user, credentials.host)
+    if check.request is not None and not (passed and may_connect):
+        # An external refusal also costs one hash, so that timing does not reveal which names belong
+        # to internal users. The hash waits its turn like any other.
+        client.credentials = credentials
+        check.request = None
+        client.broker.authenticators.pending_checks.add(client.host, credentials.user, check)
+        return
+    if not may_connect:
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     elif passed:
         _complete_login(client, credentials, check)
@@ -156,9 +176,12 @@ def _handle_tune_ok(client: Client, frame: Frame) -> None:
 
 
 def _handle_open(client: Client, frame: Frame) -> None:
-    name = client.handshake.open_received(frame)
+    name = client.handshake.requested_vhost(frame)
+    # This check may raise AuthorizationPending, so it must precede the change of state.
+    has_access = name in client.broker.vhosts and client.user.may_access_vhost(name)
+    client.handshake.open_received(frame)
     try:
-        vhost = _authorize_vhost(client, name)
+        vhost = _authorize_vhost(client, name, has_access)
     except AmqpError as error:
         client.log_refusal(error.reply_text)
         raise
@@ -172,7 +195,8 @@ def _handle_open(client: Client, frame: Frame) -> None:
         f"connection {client.name} opened: user '{client.user.name}', vhost '{vhost.name}', "
         f"client {hello.product or 'unknown'} {hello.version}".rstrip()
         + (f", name '{hello.connection_name}'" if hello.connection_name else "")
-        + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else ""),
+        + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else "")
+        + (f", through load balancer {client.load_balancer}" if client.load_balancer else ""),
         connection=client.name,
         user=client.user.name,
         vhost=vhost.name,
@@ -202,7 +226,7 @@ def channel_limit_error(client: Client) -> str:
     return ""
 
 
-def _authorize_vhost(client: Client, name: str) -> VirtualHost:
+def _authorize_vhost(client: Client, name: str, has_access: bool) -> VirtualHost:
     """Return the virtual host if the user may connect to it, or raise 530.
 
     The checks run in the same order as in RabbitMQ.
@@ -225,7 +249,7 @@ def _authorize_vhost(client: Client, name: str) -> VirtualHost:
             f"connection refused for user '{user.name}': user connection limit "
             f"({user.max_connections}) is reached"
         )
-    if not client.user.may_access_vhost(name):
+    if not has_access:
         raise not_allowed(text)
     if has_orphaned_backlog(broker, user):
         raise not_allowed(

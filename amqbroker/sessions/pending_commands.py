@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 class PendingCommands(Work):
     """A connection's commands that have been received but cannot be executed yet.
 
-    Commands may wait for the next turn, for a password check, or for an alarm to clear. The socket
-    is not read in the meantime, unless the connection is over a publish limit (read_ahead.py).
+    Commands may wait for the next turn, for a password or permission check, or for an alarm to
+    clear. The socket is not read in the meantime, unless the connection has a read-ahead buffer.
     """
 
     __slots__ = ("_client", "_is_scheduled", "commands", "next_command_arrived_at")
@@ -39,12 +39,13 @@ class PendingCommands(Work):
             self._client.broker.deferred_jobs.append(self)
 
     def is_runnable(self) -> bool:
-        """Return whether commands are pending and nothing but the broker's workload delays them.
+        """Return whether commands are pending and only the broker or its back end delays them.
 
         The heartbeat check treats such a client as alive. Its socket is not being read, so it may
         be unable to send heartbeats.
         """
-        return bool(self.commands) and self._client.can_resume()
+        client = self._client
+        return bool(self.commands) and (client.can_resume() or client.awaits_authorization())
 
     def resume(self) -> None:
         """Execute the pending commands, unless they are still blocked."""
@@ -67,5 +68,7 @@ class PendingCommands(Work):
         self.commands = []
         client = self._client
         client.run(commands)
+        if client.authorization is not None:
+            client.authorization.release_finished()
         if client.read_ahead is not None:
             client.read_ahead.resume()

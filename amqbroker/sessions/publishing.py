@@ -36,6 +36,7 @@ from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import may_have_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.sessions import access, remote_sessions
+from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.reply_to import own_reply_address, reply
 from amqbroker.sessions.tracing import trace_publish
@@ -138,6 +139,9 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     channel.last_address = route.address
     channel.last_route = route
     channel.last_routing_version = channel.vhost.routing_version
+    authorization = authorization_of(channel.client)
+    if authorization is not None:
+        authorization.route_cached()
     return route
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, cast
 from pamqp.base import Frame
 
 from amqbroker import log
+from amqbroker.auth.decisions import AuthorizationPending
 from amqbroker.core.cluster_api import (
     Redirect,
     require_controller,
@@ -37,6 +38,7 @@ from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access
+from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import requester_node
@@ -52,9 +54,19 @@ def declare(channel: Channel, frame: Frame) -> None:
     name = strip_line_ends(method.queue)
     if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), frame):
         return
-    if not channel.client.proxy_for or not channel.client.id:
-        # Do not count a remote client's declaration, which the client's own node has counted.
-        channel.client.broker.churn.queues_declared += 1
+    client = channel.client
+    # Do not count a remote client's declaration, which the client's own node has counted.
+    count = 0 if client.proxy_for and client.id else 1
+    client.broker.churn.queues_declared += count
+    try:
+        _declare(channel, method, name)
+    except AuthorizationPending:
+        # The declaration is counted when it is repeated.
+        client.broker.churn.queues_declared -= count
+        raise
+
+
+def _declare(channel: Channel, method: m.QueueDeclare, name: str) -> None:
     if name == REPLY_QUEUE or name.startswith(REPLY_PREFIX):
         _declare_reply_queue(channel, name, method.nowait)
         return
@@ -78,6 +90,9 @@ def declare(channel: Channel, frame: Frame) -> None:
                 f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
             )
         name = generate_name("amq.gen", channel.client.broker.random)
+        authorization = authorization_of(channel.client)
+        if authorization is not None:
+            name = authorization.queue_name(channel, method, name)
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     existing = channel.vhost.queues.get(name)
     if existing is not None:

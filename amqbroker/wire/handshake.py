@@ -227,12 +227,17 @@ class Handshake:
         self.state = OPENING
         return Tuning(frame.channel_max, frame.frame_max, frame.heartbeat)
 
-    def open_received(self, frame: Frame) -> str:
-        """Handle connection.open and return the name of the requested virtual host."""
+    def requested_vhost(self, frame: Frame) -> str:
+        """Return the virtual host that connection.open requests, without changing the state."""
         if self.state != OPENING or not isinstance(frame, ConnectionOpen):
             raise self.out_of_order(frame)
-        self.state = RUNNING
         return frame.virtual_host
+
+    def open_received(self, frame: Frame) -> str:
+        """Handle connection.open and return the name of the requested virtual host."""
+        name = self.requested_vhost(frame)
+        self.state = RUNNING
+        return name
 
     def out_of_order(self, frame: Frame) -> ConnectionException:
         """Return the 504 error for a method that is not allowed in the current state."""
@@ -260,7 +265,7 @@ def diagnose(header: bytes) -> str:
     if header.startswith(HTTP_PREFIXES):
         return "an HTTP request on an AMQP port"
     if header.startswith(PROXY_PREFIXES):
-        return "a PROXY protocol header, which is not supported"
+        return "a PROXY protocol header from an address that is not listed in proxy_protocol"
     if header.startswith(b"AMQP"):
         version = " ".join(str(byte) for byte in header[4:])
         if header[5:] == b"\x01\x00\x00":

@@ -1,0 +1,143 @@
+"""Listeners with the PROXY protocol, with and without TLS, on both event loops."""
+
+import socket
+
+import pytest
+
+from amqbroker import extras
+from amqbroker.config import ConfigError, load
+from amqbroker.server.listeners import StartConfigError
+from amqbroker.testing import broker
+from tests.api.client import Api
+from tests.semantics.peer import Peer
+from tests.semantics.transports import SocketTransport
+
+from .certificates import LOOPS, Authority, running
+from .test_proxy_protocol import LOCAL, UNKNOWN, version_1, version_2
+
+BALANCER = "127.0.0.2"
+LISTENERS = [{"address": "127.0.0.1:0", "proxy_protocol": [BALANCER, "2001:db8::/32"]}]
+USERS = [{"name": name, "password": name, "permissions": {"/": {}}} for name in ("guest", "ann")]
+
+
+class Transport(SocketTransport):
+    """A transport for a socket that is already connected."""
+
+    def __init__(self, connected):
+        self.closed = False
+        self._socket = connected
+
+
+def connect(port, header, source=BALANCER, tls=None):
+    """Connect from `source`, send the header byte by byte, and then start TLS if requested."""
+    connected = socket.create_connection(("127.0.0.1", port), 10, (source, 0))
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    for byte in header:
+        connected.sendall(bytes([byte]))
+    if tls is not None:
+        connected = tls.wrap_socket(connected, server_hostname="localhost")
+    return Peer(Transport(connected))
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory):
+    return Authority(tmp_path_factory.mktemp("authority"))
+
+
+@pytest.fixture(scope="module", params=LOOPS)
+def server(request, authority, tmp_path_factory):
+    with running(
+        request.param,
+        tmp_path_factory.mktemp("broker"),
+        listeners=LISTENERS,
+        tls_listeners=LISTENERS,
+        tls=authority.tls(),
+        users=USERS,
+    ) as started:
+        yield started
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+@pytest.mark.parametrize("version", [version_1, version_2])
+def test_the_log_has_the_clients_address(server, authority, version, has_tls):
+    host = f"203.0.113.{version.__name__[-1]}{has_tls:d}"
+    port, tls = (server.tls_port, authority.client()) if has_tls else (server.port, None)
+    peer = connect(port, version(host), tls=tls)
+    peer.handshake("ann", "ann")
+    peer.close()
+    line = server.expect_log(f"connection {host}:1234 -> 192.0.2.1:5672 opened: user 'ann'")
+    assert f"through load balancer {BALANCER}" in line
+
+
+@pytest.mark.parametrize(
+    "header", [version_1("127.0.0.1"), version_2("::1", "::1"), UNKNOWN, LOCAL], ids=range(4)
+)
+def test_a_proxied_client_is_never_local(server, header):
+    peer = connect(server.port, header)
+    peer.greet()
+    peer.log_in("guest", "guest")
+    peer.expect_connection_close(403)
+    peer.drop()
+
+
+def test_other_addresses_connect_directly(server):
+    peer = connect(server.port, b"", source="127.0.0.1")
+    peer.handshake("guest", "guest")
+    peer.close()
+
+
+def test_a_header_from_an_untrusted_address_is_refused(server):
+    peer = connect(server.port, b"", source="127.0.0.1")
+    peer.send_raw(version_1("203.0.113.99"))
+    line = server.expect_log("header from an address that is not listed in proxy_protocol")
+    assert "203.0.113.99" not in line
+    peer.drop()
+
+
+def test_a_trusted_address_must_send_a_header(server):
+    peer = connect(server.port, b"AMQP\x00\x00\x09\x01")
+    peer.expect_dropped()
+    server.expect_log(f"{BALANCER} must send a PROXY protocol header, but it is missing")
+    peer.drop()
+
+
+def test_an_unfinished_header_times_out(caplog):
+    with broker(listeners=LISTENERS, limits={"handshake_timeout_s": 1}) as started:
+        peer = connect(started.port, b"PROXY TCP4 ")
+        peer.expect_dropped()
+        peer.drop()
+    assert "PROXY protocol header, but none arrived within 1 s" in caplog.text
+
+
+def test_listings_have_the_clients_address_also_after_the_listeners_resume():
+    with broker(listeners=LISTENERS, management={"listeners": ["127.0.0.1:0"]}) as started:
+        thread = started._require_thread()
+        for command in ("suspend_listeners", "resume_listeners"):
+            thread.run(lambda name=command: thread.environment.commands.run(name, {}))
+        users = thread.runner.node.broker.users
+        thread.call(users.loopback_users.clear)
+        peer = connect(started.port, version_2("203.0.113.7"))
+        peer.handshake()
+        (row,) = Api(started).get("connections")
+        assert (row["peer_host"], row["peer_port"], row["host"]) == (
+            "203.0.113.7",
+            1234,
+            "192.0.2.1",
+        )
+        peer.close()
+
+
+def test_a_missing_extra_stops_the_start(monkeypatch):
+    monkeypatch.setitem(extras.MODULES_BY_EXTRA, "proxy", ("not_installed",))
+    with (
+        pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[proxy\]'"),
+        broker(listeners=LISTENERS),
+    ):
+        pass
+
+
+@pytest.mark.parametrize("network", ["balancer.example", "10.0.0.1/24", "10.0.0.0/33"])
+def test_an_invalid_network_is_reported_with_its_line(network):
+    text = f"listeners:\n- address: 0.0.0.0\n  proxy_protocol:\n  - ::1\n  - {network}\n"
+    with pytest.raises(ConfigError, match=r"file:5: listeners\[0\].proxy_protocol\[1\]: expected"):
+        load(text, "file")

@@ -1,0 +1,174 @@
+"""The HTTP back end, with a real service, for AMQP clients."""
+
+import ssl
+
+import pytest
+from pamqp.commands import Basic, Connection, Queue
+
+from amqbroker.auth.logins import REQUESTS_MAX
+from amqbroker.server.http_backend import RESPONSE_BYTES_MAX
+from amqbroker.testing import broker
+from tests.auth.service import http_service, usual_response
+from tests.semantics.peer import Peer
+from tests.semantics.transports import SocketTransport
+
+from .certificates import Authority
+from .test_acceptor import LISTENERS, connect
+from .test_proxy_protocol import UNKNOWN, version_1
+
+
+@pytest.fixture(scope="module")
+def shared_service():
+    with http_service() as started:
+        yield started
+
+
+@pytest.fixture
+def service(shared_service):
+    shared_service.requests.clear()
+    shared_service.respond = usual_response
+    yield shared_service
+    shared_service.release()
+
+
+@pytest.fixture(scope="module")
+def running(shared_service):
+    with broker(auth={"http": shared_service.settings()}, listeners=LISTENERS) as started:
+        yield started
+
+
+def begin_login(running, name, password=None):
+    peer = Peer(SocketTransport(running.host, running.port))
+    peer.greet()
+    peer.log_in(name, name if password is None else password)
+    return peer
+
+
+def logs_in(running, name, password=None):
+    peer = begin_login(running, name, password)
+    reply = peer.next_item(0)
+    peer.drop()
+    assert isinstance(reply, Connection.Tune | Connection.Close), reply
+    return isinstance(reply, Connection.Tune)
+
+
+def open_channel(running, name):
+    peer = begin_login(running, name)
+    peer.tune_ok()
+    peer.open()
+    return peer.open_channel()
+
+
+@pytest.mark.parametrize("method", ["post", "get"])
+def test_the_requests_have_rabbitmqs_fields(service, method):
+    name = "ann &=+%é"
+    service.respond = lambda kind, _: "Allow  Monitoring x\n" if kind == "user" else (201, "ALLOW")
+    with broker(auth={"http": service.settings(method=method)}) as started:
+        for _ in range(2):  # The second connection needs only cached decisions.
+            ch = open_channel(started, name)
+            ch.publish(exchange="amq.topic", key="a.b")
+            ch.publish(key="q")
+            ch.peer.close()
+    user = {"username": name, "vhost": "/", "tags": "monitoring x"}
+    write = {**user, "resource": "exchange", "name": "amq.topic", "permission": "write"}
+    topic = {"routing_key": "a.b", "variable_map.username": name, "variable_map.vhost": "/"}
+    assert service.requests == [
+        (method.upper(), "user", {"username": name, "password": name}),
+        (method.upper(), "vhost", {**user, "ip": "127.0.0.1"}),
+        (method.upper(), "resource", write),
+        (method.upper(), "topic", {**write, **topic, "resource": "topic"}),
+        (method.upper(), "resource", {**write, "name": "amq.default"}),
+    ]
+
+
+@pytest.mark.parametrize(
+    "response",
+    ["deny", "allowed nobody", "", (500, "allow"), (302, "allow"), "allow " * RESPONSE_BYTES_MAX],
+    ids=range(6),
+)
+def test_only_allow_admits_a_user(running, service, response, request):
+    service.respond = lambda kind, _: response if kind == "user" else "allow"
+    assert not logs_in(running, request.node.name)
+    assert len(service.requests) == 1
+
+
+def test_a_cached_login_needs_the_same_password(running, service):
+    assert logs_in(running, "cached")
+    assert not logs_in(running, "cached", "wrong")
+
+
+def test_an_internal_users_password_never_reaches_the_service(running, service):
+    service.respond = lambda kind, fields: "allow administrator"
+    assert not logs_in(running, "guest", "mistyped")
+    assert service.requests == []
+
+
+@pytest.mark.parametrize(
+    ("header", "address"),
+    [
+        (version_1("203.0.113.7"), "203.0.113.7"),
+        (version_1("127.0.0.1"), "unknown"),
+        (UNKNOWN, "unknown"),
+    ],
+    ids=range(3),
+)
+def test_the_service_never_sees_a_proxied_client_as_local(
+    running, service, header, address, request
+):
+    peer = connect(running.port, header)
+    peer.handshake(request.node.name, request.node.name)
+    peer.close()
+    assert service.requests[-1][2]["ip"] == address
+
+
+def test_a_hanging_service_delays_only_the_clients_that_wait_for_it(running, service):
+    waiting, other = open_channel(running, "waiting"), open_channel(running, "other")
+    service.hangs = lambda kind, fields: kind == "user" or fields["username"] == "waiting"
+    waiting.send(Queue.Declare(queue="slow"))
+    logins = [begin_login(running, f"flood-{number}") for number in range(REQUESTS_MAX + 1)]
+    service.wait_for_hanging(REQUESTS_MAX + 1)
+    assert not logs_in(running, "guest", "needs a hash")
+    assert logs_in(running, "other")
+    other.declare_queue("fast")
+    assert not other.queue_exists("slow")
+    service.release()
+    waiting.expect(Queue.DeclareOk)
+    for peer in logins:
+        peer.expect(Connection.Tune)
+    for peer in (*logins, waiting.peer, other.peer):
+        peer.drop()
+
+
+def test_a_timeout_refuses_the_command(service, caplog):
+    with broker(auth={"http": service.settings(timeout_s=1)}) as started:
+        ch = open_channel(started, "ann")
+        service.hangs = lambda kind, fields: True
+        ch.fails(Basic.Get(queue="q"), 403)
+        service.wait_for_hanging()
+        service.release()
+        ch.fails(Basic.Get(queue="q"), 404)
+        ch.peer.close()
+    assert "resource_path failed, so access is refused: no response within 1 s" in caplog.text
+
+
+def test_a_dead_service_is_logged_once_and_without_the_password(caplog):
+    with http_service() as stopped:
+        settings = stopped.settings(method="get")
+    with broker(auth={"http": settings}) as started:
+        assert not logs_in(started, "ann", "hunter2")
+        assert not logs_in(started, "ann", "hunter2")
+    assert caplog.text.count("auth.http.user_path failed") == 1
+    assert "cannot connect" in caplog.text
+    assert "hunter2" not in caplog.text
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_the_services_certificate_is_verified(tmp_path, is_trusted):
+    authority = Authority(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue("service"))
+    with http_service(context) as secure:
+        trusted = authority.file if is_trusted else ""
+        with broker(auth={"http": secure.settings("https", ca_certificates=trusted)}) as started:
+            assert logs_in(started, "ann") is is_trusted
+        assert bool(secure.requests) is is_trusted

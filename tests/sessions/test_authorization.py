@@ -1,0 +1,268 @@
+"""Commands that wait for the HTTP back end, on one node and in a cluster."""
+
+import pytest
+from pamqp.commands import Basic, Connection, Queue
+
+from amqbroker.management.policies import set_policy
+from amqbroker.management.vhosts import set_vhost_limits
+from tests.auth.service import CACHE_S, ManualService
+from tests.cluster.nodes import MemoryCluster
+from tests.security.test_every_method import CASES, Attempt, send
+from tests.semantics.messages import Message
+from tests.semantics.peer import Peer
+
+
+def begin_open(node, heartbeat=0):
+    """Log in as "ann", and send connection.open."""
+    peer = Peer(node.transport())
+    peer.greet()
+    peer.log_in("ann", "ann-pw")
+    peer.tune_ok(heartbeat=heartbeat)
+    peer.send(0, Connection.Open(virtual_host="/"))
+    return peer
+
+
+def open_channel(node, service, heartbeat=0):
+    peer = begin_open(node, heartbeat)
+    service.allow_all()
+    peer.expect(Connection.OpenOk)
+    return peer.open_channel()
+
+
+@pytest.fixture
+def service(house):
+    return ManualService(house)
+
+
+@pytest.fixture
+def ann(house, service, ch):
+    """A channel of the external user. The queue "q" exists."""
+    ch.declare_queue("q")
+    return open_channel(house, service)
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_every_check_precedes_the_first_change(name):
+    attempt, case = Attempt(), CASES[name]
+    attempt.broker.users.remove("ann")
+    service = ManualService(attempt.house)
+    ch = open_channel(attempt.house, service)
+
+    def state():
+        broker = attempt.broker
+        return attempt.state(), broker.journal.position, broker.churn.queues_declared
+
+    before, checked = state(), set()
+    send(ch, case.method())
+    while service.pending:
+        assert (state(), ch.peer.waiting()) == (before, [])
+        # Each decision expires before the next one arrives, but the command still finishes.
+        attempt.house.advance(CACHE_S)
+        fields = service.allow()
+        if fields["resource"] != "topic":
+            checked.add((fields["permission"], fields["resource"], fields["name"]))
+    assert checked == set(case.needs)
+    if case.answer is not None:
+        ch.expect(case.answer)
+    else:
+        assert state() != before
+
+
+@pytest.mark.parametrize("outcome", ["deny", "fail"])
+def test_a_refused_command_has_no_effect(house, service, ann, outcome):
+    ann.send(Queue.Delete(queue="q"))
+    getattr(service, outcome)()
+    ann.expect_channel_close(403)
+    assert "q" in house.vhost().queues
+    ann.open()
+    ann.send(Queue.Delete(queue="q"))
+    assert len(service.pending) == (outcome == "fail")
+    service.allow_all()
+
+
+@pytest.mark.parametrize("outcome", ["deny", "fail"])
+def test_a_refused_virtual_host(house, service, outcome):
+    peer = begin_open(house)
+    getattr(service, outcome)()
+    peer.expect_connection_close(530)
+
+
+def test_a_decision_after_the_handshake_timeout_opens_nothing(house, service):
+    house.sockets_are_full = True
+    peer = Peer(house.transport())
+    with peer.one_write():
+        peer.send_raw(b"AMQP\x00\x00\x09\x01")
+        peer.log_in("ann", "ann-pw")
+        peer.send(0, Connection.TuneOk(2047, 131072, 0))
+        peer.send(0, Connection.Open(virtual_host="/"))
+    house.advance(11)
+    service.allow()
+    assert house.node.broker.open_connections == 0
+    house.sockets_are_full = False
+    house.run()
+
+
+def test_a_server_named_queue_keeps_the_name_that_was_checked(service, ann):
+    ann.send(Queue.Declare(queue="", exclusive=True))
+    name = service.allow()["name"]
+    assert ann.expect(Queue.DeclareOk).queue == name
+    ann.send(Queue.Declare(queue="", exclusive=True))
+    assert service.allow()["name"] != name
+
+
+def test_each_cc_key_is_checked_before_the_message_is_routed(service, ann, ch):
+    ch.bind("q", "amq.topic", "#")
+    ann.publish(b"m", exchange="amq.topic", key="a", headers={"CC": ["b"], "BCC": ["c"]})
+    service.allow()
+    assert [service.allow()["routing_key"] for _ in range(2)] == ["a", "b"]
+    assert service.deny()["routing_key"] == "c"
+    ann.expect_channel_close(403)
+    assert ch.get_bodies("q") == []
+
+
+@pytest.mark.parametrize("ending", ["close", "drop"])
+def test_the_end_of_the_connection_does_not_overtake_a_publish(service, ann, ch, ending):
+    ann.publish(b"1", key="q")
+    ann.publish(b"2", key="q")
+    if ending == "close":
+        ann.peer.send(0, Connection.Close(200, "", 0, 0))
+    else:
+        ann.peer.drop()
+    assert ch.get_bodies("q") == []
+    service.allow()
+    assert ch.get_bodies("q") == [b"1", b"2"]
+
+
+def test_waiting_does_not_count_against_the_heartbeat(house, service, ch):
+    ch.declare_queue("q")
+    ann = open_channel(house, service, heartbeat=1)
+    ann.send(Queue.Purge(queue="q"))
+    for _ in range(10):
+        house.advance(0.5)
+    service.allow()
+    ann.expect(Queue.PurgeOk)
+
+
+def test_a_cached_route_expires_with_its_decision(house, service, ann, ch):
+    ann.publish(b"1", key="q")
+    service.allow()
+    house.advance(CACHE_S - 1)
+    # This channel's route is new, but it relies on the old decision.
+    late = open_channel(house, service)
+    late.publish(b"2", key="q")
+    house.advance(1)
+    ann.publish(b"3", key="q")
+    late.publish(b"4", key="q")
+    service.deny()
+    ann.expect_channel_close(403)
+    late.expect_channel_close(403)
+    assert ch.get_bodies("q") == [b"1", b"2"]
+
+
+def test_a_client_that_always_waits_cannot_keep_an_old_decision(house, service, ann):
+    with ann.peer.one_write():
+        for name in ("q", "other", "q"):
+            ann.send(Queue.Declare(queue=name, nowait=True))
+    service.allow()
+    house.advance(CACHE_S)
+    service.allow()
+    assert service.deny()["name"] == "q"
+    ann.expect_channel_close(403)
+
+
+def test_a_publish_that_waits_is_charged_once_against_a_rate_limit(house, service, ann):
+    set_vhost_limits(house.node.broker, "/", {"max-publish-rate": 1})
+    ann.publish(b"m", key="q")
+    service.allow()
+    assert house.queue("q").ready_count() == 1
+
+
+class ClusterBench:
+    """Three nodes with the back end. `ann` is connected to "c", and "b" leads the queue "q"."""
+
+    def __init__(self):
+        self.cluster = cluster = MemoryCluster()
+        self.services = {name: ManualService(node) for name, node in cluster.nodes.items()}
+        set_policy(cluster.administered, "/", "all", "", {"ha-mode": "all"})
+        owner = Peer(cluster.nodes["b"].transport())
+        owner.handshake()
+        ch = owner.open_channel()
+        ch.declare_queue("q", durable=True)
+        ch.confirm()
+        for body in (b"1", b"2"):
+            ch.publish(body, key="q", properties=Basic.Properties(delivery_mode=2))
+        ch.expect_confirms(2)
+        assert self.queue().leader == "b"
+        self.ann = open_channel(cluster.nodes["c"], self.services["c"])
+
+    def queue(self, node="c"):
+        return self.cluster.nodes[node].node.broker.vhosts["/"].queues["q"]
+
+    def allow_all(self):
+        while pending := [n for n in self.cluster.up() if self.services[n.name].pending]:
+            self.services[pending[0].name].allow()
+
+    def fail_over(self):
+        self.cluster.nodes["b"].stop()
+        self.cluster.until(lambda: self.queue().leader not in ("b", ""))
+        self.cluster.advance(1.0)
+
+
+@pytest.fixture
+def bench():
+    return ClusterBench()
+
+
+def test_the_node_that_executes_a_command_checks_it_again(bench):
+    bench.ann.send(Queue.Purge(queue="q"))
+    assert bench.services["c"].allow() == bench.services["b"].deny()
+    bench.ann.expect_channel_close(403)
+    assert bench.queue("b").ready_count() == 2
+
+
+def test_the_controller_checks_the_name_that_it_generates(bench):
+    bench.ann.send(Queue.Declare(queue="", exclusive=True))
+    bench.services["c"].allow()
+    name = bench.services["a"].allow()["name"]
+    assert bench.ann.expect(Queue.DeclareOk).queue == name
+
+
+def test_a_waiting_proxy_still_settles_on_other_channels(bench):
+    bench.ann.send(Basic.Get(queue="q"))
+    bench.allow_all()
+    tag = bench.ann.expect(Message).method.delivery_tag
+    bench.ann.peer.open_channel().send(Queue.Delete(queue="q"))
+    bench.services["c"].allow()
+    bench.ann.ack(tag)
+    bench.ann.peer.close()
+    bench.services["b"].allow()
+    assert (bench.queue("b").ready_count(), bench.queue("b").unacked_count) == (1, 0)
+
+
+@pytest.mark.parametrize("waiting_node", ["c", "b"])
+def test_a_failover_while_a_decision_is_pending(bench, waiting_node):
+    bench.ann.send(Basic.Consume(queue="q", consumer_tag="t"))
+    if waiting_node == "b":
+        bench.services["c"].allow()
+    assert bench.services[waiting_node].pending
+    bench.fail_over()
+    bench.allow_all()
+    bench.ann.expect(Basic.ConsumeOk)
+    bench.ann.expect_delivery(b"1")
+    bench.ann.expect_delivery(b"2")
+    assert bench.ann.peer.waiting() == []
+
+
+def test_a_waiting_client_keeps_its_deliveries_through_a_failover(bench):
+    bench.ann.send(Basic.Consume(queue="q", consumer_tag="t"))
+    bench.allow_all()
+    bench.ann.expect(Basic.ConsumeOk)
+    bench.ann.expect_delivery(b"1")
+    bench.ann.expect_delivery(b"2")
+    bench.ann.publish(b"3", key="q")
+    bench.ann.ack(2, multiple=True)
+    bench.fail_over()
+    bench.allow_all()
+    bench.ann.expect_delivery(b"3")
+    leader = bench.queue(bench.queue().leader)
+    assert (leader.ready_count(), leader.unacked_count) == (0, 1)
