@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from typing import Final, final
+from typing import Annotated, Final, final
 
 import anyio.lowlevel
 
@@ -24,6 +24,7 @@ from amqbroker.admin.registry import (
     On,
     Result,
     Rows,
+    Since,
 )
 from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
@@ -55,15 +56,21 @@ class DefinitionsCommands:
         return Rows(["section", "item"], rows())
 
     async def import_definitions(
-        self, definitions: Mapping[str, object], vhost: str = "", strict: bool = False
+        self,
+        definitions: Mapping[str, object],
+        vhost: str = "",
+        strict: bool = False,
+        dry_run: Annotated[bool, Since(4, essential=True)] = False,
+        pause_links: Annotated[bool, Since(4, essential=True)] = False,
     ) -> Result:
         """Validate all definitions, then apply them.
 
         With `strict`, nothing is imported if an unsupported setting would change which messages a
-        queue keeps or rejects.
+        queue keeps or rejects. `dry_run` only validates. With `pause_links`, new and changed
+        shovels and federation upstreams are paused.
         """
         broker = self._runner.node.broker
-        importer = DefinitionsImport(broker, dict(definitions), vhost)
+        importer = DefinitionsImport(broker, dict(definitions), vhost, pause_links)
         checks = importer.check()
         while _run_slice(checks):
             await anyio.lowlevel.checkpoint()
@@ -71,6 +78,8 @@ class DefinitionsCommands:
             raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
         if importer.losses and strict:
             raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
+        if dry_run:
+            return {"imported": {}, "notes": importer.notes, "losses": importer.losses}
         steps = _ImportSteps(importer.apply())
         while self._runner.administer(lambda _broker: _run_slice(steps)):
             await anyio.lowlevel.checkpoint()

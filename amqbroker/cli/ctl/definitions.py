@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -20,6 +21,9 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, standard_input
 from amqbroker.cli.ctl.lists import complete_vhost
 from amqbroker.cli.output import output_options, print_info, printable, wants_json
+
+if TYPE_CHECKING:
+    from amqbroker.management.definitions.rollback import Version
 
 # RabbitMQ's exports contain these sections even if they are empty.
 SECTIONS: Final = (
@@ -37,16 +41,38 @@ SECTIONS: Final = (
 STDIO: Final = "-"
 
 
+def _parse_version(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> Version | None:
+    from amqbroker.management.definitions.rollback import OLDEST_VERSION
+
+    if text is None:
+        return None
+    match = re.fullmatch(r"([0-9]{1,3})\.([0-9]{1,3})(\.[0-9]+)?", text)
+    if match is None or (version := (int(match[1]), int(match[2]))) < OLDEST_VERSION:
+        raise click.BadParameter("must be a version of RabbitMQ from 3.13 on, such as 4.2")
+    return version
+
+
 @click.command("export_definitions")
 @broker_options
 @output_options
+@click.option(
+    "--for-rabbitmq",
+    "version",
+    metavar="VERSION",
+    callback=_parse_version,
+    help="Omit the settings that this version of RabbitMQ rejects, such as 3.13 or 4.2.",
+)
 @click.argument("file", default=STDIO)
-def export_definitions(file: str) -> None:
+def export_definitions(version: Version | None, file: str) -> None:
     """Export definitions as RabbitMQ-compatible JSON.
 
     Writes users, virtual hosts, permissions, policies, queues, exchanges and bindings to FILE, or
     to standard output if FILE is - or omitted. The file contains password hashes, so it is created
     readable only by its owner.
+
+    Settings that RabbitMQ would reject are reported on standard error.
     """
     document: Response = {}
     lists: dict[str, list[object]] = {name: [] for name in SECTIONS}
@@ -57,6 +83,10 @@ def export_definitions(file: str) -> None:
         else:
             lists.setdefault(str(section), []).append(item)
     document.update(lists)
+    if version is None:
+        _warn_about_rejected_settings(document)
+    else:
+        document = _adapt_to_rabbitmq(document, version)
     text = printable(json.dumps(document, ensure_ascii=False, indent=1)) + "\n"
     if file == STDIO:
         click.echo(text, nl=False)
@@ -67,8 +97,34 @@ def export_definitions(file: str) -> None:
             out.write(text)
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
-    counts = {name: len(items) for name, items in lists.items()}
+    counts = {name: len(items) for name, items in document.items() if isinstance(items, list)}
     print_info(f"{file}: {_format_counts(counts) or 'nothing'}")
+
+
+def _warn_about_rejected_settings(document: Response) -> None:
+    from amqbroker.management.definitions.rollback import OLDEST_VERSION, Rollback
+
+    rejected = Rollback(document, OLDEST_VERSION).omissions
+    if rejected:
+        lines = [f"RabbitMQ 3.13 would reject {text}" for text in rejected]
+        print_warnings([*lines, "use --for-rabbitmq VERSION to omit such settings"])
+
+
+def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
+    """Return the definitions that RabbitMQ accepts, and report what else a rollback needs."""
+    from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+    from amqbroker.management.definitions.rollback import Rollback
+
+    rollback = Rollback(document, version)
+    lines = [f"omitted {text}" for text in rollback.omissions]
+    lines += [
+        f"user '{user['name']}' needs a new password, because RabbitMQ cannot read its hash"
+        for user in document["users"]
+        if NATIVE_HASH_FIELD in user
+    ]
+    lines += [f"RabbitMQ needs the plugin {name}" for name in rollback.required_plugins()]
+    print_warnings(lines)
+    return rollback.document
 
 
 @click.command("import_definitions")
@@ -106,12 +162,13 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
         return
     imported = result.get("imported")
     counts = imported if isinstance(imported, dict) else {}
-    _print_warnings(result.get("notes"))
+    print_warnings(result.get("notes"))
     print_info(f"imported: {_format_counts(counts) or 'nothing new'}")
-    _print_warnings(result.get("losses"))
+    print_warnings(result.get("losses"))
 
 
-def _print_warnings(lines: object) -> None:
+def print_warnings(lines: object) -> None:
+    """Print a list of warnings on standard error."""
     for line in lines if isinstance(lines, list) else []:
         click.echo(f"amqbroker: {printable(str(line))}", err=True)
 

@@ -210,7 +210,7 @@ class AccessChecker:
             reason = parameters.why_link_cannot_run(self._broker, vhost, component, name, value)
             if reason:
                 plan.add_note(reader, f"{component} '{name}' is stored but paused: {reason}")
-            setter = parameters.import_parameter
+            setter = partial(parameters.import_parameter, paused=plan.pauses_links)
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
             plan.add_note(reader, f"component '{component}' is unknown; '{name}' is skipped")

@@ -89,9 +89,14 @@ class DefinitionsImport:
     unsupported.
     """
 
-    def __init__(self, broker: Broker, document: object, vhost: str = "") -> None:
-        """`vhost` is the default for entries that do not name a virtual host."""
+    def __init__(
+        self, broker: Broker, document: object, vhost: str = "", pause_links: bool = False
+    ) -> None:
+        """`vhost` is the default for entries that do not name a virtual host. With `pause_links`,
+        the links of new and changed parameters do not start.
+        """
         plan = self._plan = ImportPlan(broker, vhost)
+        plan.pauses_links = pause_links
         self.problems = plan.problems
         self.notes = plan.notes
         self.losses: list[str] = []

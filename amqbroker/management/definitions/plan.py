@@ -30,6 +30,8 @@ class ImportPlan:
         self.default_vhost = default_vhost
         # Whether RabbitMQ exported the document. Some settings mean something else in RabbitMQ.
         self.is_from_rabbitmq = False
+        # Whether new and changed shovels and federation upstreams are stored paused.
+        self.pauses_links = False
         self.problems: list[str] = []
         self.notes: list[str] = []
         self.losses = RetentionWarnings()

@@ -55,6 +55,18 @@ def test_what_is_not_honoured_is_on_standard_error(running: Broker) -> None:
     assert strict.stderr == result.stderr.splitlines(keepends=True)[-1]
 
 
+def test_export_reports_or_omits_settings_that_rabbitmq_rejects(running: Broker) -> None:
+    invoke(running, "set_user_limits", "guest", '{"max-publish-rate": 500, "max-channels": 9}')
+    complete = invoke(running, "export_definitions")
+    assert "max-publish-rate" in complete.stdout
+    assert "RabbitMQ 3.13 would reject max-publish-rate of user 'guest'" in complete.stderr
+    adapted = invoke(running, "export_definitions", "--for-rabbitmq", "4.2.5")
+    assert json.loads(adapted.stdout)["users"][0]["limits"] == {"max-channels": 9}
+    assert "omitted max-publish-rate of user 'guest'" in adapted.stderr
+    for version in ("4", "3.8", "new"):
+        assert invoke(running, "export_definitions", "--for-rabbitmq", version).exit_code == 64
+
+
 def test_a_file_that_powershell_wrote(running: Broker, tmp_path: Path) -> None:
     file = tmp_path / "definitions.json"
     file.write_text('{"vhosts": [{"name": "größe"}]}\r\n', encoding="utf-16")

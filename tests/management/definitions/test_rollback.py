@@ -1,0 +1,73 @@
+"""Definitions for RabbitMQ. interop/migration/rollback.py imports them into a real one."""
+
+import copy
+
+import pytest
+
+from amqbroker.management.definitions.rollback import Rollback
+
+
+def export(**sections):
+    empty = {name: [] for name in ("users", "parameters", "policies", "queues", "exchanges")}
+    named = {
+        name: [{"vhost": "/", "name": "n", **item} for item in items]
+        for name, items in sections.items()
+    }
+    return empty | named
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "accepted_by"),
+    [
+        ("max-length", 1, [(3, 13), (4, 2), (4, 3)]),
+        ("link-ids", True, []),
+        ("partition-homes", ["east"], []),
+        ("delayed-retry-min", 1, [(4, 3)]),
+        ("ha-mode", "all", [(3, 13)]),
+        ("delivery-limit", -1, [(4, 2), (4, 3)]),
+    ],
+)
+def test_a_policy_keeps_the_keys_that_the_version_accepts(key, value, accepted_by):
+    exported = export(policies=[{"definition": {"expires": 1, key: value}}])
+    for version in ((3, 13), (4, 2), (4, 3)):
+        rollback = Rollback(exported, version)
+        [policy] = rollback.document["policies"]
+        if version in accepted_by:
+            assert (rollback.document, rollback.omissions) == (exported, [])
+        else:
+            assert policy["definition"] == {"expires": 1}
+            assert rollback.omissions == [f"{key} of policy 'n' in vhost '/'"]
+
+
+def test_entries_without_accepted_settings_are_omitted():
+    exported = export(
+        policies=[{"definition": {"link-ids": True}}],
+        parameters=[
+            {"component": "operator_policy", "value": {"definition": {"min-in-sync": 2}}},
+            {"component": "vhost-limits", "value": {"max-publish-rate": 5}},
+            {"component": "shovel", "value": {"dest-queue": "q", "dest-keep-address": True}},
+        ],
+    )
+    original = copy.deepcopy(exported)
+    rollback = Rollback(exported, (4, 2))
+    assert rollback.document == export()
+    assert "shovel 'n' in vhost '/', which has dest-keep-address" in rollback.omissions
+    assert exported == original
+
+
+def test_only_quorum_queues_keep_a_delivery_limit():
+    arguments = {"x-delivery-limit": 0, "x-group-header": "g"}
+    queues = [{"type": name, "arguments": arguments} for name in ("classic", "quorum")]
+    classic, quorum = Rollback(export(queues=queues), (4, 2)).document["queues"]
+    assert (classic["arguments"], quorum["arguments"]) == ({"x-group-header": "g"}, arguments)
+
+
+def test_required_plugins_are_named():
+    exported = export(
+        exchanges=[{"type": "topic"}, {"type": "x-consistent-hash"}],
+        policies=[{"definition": {"federation-upstream-set": "all"}}],
+    )
+    assert Rollback(exported, (4, 2)).required_plugins() == [
+        "rabbitmq_consistent_hash_exchange",
+        "rabbitmq_federation",
+    ]
