@@ -53,20 +53,16 @@ class HttpAuthenticator:
         """
         challenge = {} if is_web_ui else {"WWW_Authenticate": REALM}
         refused = ApiError(401, "not_authorised", "Login failed", **challenge)
-        kind, _, text = header.partition(" ")
-        try:
-            name, colon, password = b64decode(text, validate=True).partition(b":")
-        except (binascii.Error, ValueError):
-            raise refused from None
-        if kind.lower() != "basic" or not colon:
+        credentials = self._read_credentials(header)
+        if credentials is None:
             raise refused
-        user_name = name.decode("utf-8", "surrogateescape")
+        user_name = credentials.user
         users = self._broker.users
         churn = self._broker.churn
         if not users.may_connect_from(user_name, host):
             churn.count_login("http", True)
             raise ApiError(401, "not_authorised", "User can only log in via localhost", **challenge)
-        user = await self._authenticate(Credentials(user_name, password))
+        user = await self._authenticate(credentials)
         churn.count_login("http", user is None)
         if user is None:
             logger.warning("HTTP API: login refused for user '%s' at %s", user_name, host)
@@ -74,6 +70,24 @@ class HttpAuthenticator:
         if not any(tag in user.tags for tag in TAGS):
             raise not_authorised("Not management user")
         return user
+
+    def _read_credentials(self, header: str) -> Credentials | None:
+        """Parse a Basic or Bearer header, or return None. A token makes the name irrelevant."""
+        scheme, _, text = header.partition(" ")
+        is_token_login = self._broker.authenticators.is_token_login
+        if scheme.lower() == "bearer":
+            token = Credentials("", text.strip().encode("ascii", "replace"))
+            return token if is_token_login(token) else None
+        try:
+            name, colon, password = b64decode(text, validate=True).partition(b":")
+        except (binascii.Error, ValueError):
+            return None
+        if scheme.lower() != "basic" or not colon:
+            return None
+        credentials = Credentials(name.decode("utf-8", "surrogateescape"), password)
+        if is_token_login(credentials):
+            credentials.user = ""
+        return credentials
 
     async def _authenticate(self, credentials: Credentials) -> User | None:
         authenticators = self._broker.authenticators

@@ -103,8 +103,8 @@ async def close_connections(api: Api, request: Request) -> Response:
     if user != request.user.name and not access.has_tag(request.user):
         raise not_authorised("Not administrator user")
     reason = request.headers.get("x-reason", DEFAULT_CLOSE_REASON)
-    # A deleted user has no connections.
-    if api.broker.users.get(user) is not None:
+    # A deleted user has no connections, but an external user is never stored.
+    if api.broker.users.get(user) is not None or api.broker.authenticators.has_external_backends():
         await api.run("close_all_connections", reason=reason, user=user)
     return no_content()
 

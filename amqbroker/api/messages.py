@@ -21,6 +21,7 @@ from amqbroker.api.http import (
     Request,
     Response,
     bad_request,
+    not_authorised,
     not_found,
 )
 from amqbroker.api.lists import render_list
@@ -28,8 +29,10 @@ from amqbroker.api.queues import check_not_exclusive
 from amqbroker.api.topology import exchange_name
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.errors import ChannelException
 from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
+from amqbroker.sessions.access import TOPIC
 from amqbroker.sessions.publish_limits import may_publish
 
 # The settlement outcome for each of RabbitMQ's `ackmode` values.
@@ -72,6 +75,8 @@ async def publish(api: Api, request: Request) -> Response:
         text = properties.get(name)
         if isinstance(text, str) and text.isascii() and text.isdigit():
             properties[name] = int(text[:20])
+    if api.broker.vhosts[vhost].exchanges[exchange].type_name == TOPIC:
+        _check_topics(request.user, vhost, exchange, fields.text("routing_key"), properties)
     user = properties.get("user_id")
     if user not in (None, request.user.name) and "impersonator" not in request.user.tags:
         raise bad_request(
@@ -88,6 +93,21 @@ async def publish(api: Api, request: Request) -> Response:
         confirm=True,
     )
     return Response({"routed": result["routed"]})
+
+
+def _check_topics(user: User, vhost: str, exchange: str, key: str, properties: Item) -> None:
+    """Raise 401 unless the user may publish with the routing key and with all CC and BCC keys."""
+    keys: list[object] = [key]
+    headers = properties.get("headers")
+    for name in ("CC", "BCC"):
+        if isinstance(headers, dict) and isinstance(copies := headers.get(name), list):
+            keys += copies
+    try:
+        for each in keys:
+            if isinstance(each, str):
+                user.check_topic("write", exchange, each, vhost)
+    except ChannelException as error:
+        raise not_authorised(error.reply_text) from None
 
 
 def _check_publish_rate(api: Api, user: User, vhost: str, size: int) -> None:

@@ -327,9 +327,9 @@ async def deprecated_features(_api: Api, _request: Request) -> Response:
     return Response([])
 
 
-async def auth(_api: Api, _request: Request) -> Response:
-    """Report that OAuth is disabled, so that UIs use password login."""
-    return Response({"oauth_enabled": False})
+async def auth(api: Api, _request: Request) -> Response:
+    """Report whether the web UI offers single sign-on."""
+    return Response({"oauth_enabled": bool(api.broker.config.auth.oauth.client_id)})
 
 
 # Health checks. Each responds with 503 if it fails.

@@ -17,7 +17,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.registry import Commands
-from amqbroker.api import nodes, routes
+from amqbroker.api import nodes, routes, single_sign_on
 from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator
 from amqbroker.api.api import Api
 from amqbroker.api.bodies import read_body
@@ -27,7 +27,8 @@ from amqbroker.api.metrics import Metrics
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
-from amqbroker.api.static_files import STATIC_FILE_HEADERS, static_file
+from amqbroker.api.static_files import static_file, static_file_headers
+from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
 from amqbroker.server.runner import Runner
 
 # The maximum number of requests handled concurrently. Further requests wait.
@@ -37,6 +38,8 @@ LONG_POLLS_MAX: Final = 256
 # The timeout for a client that stops reading a response or is idle between requests.
 IDLE_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 64 * 1024
+# The size limit for a request header, unless it may contain a token.
+HEADER_BYTES_MAX: Final = 8190
 HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff"}
 # Frequent requests that change no definitions, and are left out of the audit log.
 UNAUDITED_ACTIONS: Final = ("get", "publish", "settle")
@@ -80,6 +83,7 @@ class HttpServer:
     def protocol_factory(self, is_metrics: bool) -> Callable[[], asyncio.BaseProtocol]:
         """Return the asyncio protocol factory for an API or metrics listener."""
         respond = self._handle_metrics if is_metrics else self._handle_api
+        takes_tokens = not is_metrics and self._api.broker.authenticators.accepts_tokens()
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             with self._connections.mark_busy(request):
@@ -95,6 +99,7 @@ class HttpServer:
             auto_decompress=False,
             keepalive_timeout=IDLE_TIMEOUT_S,
             lingering_time=1.0,
+            max_field_size=TOKEN_CARRIER_BYTES_MAX if takes_tokens else HEADER_BYTES_MAX,
         )
 
     async def close(self) -> None:
@@ -121,7 +126,7 @@ class HttpServer:
         parts = [unquote(part, errors="surrogateescape") for part in path.strip("/").split("/")]
         try:
             if "api" not in parts:
-                return await self._send(request, static_file(path), STATIC_FILE_HEADERS)
+                return await self._send_web_ui_file(request, path)
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
             response = await self._dispatch(request, parts, query)
@@ -220,6 +225,15 @@ class HttpServer:
         return await self._send_chunks(request, 200, HEADERS, chunks, self._metrics.content_type)
 
     # Responses.
+
+    async def _send_web_ui_file(self, request: web.BaseRequest, path: str) -> web.StreamResponse:
+        broker = self._api.broker
+        if path.rpartition("/")[2] == single_sign_on.SETTINGS_FILE:
+            response = single_sign_on.login_settings(broker)
+        else:
+            response = static_file(path)
+        headers = static_file_headers(single_sign_on.token_origin(broker))
+        return await self._send(request, response, headers)
 
     async def _send(
         self, request: web.BaseRequest, response: Response, headers: dict[str, str]

@@ -19,12 +19,18 @@ INDEX: Final = "index.html"
 RABBITMQADMIN_PATH: Final = ["cli", "rabbitmqadmin"]
 STATIC_DIRECTORY: Final = files("amqbroker.api").joinpath("page")
 # The UI may load only its own resources, and other sites may not embed it in a frame.
-STATIC_FILE_HEADERS: Final = {
-    "Cache-Control": "no-cache",
-    "Content-Security-Policy": "default-src 'self'; frame-ancestors 'none'; base-uri 'none'",
-    "Referrer-Policy": "no-referrer",
-    "X-Content-Type-Options": "nosniff",
-}
+SECURITY_POLICY: Final = "default-src 'self'; frame-ancestors 'none'; base-uri 'none'"
+
+
+def static_file_headers(token_origin: str) -> dict[str, str]:
+    """Return the headers for the UI's files. The UI may also fetch from `token_origin`, if any."""
+    exception = f"; connect-src 'self' {token_origin}" if token_origin else ""
+    return {
+        "Cache-Control": "no-cache",
+        "Content-Security-Policy": SECURITY_POLICY + exception,
+        "Referrer-Policy": "no-referrer",
+        "X-Content-Type-Options": "nosniff",
+    }
 
 
 def static_file(path: str) -> Response:

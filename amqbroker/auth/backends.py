@@ -20,13 +20,15 @@ must never be accepted from a client.
 
 from __future__ import annotations
 
-from typing import final
+from collections.abc import Callable
+from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
 from amqbroker.auth.grants import Grants
 from amqbroker.auth.logins import PasswordCheck, PendingChecks
 from amqbroker.auth.sasl import Credentials
+from amqbroker.auth.tokens import OAUTH, ProviderEndpoints, is_token
 from amqbroker.auth.users import (
     INTERNAL,
     SOURCE_SEPARATOR,
@@ -35,6 +37,9 @@ from amqbroker.auth.users import (
     external_user,
     parse_qualified_name,
 )
+
+# The first release that can act for an external user of another node.
+EXTERNAL_USERS_RELEASE: Final = 4
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -67,6 +72,10 @@ class Authenticator:
     def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
         """Rebuild an external user's grants from `Grants.encode()`, or raise ValueError."""
         raise NotImplementedError
+
+    def browser_endpoints(self) -> ProviderEndpoints | None:
+        """Return the URLs through which the web UI can log in with this back end, if any."""
+        return None
 
 
 @final
@@ -105,9 +114,11 @@ class Authenticators:
         self._backends: dict[str, Authenticator] = {INTERNAL: InternalAuthenticator(users)}
         # Password checks of AMQP clients that the I/O layer has not started yet.
         self.pending_checks = PendingChecks()
+        # In a cluster: describes a node that is older than the given release, or returns "".
+        self.find_older_node: Callable[[int], str] | None = None
 
     def add(self, source: str, backend: Authenticator) -> None:
-        """Register a back end with the lowest precedence so far.
+        """Register a back end with the lowest precedence so far. Only tokens take precedence.
 
         `source` is the back end's name, which must be the same on all nodes.
         """
@@ -115,10 +126,27 @@ class Authenticators:
         assert SOURCE_SEPARATOR not in source, f"invalid back end name {source!r}"
         self._backends[source] = backend
 
+    def has_external_backends(self) -> bool:
+        """Return whether users other than the internal ones can log in."""
+        return len(self._backends) > 1
+
+    def accepts_tokens(self) -> bool:
+        """Return whether OAuth 2 is configured."""
+        return OAUTH in self._backends
+
+    def is_token_login(self, credentials: Credentials) -> bool:
+        """Return whether the password is a token, which makes the user name irrelevant."""
+        return self.accepts_tokens() and is_token(credentials.password)
+
+    def browser_endpoints(self) -> ProviderEndpoints | None:
+        """Return the URLs through which the web UI can obtain a token, if they are known."""
+        return self._backends[OAUTH].browser_endpoints() if self.accepts_tokens() else None
+
     def cached_user(self, credentials: Credentials) -> User | None:
         """Return the user if these credentials were verified earlier, and None otherwise."""
         source = self._backend_name_for(credentials)
-        return self._admit_user(source, self._backends[source].cached_user(credentials))
+        user = self._backends[source].cached_user(credentials)
+        return None if self._cluster_refusal(source) else self._admit_user(source, user)
 
     def create_check(self, credentials: Credentials, connection_id: int = 0) -> PasswordCheck:
         """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
@@ -131,9 +159,17 @@ class Authenticators:
         """Finish a login whose password check passed. Return the user, or None to refuse."""
         # Use the back end that created the check. Choosing again could give a different back end if
         # a user was added or deleted while the check ran.
-        return self._admit_user(
-            check.source, self._backends[check.source].complete(credentials, check)
-        )
+        verified = self._backends[check.source].complete(credentials, check)
+        user = self._admit_user(check.source, verified)
+        refusal = self._cluster_refusal(check.source)
+        if verified is None:
+            refusal = "the user was deleted"
+        elif user is None:
+            refusal = f"an internal user is also named '{verified.name}'"
+        if refusal:
+            check.refusal = refusal
+            return None
+        return user
 
     def find_user(self, qualified_name: str) -> User | None:
         """Return the user with this `User.qualified_name()`, or None.
@@ -153,7 +189,16 @@ class Authenticators:
             return None
         return self._admit_user(source, external_user(name, tags, grants))
 
+    def _cluster_refusal(self, source: str) -> str:
+        """Return why the cluster cannot serve the users of this back end, or ""."""
+        if source == INTERNAL or self.find_older_node is None:
+            return ""
+        older = self.find_older_node(EXTERNAL_USERS_RELEASE)
+        return f"external users cannot log in while {older}" if older else ""
+
     def _backend_name_for(self, credentials: Credentials) -> str:
+        if self.is_token_login(credentials):
+            return OAUTH
         for source, backend in self._backends.items():
             if backend.handles(credentials):
                 return source

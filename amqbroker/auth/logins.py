@@ -45,6 +45,8 @@ class PasswordCheck:
         self.password = password
         self.request = request
         self.user: User | None = None
+        # The reason to log if the login is refused.
+        self.refusal = "invalid credentials"
         # The name of the back end that created this check.
         self.source = INTERNAL
 

@@ -33,6 +33,7 @@ from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
+from amqbroker.sessions.access import has_lost_access
 from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.leader_changes import Claim
@@ -466,7 +467,9 @@ class NewLeader:
         if channel is None:
             return
         consumer: ChannelConsumer | None = None
-        if claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:
+        if claim.consumer_tag is not None and has_lost_access(channel.client, queue):
+            channel.client.cancel_notifier.notify(channel, claim.consumer_tag)
+        elif claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:
             no_ack, exclusive, priority, prefetch = claim.consumer_settings
             consumer = ChannelConsumer(
                 channel,

@@ -28,6 +28,7 @@ from amqbroker.config import User as ConfiguredUser
 from amqbroker.config.hashes import RABBIT_SALT_SIZE
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.user_changes import install_user, uninstall_user
 from amqbroker.core.vhost import VirtualHost
 
 GUEST: Final = "guest"
@@ -77,7 +78,7 @@ def apply_changes(broker: Broker, before: Config) -> int:
             is_new = user.name not in [previous.name for previous in before.users]
             position = max(position, _change_user(broker, user, is_new))
     for name in users:
-        _remove_user(broker, name)
+        uninstall_user(broker, name, "is no longer in the configuration")
     for existing in broker.vhosts.values():
         existing.permissions_changed()
     return position
@@ -227,7 +228,7 @@ def _change_user(broker: Broker, configured: ConfiguredUser, is_new: bool) -> in
     """Update a user in place, because connections keep a reference to the `User` object."""
     user = broker.users.get(configured.name)
     if user is None:
-        broker.users.put(_build_user(broker, configured))
+        install_user(broker, _build_user(broker, configured))
         return 0
     position = _remove_stored_user(broker, configured.name) if is_new else 0
     built = _build_user(broker, configured)
@@ -239,14 +240,6 @@ def _change_user(broker: Broker, configured: ConfiguredUser, is_new: bool) -> in
     user.max_channels = built.max_channels
     user.publish_limit = built.publish_limit
     return position
-
-
-def _remove_user(broker: Broker, name: str) -> None:
-    user = broker.users.get(name)
-    broker.users.remove(name)
-    for client in list(broker.clients.values()):
-        if client.user is user:
-            client.force_close(f"user '{name}' is no longer in the configuration")
 
 
 def _create_first_user(broker: Broker, first: FirstStart) -> None:

@@ -15,6 +15,7 @@ from amqbroker.core.definitions import KeyReader
 from amqbroker.core.parameters import read_parameter
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.settings_changes import apply_settings
+from amqbroker.core.user_changes import install_user, uninstall_user
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
@@ -100,15 +101,11 @@ def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
     """
     user = broker.users.get(name)
     if table is None:
-        if user is not None:
-            broker.users.remove(name)
-            for client in list(broker.clients.values()):
-                if client.user is user:
-                    client.force_close(f"user '{name}' is deleted")
+        uninstall_user(broker, name, "is deleted")
         return
     decoded: User = read_user(broker, name, table)
     if user is None:
-        broker.users.put(decoded)
+        install_user(broker, decoded)
     else:
         user.update_from(decoded)
     for vhost in broker.vhosts.values():

@@ -93,7 +93,8 @@ def close_connections(
         raise ManagementError(BAD_ARGUMENT, f"the limit must be 0 or more, not {limit}")
     if vhost:
         find_vhost(broker, vhost)
-    if user:
+    # The names of external users are not known in advance.
+    if user and not broker.authenticators.has_external_backends():
         find_user(broker, user)
     closed = 0
     for client in broker.local_clients():

@@ -21,6 +21,7 @@ from amqbroker.auth.users import NO_LIMIT, User, parse_qualified_name
 from amqbroker.core import definitions
 from amqbroker.core.apply_config import is_configured_user
 from amqbroker.core.broker import Broker
+from amqbroker.core.user_changes import install_user, uninstall_user
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, REFUSED, ManagementError
 from amqbroker.management.limits import (
@@ -75,18 +76,14 @@ def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequenc
         user = User(name, password_hash, tuple(tags), {})
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
-    broker.users.put(user)
+    install_user(broker, user)
     broker.events.emit("user.created", {"name": name, "tags": list(tags)})
     return _record_change(broker, user, "was added")
 
 
 def delete_user(broker: Broker, name: str) -> int:
     """Delete a user and close the user's connections."""
-    user = _internal_user(broker, name)
-    broker.users.remove(name)
-    for client in list(broker.clients.values()):
-        if client.user is user:
-            client.force_close(f"user '{name}' is deleted")
+    uninstall_user(broker, _internal_user(broker, name).name, "is deleted")
     _log_change(broker, name, "was deleted")
     broker.events.emit("user.deleted", {"name": name})
     if is_configured_user(broker, name):

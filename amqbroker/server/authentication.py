@@ -18,7 +18,7 @@ from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.passwords import verify
 from amqbroker.auth.sasl import Credentials
-from amqbroker.auth.users import User
+from amqbroker.auth.users import INTERNAL, User
 from amqbroker.management.errors import REFUSED, TRY_AGAIN_SUFFIX, ManagementError
 
 # Bounds the requests that one command or HTTP request can send to the authorization service.
@@ -59,11 +59,13 @@ async def authenticate(
         return user
     check = authenticators.create_check(credentials)
     if await run_check(check, limiter):
-        return authenticators.complete(credentials, check)
-    if check.request is not None:
+        user = authenticators.complete(credentials, check)
+    elif check.request is not None:
         check.request = None
         await run_check(check, limiter)
-    return None
+    if user is None and check.source != INTERNAL:
+        logger.warning("back end '%s' refused a login: %s", check.source, check.refusal)
+    return user
 
 
 async def wait_for_decision(decision: Decision) -> None:

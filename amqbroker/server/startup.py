@@ -16,7 +16,7 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
@@ -27,7 +27,6 @@ from typing import Final
 
 import anyio
 import anyio.lowlevel
-from anyio.abc import TaskGroup
 
 from amqbroker import __version__, build, not_compiled_warning
 from amqbroker.admin.commands.access import AccessCommands
@@ -56,6 +55,7 @@ from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
 from amqbroker.server.listeners import Listeners, StartConfigError, StartError
 from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
+from amqbroker.server.oauth.service import enable_tokens
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
@@ -190,6 +190,7 @@ async def serve(
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         runner = _make_runner(config, directory, environment, local_node)
         node = runner.node
+        backend_tasks = _add_login_backends(runner, config)
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         add_commands(runner, listeners, admin, application)
@@ -205,10 +206,8 @@ async def serve(
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
-                _start_login_backends(runner, config, tasks)
-                start(tasks, runner.run)
-                tasks.start_soon(monitor.run)
-                tasks.start_soon(StallDetector(runner).run)
+                for task in (runner.run, monitor.run, StallDetector(runner).run, *backend_tasks):
+                    start(tasks, task)
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
@@ -246,13 +245,17 @@ def _make_runner(
     return Runner(node, directory.writer.write, directory.read_at, directory.read_cached, clock)
 
 
-def _start_login_backends(runner: Runner, config: Config, tasks: TaskGroup) -> None:
-    """Register the configured back ends for external users. Raises StartConfigError."""
+def _add_login_backends(runner: Runner, config: Config) -> list[Callable[[], Awaitable[None]]]:
+    """Register the back ends for external users and return their tasks. Raises StartConfigError."""
+    tasks: list[Callable[[], Awaitable[None]]] = []
+    if config.auth.oauth.issuer:
+        tasks.append(enable_tokens(runner.node.broker).run)
     if config.auth.http.user_path:
         # Imported lazily, because loading aiohttp slows down the start.
         from amqbroker.server.http_backend import ServiceClient
 
-        tasks.start_soon(ServiceClient(runner, config.auth.http).run)
+        tasks.append(ServiceClient(runner, config.auth.http).run)
+    return tasks
 
 
 async def _start_serving(

@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth.permissions import CONFIGURE, EXCHANGE, QUEUE, READ, WRITE
+from amqbroker.auth.tokens import OAUTH
 from amqbroker.core.names import queue_resource
 from amqbroker.errors import AmqpError, resource_locked
 from amqbroker.exchanges.base import Exchange
@@ -27,6 +28,7 @@ __all__ = [
     "check",
     "check_owner",
     "check_topic",
+    "has_lost_access",
     "locked_error",
 ]
 
@@ -44,6 +46,17 @@ def check_topic(client: Client, permission: str, exchange: Exchange | None, key:
     """
     if exchange is not None and exchange.type_name == TOPIC:
         client.user.check_topic(permission, exchange.name, key, client.vhost_name)
+
+
+def has_lost_access(client: Client, queue: Queue) -> bool:
+    """Return whether a consumer must end because its client's renewed token lacks the queue.
+
+    As in RabbitMQ, the consumers of other users survive a change of permissions.
+    """
+    user = client.user
+    return user.source == OAUTH and not user.has_permission(
+        READ, QUEUE, queue.name, client.vhost_name
+    )
 
 
 def check_owner(client: Client, queue: Queue, vhost: str) -> None:

@@ -123,7 +123,7 @@ class Client(TimerTarget):
         self.host = host
         self.load_balancer = ""
         self.tls = tls
-        # The expiry time of the certificate used to log in; 0 for other logins.
+        # The expiry time of the certificate or token used to log in; 0 for other logins.
         self.credential_expires_at = 0.0
         self.handshake = Handshake(broker.handshake_offer)
         self.hello: ClientHello | None = None
@@ -565,6 +565,8 @@ class Client(TimerTarget):
         self.log_close(level, f"closed by the broker: {error.reply_text}{cause_suffix(error)}")
         if self.read_ahead is not None and self.state == RUNNING:
             self.read_ahead.log_discard()
+        # Abandon a token renewal that is being checked, which would hold back close-ok.
+        self.credentials = None
         self.tear_down()
         self.send(
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
@@ -755,10 +757,20 @@ class Client(TimerTarget):
         self.broker.open_connections += 1
         events.connection_created(self)
         self.stop_timers()
-        if self.credential_expires_at:
-            self._timer = self.broker.timers.set(self.credential_expires_at, self, EXPIRY_TIMER)
+        self.watch_expiry()
         if self.heartbeat_s > 0:
             self._heartbeat = Heartbeat(self, self.broker.timers, self.heartbeat_s, self.broker.now)
+
+    def watch_expiry(self) -> None:
+        """Close the connection when its certificate or its current token expires."""
+        broker = self.broker
+        if self.user.expires_at_ms:
+            remaining_ms = self.user.expires_at_ms - int(broker.wall_ms())
+            self.credential_expires_at = broker.now + remaining_ms / 1000
+        if self.credential_expires_at:
+            if self._timer is not None:
+                broker.timers.cancel(self._timer)
+            self._timer = broker.timers.set(self.credential_expires_at, self, EXPIRY_TIMER)
 
     def add_memory_usage(self, usage: MemoryUsage) -> None:
         """Add this connection's memory use to `usage`."""
@@ -783,7 +795,7 @@ class Client(TimerTarget):
     # Timers.
 
     def stop_timers(self) -> None:
-        """Stop heartbeats and cancel the handshake, close or certificate expiry timer."""
+        """Stop heartbeats and cancel the handshake, close or credential expiry timer."""
         if self._timer is not None:
             self.broker.timers.cancel(self._timer)
             self._timer = None
@@ -796,7 +808,7 @@ class Client(TimerTarget):
         self._timer = self.broker.timers.set(self.broker.now + seconds, self, kind)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Close the connection after a handshake timeout, a close timeout or certificate expiry."""
+        """Close the connection after a handshake timeout, a close timeout or credential expiry."""
         self._timer = None
         if kind == EXPIRY_TIMER:
             self.force_close("credential expired")

@@ -12,11 +12,12 @@ from pamqp.base import Frame
 from amqbroker import log
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
-from amqbroker.auth.users import INTERNAL, NO_LIMIT, User, is_loopback
+from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
+from amqbroker.auth.users import NO_LIMIT, User, is_loopback
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
-from amqbroker.sessions import events
+from amqbroker.sessions import events, renewal
 from amqbroker.sessions.read_ahead import has_orphaned_backlog
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
@@ -33,6 +34,9 @@ def receive_header(client: Client, data: bytes) -> bytes:
     """Consume the protocol header and return the bytes that follow it."""
     verdict = client.handshake.receive_header(data)
     if verdict.verdict == handshake.ACCEPTED:
+        if client.broker.authenticators.accepts_tokens():
+            # A token may not fit into the 4096 bytes that a frame may have before tune-ok.
+            client.parser.limit_frames(TOKEN_CARRIER_BYTES_MAX)
         client.send(0, client.handshake.start(cluster_name(client.broker)))
         return verdict.rest
     if verdict.verdict == handshake.REFUSED:
@@ -57,9 +61,7 @@ def handle(client: Client, frame: Frame) -> None:
     elif isinstance(frame, m.ConnectionClose):
         client.closed_by_peer(frame.reply_code or 0, frame.reply_text)
     elif isinstance(frame, m.ConnectionUpdateSecret) and not client.is_closing():
-        # A new secret matters only for expiring tokens. For a password login, accept and ignore any
-        # value, as RabbitMQ does.
-        client.send(0, m.ConnectionUpdateSecretOk())
+        renewal.update_secret(client, frame.new_secret)
     elif not client.is_closing():
         raise client.handshake.out_of_order(frame)
 
@@ -73,6 +75,9 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
     credentials = read_response(mechanism, client.hello.response, decode_table)
     credentials.host = _host_for_access_control(client)
     authenticators = client.broker.authenticators
+    if authenticators.is_token_login(credentials):
+        # Many clients send their default name, `guest`, along with a token.
+        credentials.user = ""
     # Skip the login cache if a loopback-only user connects from another host. A fast refusal would
     # otherwise reveal that the password was correct.
     if client.broker.users.may_connect_from(credentials.user, credentials.host):
@@ -117,7 +122,7 @@ def _loopback_only_error(user: str) -> str:
 
 
 def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None:
-    """Continue the handshake if the password check passed, and refuse the login otherwise."""
+    """Continue a login or a token renewal with the result of its check."""
     credentials = client.credentials
     client.credentials = None
     if credentials is None or client.is_closing():
@@ -130,26 +135,23 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
         check.request = None
         client.broker.authenticators.pending_checks.add(client.host, credentials.user, check)
         return
-    if not may_connect:
+    if client.handshake.state == handshake.RUNNING:
+        renewal.secret_checked(client, credentials, check, passed)
+    elif not may_connect:
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
-    elif passed:
-        _complete_login(client, credentials, check)
     else:
-        _refuse_login(client, credentials, f"user '{credentials.user}' - invalid credentials")
+        _complete_login(client, credentials, check, passed)
     client.pending_commands.run()
 
 
-def _complete_login(client: Client, credentials: Credentials, check: PasswordCheck) -> None:
-    user = client.broker.authenticators.complete(credentials, check)
+def _complete_login(
+    client: Client, credentials: Credentials, check: PasswordCheck, passed: bool
+) -> None:
+    user = client.broker.authenticators.complete(credentials, check) if passed else None
     if user is not None:
         _accept_login(client, user)
-    elif check.source == INTERNAL:
-        _refuse_login(client, credentials, f"user '{credentials.user}' was deleted")
     else:
-        reason = (
-            f"the user from back end '{check.source}' was deleted or has an internal user's name"
-        )
-        _refuse_login(client, credentials, reason)
+        _refuse_login(client, credentials, f"user '{credentials.user}' - {check.refusal}")
 
 
 def _accept_login(client: Client, user: User) -> None:

@@ -14,6 +14,7 @@ from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import key_placeholder
+from amqbroker.sessions.access import has_lost_access
 from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.wire import methods as m
@@ -176,6 +177,9 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
     if channel.closing or channel.client.is_closing():
         return
     consumer = claim.consumer
+    if consumer is not None and has_lost_access(channel.client, claim.queue):
+        channel.client.cancel_notifier.notify(channel, consumer.tag)
+        consumer = None
     if consumer is not None:
         channel.consumers[consumer.tag] = consumer
         claim.queue.consumers.had_consumer = True

@@ -452,7 +452,8 @@ def has_orphaned_backlog(broker: Broker, user: User) -> bool:
     New connections from that user must then be refused, because each could add to the backlog.
     """
     return is_total_limit_reached(broker) and any(
-        client.user is user and client.is_draining() for client in broker.throttled_clients
+        client.user.name == user.name and client.is_draining()
+        for client in broker.throttled_clients
     )
 
 

@@ -109,7 +109,7 @@ def test_a_user_that_was_deleted_while_its_password_was_checked(house: House) ->
     core(house.node).users.remove("alice")
     house.paused = False
     assert peer.expect(Connection.Close).reply_code == 403
-    assert any("user 'alice' was deleted" in line for line in house.log_lines)
+    assert any("user 'alice' - the user was deleted" in line for line in house.log_lines)
 
 
 @pytest.mark.parametrize("limit", ["node", "vhost"])

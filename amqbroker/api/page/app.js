@@ -3,8 +3,9 @@
 import { closeDialog, resumeDialog, suspendDialog } from "./components/dialogs.js";
 import { card, emptyState, link } from "./components/elements.js";
 import { dismissError } from "./components/toasts.js";
-import { NetworkError, get, logOut, session } from "./lib/api.js";
+import { NetworkError, get, logInWithToken, logOut, session } from "./lib/api.js";
 import { h } from "./lib/dom.js";
+import { finishSignOn } from "./lib/oauth.js";
 import { render } from "./lib/render.js";
 import { currentRoute } from "./lib/router.js";
 import { showLogin } from "./login.js";
@@ -94,6 +95,16 @@ function requireLogin(reason) {
   showLogin(reason, () => update().then(resumeDialog));
 }
 
+async function start() {
+  try {
+    const token = await finishSignOn();
+    if (token) await logInWithToken(token);
+  } catch (error) {
+    if (!session.credentials) return requireLogin(error.message);
+  }
+  update();
+}
+
 function onNavigate({ oldURL, newURL }) {
   dismissError();
   closeDialog();
@@ -122,4 +133,4 @@ addEventListener("loggedout", ({ detail }) => requireLogin(detail));
 addEventListener("refresh", update);
 addEventListener("hashchange", onNavigate);
 document.addEventListener("visibilitychange", () => document.hidden || update());
-update();
+start();

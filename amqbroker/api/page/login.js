@@ -4,6 +4,7 @@ import { notice } from "./components/elements.js";
 import { form } from "./components/forms.js";
 import { logIn } from "./lib/api.js";
 import { h } from "./lib/dom.js";
+import { isSignOnEnabled, startSignOn } from "./lib/oauth.js";
 
 const container = document.getElementById("login");
 const FIELDS = [
@@ -29,4 +30,9 @@ export function showLogin(reason, onSuccess) {
     ),
   );
   container.querySelector("input").focus();
+  offerSignOn(container.firstChild);
+}
+
+async function offerSignOn(card) {
+  if (await isSignOnEnabled()) card.append(form([], "Use single sign-on", startSignOn, { variant: "" }));
 }

@@ -15,17 +15,21 @@ from typing import final
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
+from amqbroker.auth.backends import EXTERNAL_USERS_RELEASE
+from amqbroker.auth.users import INTERNAL, parse_qualified_name
 from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
+from amqbroker.errors import not_allowed
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import proxies, remote_sessions, revoked
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.reply_to import deliver_reply
+from amqbroker.wire import methods as m
 
 
 @final
@@ -39,6 +43,7 @@ class RemoteSessions:
         self._nodes = nodes
         self._proxies: dict[str, dict[int, Client]] = {}
         self.reservations = Reservations(broker, nodes)
+        broker.authenticators.find_older_node = nodes.find_older_node
 
     def proxy(self, node: str, client_id: int) -> Client | None:
         """Return the proxy for a client of `node`, if there is one."""
@@ -146,9 +151,25 @@ class RemoteSessions:
         user, vhost = unpacker.text(), unpacker.text()
         proxy = proxies.open_proxy(self._broker, node, client_id, name, host, user, vhost)
         if proxy is None:
+            self._refuse_if_external(node, client_id, user)
             self.end(node, client_id)
             return
         self._proxies.setdefault(node, {})[client_id] = proxy
+
+    def _refuse_if_external(self, node: str, client_id: int, qualified_name: str) -> None:
+        """Close the connection of an external user whom this node does not accept.
+
+        The client's command would otherwise wait for ever. For an unknown internal user or virtual
+        host, waiting is correct, because the definition is on its way to this node.
+        """
+        source, name, _, _ = parse_qualified_name(qualified_name)
+        if source != INTERNAL and self._broker.authenticators.find_user(qualified_name) is None:
+            error = not_allowed(
+                f"node '{self._nodes.name_of(self._nodes.own_id)}' does not accept user '{name}': "
+                f"it lacks the setting auth.{source} or has an internal user of that name"
+            )
+            close = m.ConnectionClose(error.code, error.reply_text, 0, 0)
+            self.send(node, client_id, m.encode_method(0, close))
 
     def on_session_bytes(self, node: str, body: bytes) -> None:
         """Pass frames to a proxy, or from a proxy to its local client. Raises PacketError."""
@@ -196,7 +217,14 @@ class RemoteSessions:
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """Close a proxy, or the remote session of a local client."""
-        self._close_local_end(node, unpacker.number())
+        client_id = unpacker.number()
+        self._close_local_end(node, client_id)
+        client = self._broker.clients.get(client_id)
+        if client is not None and client.user.source != INTERNAL and not client.is_closing():
+            # An older node that joined after the login ends every session of an external user.
+            older = self._nodes.find_older_node(EXTERNAL_USERS_RELEASE)
+            if older:
+                client.force_close(f"external users cannot be served while {older}")
 
     def abort_proxy(self, proxy: Client) -> None:
         """Close a proxy. The client's node then retries all unanswered commands."""

@@ -6,7 +6,7 @@ from typing import final
 
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer
-from amqbroker.cluster.membership.election import Election
+from amqbroker.cluster.membership.election import Election, Neighbour
 from amqbroker.releases import release_of
 
 
@@ -71,15 +71,27 @@ class Nodes:
         """Return why features of `release` cannot be used yet, or an empty string if all nodes
         support them.
         """
-        for node, found in self.election.neighbours.items():
-            is_present = found.is_linked or self.is_member(node)
-            if node == self.own_id or not is_present:
-                continue
+        for found in self._present_neighbours():
             if found.version == "":
                 return f"node '{found.member.name}' has not reported its version yet"
-            if release_of(found.version) < release:
+        return self.find_older_node(release)
+
+    def find_older_node(self, release: int) -> str:
+        """Describe a node that is known to run a release before `release`, or return "".
+
+        The version of a member is unknown if that member has been down since this node started.
+        """
+        for found in self._present_neighbours():
+            if found.version != "" and release_of(found.version) < release:
                 return f"node '{found.member.name}' runs the older version {found.version}"
         return ""
+
+    def _present_neighbours(self) -> list[Neighbour]:
+        return [
+            found
+            for node, found in self.election.neighbours.items()
+            if node != self.own_id and (found.is_linked or self.is_member(node))
+        ]
 
     # Names.
 

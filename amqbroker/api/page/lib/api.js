@@ -5,7 +5,7 @@ import { parse, stringify } from "./json.js";
 const STORAGE_KEY = "amqbroker.login";
 const TIMEOUT_MS = 30000;
 
-// The credentials are kept until the tab is closed or the user logs out.
+// `credentials` is the Authorization header. It is kept until the tab is closed or the user logs out.
 export const session = { credentials: sessionStorage.getItem(STORAGE_KEY) ?? "", user: null };
 
 export class ApiError extends Error {
@@ -23,7 +23,7 @@ async function fetchText(method, path, { body, headers, timeout = method === "GE
       method,
       body,
       signal: timeout ? AbortSignal.timeout(TIMEOUT_MS) : null,
-      headers: { Authorization: `Basic ${session.credentials}`, "X-Requested-With": "page", ...headers },
+      headers: { Authorization: session.credentials, "X-Requested-With": "page", ...headers },
     });
     return [response, await response.text()];
   } catch {
@@ -77,9 +77,15 @@ export async function checkAbsent(path, description) {
   throw new Error(`${description} already exists.`);
 }
 
-export async function logIn(name, password) {
+export function logIn(name, password) {
   const bytes = new TextEncoder().encode(`${name}:${password}`);
-  session.credentials = btoa(String.fromCharCode(...bytes));
+  return startSession(`Basic ${btoa(String.fromCharCode(...bytes))}`);
+}
+
+export const logInWithToken = (token) => startSession(`Bearer ${token}`);
+
+async function startSession(credentials) {
+  session.credentials = credentials;
   session.user = await get("whoami");
   sessionStorage.setItem(STORAGE_KEY, session.credentials);
 }

@@ -1,0 +1,28 @@
+"""Adds and removes internal users on a running broker, and closes the affected connections."""
+
+from __future__ import annotations
+
+from amqbroker.auth.users import INTERNAL, User
+from amqbroker.core.broker import Broker
+
+
+def install_user(broker: Broker, user: User) -> None:
+    """Add an internal user, and close the connections of external users with the same name.
+
+    The `user_id` property and the ownership of connections are checked by name, so an external user
+    who stayed connected could pose as the new user.
+    """
+    broker.users.put(user)
+    if broker.authenticators.has_external_backends():
+        for client in list(broker.clients.values()):
+            if client.user.source != INTERNAL and client.user.name == user.name:
+                client.force_close(f"an internal user named '{user.name}' was created")
+
+
+def uninstall_user(broker: Broker, name: str, reason: str) -> None:
+    """Remove an internal user, if it exists, and close its connections with "user NAME REASON"."""
+    user = broker.users.get(name)
+    broker.users.remove(name)
+    for client in list(broker.clients.values()):
+        if client.user is user:
+            client.force_close(f"user '{name}' {reason}")

@@ -1,0 +1,1 @@
+"""Logins with OAuth 2 tokens. Only `service` may be imported without the extra `oauth`."""

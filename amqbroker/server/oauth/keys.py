@@ -1,0 +1,106 @@
+"""The identity provider's public keys, and the verification of token signatures with PyJWT.
+
+A token chooses its own algorithm, so that choice is checked against the type of the key. Otherwise
+a forger could use a public key as an HMAC secret. Keys or key URLs inside a token are never used.
+
+Source: RFC 7515, RFC 7517 and RFC 8725.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple, final
+
+import jwt
+
+from amqbroker.auth.tokens import TOKEN_BYTES_MAX, TokenError
+
+RSA_BITS_MIN: Final = 2048
+# The algorithms that each key type and curve may sign with. Symmetric keys are absent on purpose: a
+# secret in a published key set is no secret.
+ALGORITHMS: Final = {
+    ("RSA", None): ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
+    ("EC", "P-256"): ("ES256",),
+    ("EC", "P-384"): ("ES384",),
+    ("EC", "P-521"): ("ES512",),
+    ("OKP", "Ed25519"): ("EdDSA",),
+    ("OKP", "Ed448"): ("EdDSA",),
+}
+
+
+class UnknownKeyError(TokenError):
+    """No known key has signed the token. The provider may have published a new key."""
+
+
+class SigningKey(NamedTuple):
+    """A public key, with its id if it has one, and the algorithms that it may be used with."""
+
+    id: object
+    algorithms: tuple[str, ...]
+    public_key: Any
+
+
+@final
+class SigningKeys:
+    """The usable keys of a JSON Web Key Set. All other entries are ignored."""
+
+    def __init__(self, entries: list[object]) -> None:
+        self._keys = list(_signing_keys(entries))
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def verify(self, token: bytes) -> dict[str, object]:
+        """Return the claims of a token that one of the keys has signed, or raise TokenError."""
+        if len(token) > TOKEN_BYTES_MAX:
+            raise TokenError(f"the token is larger than {TOKEN_BYTES_MAX} bytes")
+        try:
+            claims = json.loads(self._signed_payload(token))
+        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+            raise TokenError("the token is malformed") from None
+        if not isinstance(claims, dict):
+            raise TokenError("the token is malformed")
+        return claims
+
+    def _signed_payload(self, token: bytes) -> bytes:
+        header = jwt.get_unverified_header(token)
+        key_id = header.get("kid")
+        keys = [key for key in self._keys if key_id in (None, key.id)]
+        for key in keys:
+            try:
+                payload: bytes = jwt.PyJWS().decode(token, key.public_key, key.algorithms)
+            except (jwt.InvalidAlgorithmError, jwt.InvalidSignatureError):
+                continue
+            return payload
+        if keys and key_id is not None:
+            raise TokenError("the token's signature or algorithm does not match its key")
+        raise UnknownKeyError("the token is not signed with a known key of the provider")
+
+
+def _signing_keys(entries: list[object]) -> Iterator[SigningKey]:
+    for entry in entries:
+        try:
+            key = _signing_key(entry) if isinstance(entry, dict) else None
+        except (jwt.PyJWTError, ValueError, TypeError):
+            continue
+        if key is not None:
+            yield key
+
+
+def _signing_key(entry: dict[str, Any]) -> SigningKey | None:
+    """Return the key, or None unless it is a strong public key for signatures."""
+    algorithms = tuple(
+        algorithm
+        for algorithm in ALGORITHMS.get((entry.get("kty", ""), entry.get("crv")), ())
+        if entry.get("alg", algorithm) == algorithm
+    )
+    operations = entry.get("key_ops", ["verify"])
+    is_for_signing = entry.get("use", "sig") == "sig" and "verify" in operations
+    # `d` is the private part of a key. Anybody could sign with a key that publishes it.
+    if not algorithms or not is_for_signing or "d" in entry:
+        return None
+    public_key = jwt.PyJWK(entry, algorithms[0]).key
+    if entry["kty"] == "RSA" and public_key.key_size < RSA_BITS_MIN:
+        return None
+    return SigningKey(entry.get("kid"), algorithms, public_key)

@@ -1,0 +1,44 @@
+"""Enables logins with tokens at startup."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from amqbroker.auth.tokens import OAUTH
+from amqbroker.config.model import OAuth
+from amqbroker.core.broker import Broker
+from amqbroker.extras import MissingExtraError, require_extra
+from amqbroker.server.listeners import StartConfigError
+
+if TYPE_CHECKING:
+    from amqbroker.server.oauth.provider import Provider
+
+
+def _create_provider(settings: OAuth) -> Provider:
+    """Return the configured provider without contacting it. Raises StartConfigError."""
+    try:
+        require_extra("oauth", "auth.oauth")
+    except MissingExtraError as error:
+        raise StartConfigError(str(error)) from None
+    from amqbroker.server.oauth.provider import Provider
+
+    try:
+        return Provider(settings, time.monotonic)
+    except OSError as error:
+        raise StartConfigError(
+            f"auth.oauth.ca_certificates: cannot load {settings.ca_certificates}: {error.strerror}"
+        ) from None
+
+
+def enable_tokens(broker: Broker) -> Provider:
+    """Register the back end for tokens, and return its provider, which the caller must run.
+
+    Raises StartConfigError.
+    """
+    settings = broker.config.auth.oauth
+    provider = _create_provider(settings)
+    from amqbroker.server.oauth.backend import TokenAuthenticator
+
+    broker.authenticators.add(OAUTH, TokenAuthenticator(settings, provider, broker.wall_ms))
+    return provider

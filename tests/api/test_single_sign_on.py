@@ -1,0 +1,36 @@
+"""What the web UI learns about single sign-on before anybody has logged in."""
+
+import json
+
+from amqbroker.testing import broker
+from tests.api.client import Api
+from tests.auth.provider import Issuer
+
+
+def settings_and_policy(api):
+    response = api.open("GET", "/prefix/single-sign-on.json", Authorization="")
+    return json.loads(response.text), api.open("GET", "/").headers["Content-Security-Policy"]
+
+
+def test_without_a_provider_the_ui_connects_nowhere_else(api):
+    settings, policy = settings_and_policy(api)
+    assert settings == {}
+    assert "connect-src" not in policy
+
+
+def test_the_ui_may_connect_to_the_token_endpoint():
+    with (
+        Issuer().serving() as issuer,
+        broker(
+            auth={"oauth": issuer.settings(client_id="ui")},
+            management={"listeners": ["127.0.0.1:0"]},
+        ) as running,
+    ):
+        api = Api(running)
+        # A login waits for the first download.
+        header = f"Bearer {issuer.token('tag:management')}"
+        assert api.ask("GET", "auth", Authorization=header) == (200, {"oauth_enabled": True})
+        settings, policy = settings_and_policy(api)
+    assert settings["client_id"] == "ui"
+    assert settings["token_endpoint"] == f"{issuer.url}/token_endpoint"
+    assert policy.endswith(f"; connect-src 'self' {issuer.url}")

@@ -1,0 +1,73 @@
+"""The checks on a token's claims, and the user that they describe."""
+
+import pytest
+
+from amqbroker.auth.tokens import TokenError, is_token, user_from_claims
+from amqbroker.config.model import OAuth
+from tests.auth.provider import Issuer
+
+NOW = 1_800_000_000
+ISSUER = Issuer(lambda: NOW)
+
+
+def user(claims, **settings):
+    return user_from_claims(claims, OAuth(**ISSUER.settings(**settings)), NOW * 1000)
+
+
+@pytest.mark.parametrize(
+    ("claim", "value"),
+    [
+        *[("iss", value) for value in (None, "https://other.test", "https://id.test/")],
+        *[("aud", value) for value in (None, "other", "rabbitmq2", [], {"rabbitmq": 1})],
+        *[("exp", value) for value in (None, str(NOW + 9), True, NOW * 1000, float("nan"))],
+        ("nbf", NOW + 61),
+        ("iat", NOW + 61),
+        *[("sub", value) for value in (None, "", 7, "a\nb", "\ud800", "x" * 256)],
+    ],
+)
+def test_a_token_with_a_bad_claim_is_refused(claim, value):
+    with pytest.raises(TokenError, match=claim):
+        user(ISSUER.claims(**{claim: value}))
+
+
+def test_the_expiry_has_no_margin_but_the_start_has():
+    with pytest.raises(TokenError, match="expired 0 s ago"):
+        user(ISSUER.claims(exp=NOW))
+    claims = ISSUER.claims(exp=NOW + 0.5, nbf=NOW + 60, iat=NOW + 60, aud=["other", "rabbitmq"])
+    assert user(claims).expires_at_ms == NOW * 1000 + 500
+
+
+def test_the_name_is_the_first_preferred_claim_that_exists():
+    preferred = ("missing", "email")
+    assert user(ISSUER.claims(email="a@b"), preferred_username_claims=preferred).name == "a@b"
+    assert user(ISSUER.claims(email="a@b")).name == "svc"
+    assert user(ISSUER.claims(sub=None, client_id="app")).name == "app"
+
+
+@pytest.mark.parametrize(
+    ("claims", "settings"),
+    [
+        ({"scope": "openid other.tag:b rabbitmq.tag:a rabbitmq.tag:a"}, {}),
+        ({"scope": ["rabbitmq.tag:a", 7, None]}, {}),
+        ({"scope": "api://tag:a rabbitmq.tag:b"}, {"scope_prefix": "api://"}),
+        ({"scope": "tag:a"}, {"scope_prefix": ""}),
+        ({"scope": "ops"}, {"scope_aliases": {"ops": ("rabbitmq.tag:a",)}}),
+        ({"x": {"y": [{"z": ["rabbitmq.tag:a"]}, 1]}}, {"additional_scopes_key": ("x.y.z",)}),
+        ({"https://a.b/c": "rabbitmq.tag:a"}, {"additional_scopes_key": ("https://a.b/c",)}),
+        ({"x": {"rabbitmq": ["tag:a"], "other": "tag:b"}}, {"additional_scopes_key": ("x",)}),
+    ],
+)
+def test_the_sources_of_scopes(claims, settings):
+    assert user(ISSUER.claims("", **claims), **settings).tags == ("a",)
+
+
+@pytest.mark.parametrize("name", ["ann", "*", "a/b c", "%2A", "{vhost}"])
+def test_a_claim_in_a_scope_matches_literally(name):
+    found = user(ISSUER.claims("read:*/{sub}.q", sub=name))
+    assert found.has_permission("read", "queue", f"{name}.q", "bob")
+    assert not found.has_permission("read", "queue", "bob.q", "bob")
+
+
+def test_an_ordinary_password_is_not_a_token():
+    assert is_token(ISSUER.token().encode())
+    assert not any(map(is_token, [b"", b"my.dotted.password", b"eyJ.a", b"eyJ.a.b.c"]))

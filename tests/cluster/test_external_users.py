@@ -1,0 +1,119 @@
+"""Users with tokens, on queues of other nodes and through failovers."""
+
+import pytest
+from pamqp.commands import Basic, Connection, Queue
+
+from amqbroker.management.users import add_user
+from tests.auth.provider import EVERYTHING, Issuer
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import broker, channel, queue
+from tests.core.test_older_nodes import run_version
+from tests.semantics.peer import Peer
+from tests.semantics.transports import WALL_AT_ZERO
+from tests.sessions.test_renewal import log_in, renew
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def trusting_cluster(nodes="abc"):
+    cluster = MemoryCluster()
+    issuer = Issuer(lambda: WALL_AT_ZERO + cluster.now)
+    for node in nodes:
+        issuer.trust_on(broker(cluster, node))
+    return cluster, issuer
+
+
+def test_a_proxy_follows_the_renewals_of_its_client():
+    cluster, issuer = trusting_cluster()
+    owner = channel(cluster, "b")
+    owner.declare_queue("q")
+    peer = log_in(cluster, issuer.token("read:*/other", lifetime_s=2))
+    ch = peer.open_channel()
+    ch.declare_queue("q", passive=True)
+    renew(peer, issuer.token("read:*/q"))
+    ch.consume("q", "tag")
+    cluster.advance(3)
+    owner.publish(b"first", key="q")
+    ch.expect_delivery(b"first")
+    renew(peer, issuer.token("read:*/other"))
+    assert ch.expect(Basic.Cancel).consumer_tag == "tag"
+    ch.ack(1)
+    owner.fill("q", b"second")
+    assert owner.get_bodies("q") == [b"second"]
+    assert queue(cluster, "b").unacked_count == 0
+
+
+@pytest.mark.parametrize("client_node", "ac")
+@pytest.mark.parametrize("turns", [0, 1, 2, 4])
+def test_no_failover_revives_a_revoked_consumer(client_node, turns):
+    """The renewal arrives a given number of turns after the leader has died."""
+    cluster, issuer = trusting_cluster()
+    peer = log_in(cluster.nodes[client_node], issuer.token())
+    ch = peer.open_channel()
+    for name in ("kept", "lost"):
+        channel(cluster, "b").declare_queue(name, durable=True, arguments=QUORUM)
+        cluster.advance(0.5)
+        ch.consume(name, name)
+    cluster.nodes["b"].stop()
+    cluster.is_busy = True
+    countdown = iter(range(turns, -1, -1))
+    cluster.until(lambda: queue(cluster, client_node, "lost").leader != "b" or turns == 0)
+    cluster.until(lambda: next(countdown) == 0)
+    peer.send(0, Connection.UpdateSecret(issuer.token("read:*/kept"), "renewal"))
+    cluster.is_busy = False
+    cluster.advance(3)
+    peer.expect(Connection.UpdateSecretOk)
+    assert ch.expect(Basic.Cancel).consumer_tag == "lost"
+    publisher = channel(cluster, "c")
+    for name in ("lost", "kept"):
+        publisher.publish(name.encode(), key=name)
+    ch.expect_delivery(b"kept")
+    assert publisher.get_bodies("lost") == [b"lost"]
+
+
+def test_a_node_without_the_back_end_closes_the_connection():
+    cluster, issuer = trusting_cluster("c")
+    peer = log_in(cluster, issuer.token())
+    peer.open_channel().send(Queue.Declare(queue="q"))
+    assert "lacks the setting auth.oauth" in peer.expect_connection_close(530).reply_text
+
+
+def test_a_namesake_created_on_another_node_ends_the_connection():
+    cluster, issuer = trusting_cluster()
+    peer = log_in(cluster, issuer.token(EVERYTHING))
+    peer.open_channel().declare_queue("q")
+    add_user(cluster.administered, "svc", None)
+    peer.expect_connection_close(320)
+
+
+def test_external_logins_are_refused_while_a_member_is_older():
+    cluster, issuer = trusting_cluster()
+    run_version(cluster, "b", "0.3.0")
+    peer = Peer(cluster.transport())
+    peer.greet()
+    peer.log_in("", issuer.token())
+    assert peer.expect(Connection.Close).reply_code == 403
+    channel(cluster, "c")
+
+
+def test_an_older_node_that_joins_later_ends_the_connection():
+    cluster, issuer = trusting_cluster()
+    peer = log_in(cluster, issuer.token())
+    run_version(cluster, "b", "0.3.0")
+    channel(cluster, "b").declare_queue("q")
+    # The real release does not know external users, and ends their sessions without a reason.
+    sessions = broker(cluster, "b").cluster.sessions
+    peer.open_channel().declare_queue("other")
+    (client,) = broker(cluster, "c").local_clients()
+    sessions.end("c", client.id)
+    assert "older version 0.3.0" in peer.expect_connection_close(320).reply_text
+
+
+def test_a_member_of_unknown_version_does_not_prevent_logins():
+    cluster, issuer = trusting_cluster("a")
+    cluster.nodes["b"].stop()
+    cluster.nodes["c"].stop()
+    cluster.nodes["c"].start()
+    issuer.trust_on(broker(cluster, "c"))
+    cluster.advance(8)
+    log_in(cluster, issuer.token()).open_channel().declare_queue("q")

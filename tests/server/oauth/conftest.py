@@ -1,0 +1,19 @@
+"""A running broker that trusts a running provider."""
+
+import pytest
+
+from amqbroker.testing import broker
+from tests.auth.provider import Issuer
+
+
+@pytest.fixture(scope="module")
+def trusted():
+    with Issuer().serving() as issuer:
+        yield issuer
+
+
+@pytest.fixture(scope="module")
+def running(trusted):
+    auth = {"oauth": trusted.settings(client_id="ui")}
+    with broker(auth=auth, management={"listeners": ["127.0.0.1:0"]}) as started:
+        yield started

@@ -1,0 +1,80 @@
+"""Tokens on a running broker, over AMQP and HTTP."""
+
+from base64 import b64encode
+
+import pika
+import pytest
+
+from tests.api.client import Api
+from tests.auth.provider import EVERYTHING
+
+
+def connect(running, token):
+    credentials = pika.PlainCredentials("ignored", token)
+    return pika.BlockingConnection(
+        pika.ConnectionParameters(running.host, running.port, credentials=credentials)
+    )
+
+
+def ask(running, token, method, path, body=None):
+    return Api(running).ask(method, path, body, Authorization=f"Bearer {token}")
+
+
+def test_a_large_token_is_accepted_everywhere(running, trusted):
+    token = trusted.token(f"{EVERYTHING} tag:management", padding="x" * 48_000)
+    connect(running, token).close()
+    assert ask(running, token, "GET", "whoami") == (200, {"name": "svc", "tags": ["management"]})
+
+
+def test_a_token_is_also_a_basic_password(running, trusted):
+    header = "Basic " + b64encode(f"guest:{trusted.token('tag:management')}".encode()).decode()
+    assert Api(running).ask("GET", "whoami", Authorization=header)[1]["name"] == "svc"
+
+
+def test_a_renewal_waits_for_a_new_key(running, trusted):
+    with connect(running, trusted.token()) as connection:
+        trusted.rotate_key()
+        connection.update_secret(trusted.token(), "rotated")
+        connection.channel().queue_declare("", exclusive=True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [({"lifetime_s": -5}, "the token expired"), ({"sub": "guest"}, "also named 'guest'")],
+)
+def test_a_refusal_is_logged_without_the_token(running, trusted, caplog, changes, reason):
+    token = trusted.token(f"{EVERYTHING} tag:administrator", **changes)
+    with pytest.raises(pika.exceptions.ProbableAuthenticationError):
+        connect(running, token)
+    assert ask(running, token, "GET", "whoami")[0] == 401
+    assert caplog.text.count(reason) == 2
+    assert not any(part in caplog.text for part in token.split("."))
+
+
+def test_a_bearer_header_takes_only_tokens(running):
+    assert ask(running, "guest", "GET", "whoami")[0] == 401
+
+
+def test_scopes_limit_the_http_api(running, trusted):
+    token = trusted.token("tag:management configure:%2F/mine* write:%2F/amq.topic/mine")
+    assert ask(running, token, "PUT", "queues/%2F/mine", {})[0] == 201
+    assert ask(running, token, "PUT", "queues/%2F/other", {})[0] == 401
+    assert ask(running, token, "GET", "users")[0] == 401
+
+
+@pytest.mark.parametrize(
+    ("key", "headers", "status"),
+    [("mine", {}, 200), ("other", {}, 401), ("mine", {"BCC": ["other"]}, 401)],
+)
+def test_topic_permissions_apply_to_http_publishes(running, trusted, key, headers, status):
+    token = trusted.token("tag:management write:%2F/amq.topic/mine")
+    message = {"routing_key": key, "properties": {"headers": headers}}
+    message |= {"payload": "", "payload_encoding": "string"}
+    assert ask(running, token, "POST", "exchanges/%2F/amq.topic/publish", message)[0] == status
+
+
+def test_an_external_users_connections_can_be_closed_by_name(running, trusted):
+    connection = connect(running, trusted.token(sub="leaver"))
+    assert Api(running).ask("DELETE", "connections/username/leaver")[0] == 204
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
+        connection.channel()

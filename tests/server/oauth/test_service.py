@@ -1,0 +1,37 @@
+"""Starting a broker that accepts tokens."""
+
+import sys
+
+import pytest
+
+from amqbroker.server.listeners import StartConfigError
+from amqbroker.testing import broker
+from tests.api.client import Api
+
+
+def test_a_missing_extra_names_the_install_command(trusted, monkeypatch):
+    monkeypatch.setitem(sys.modules, "jwt", None)
+    with (
+        pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[oauth\]'"),
+        broker(auth={"oauth": trusted.settings()}),
+    ):
+        pass
+
+
+def test_an_unreadable_ca_file_stops_the_start(trusted, tmp_path):
+    settings = trusted.settings(ca_certificates=str(tmp_path / "missing.pem"))
+    with (
+        pytest.raises(StartConfigError, match=r"auth\.oauth\.ca_certificates: .*missing\.pem"),
+        broker(auth={"oauth": settings}),
+    ):
+        pass
+
+
+def test_the_broker_starts_while_the_provider_is_down(trusted):
+    settings = trusted.settings(jwks_uri=f"{trusted.url}/down")
+    trusted.overrides["/down"] = (503, "")
+    with broker(auth={"oauth": settings}, management={"listeners": ["127.0.0.1:0"]}) as running:
+        api = Api(running)
+        header = f"Bearer {trusted.token('tag:management')}"
+        assert api.ask("GET", "whoami", Authorization=header)[0] == 401
+        assert api.get("whoami")["name"] == "guest"
