@@ -60,7 +60,7 @@ COMPILED = (
 INTERPRETED = (
     *("cluster/membership/coordinator.py", "cluster/membership/in_memory.py"),
     *("cluster/membership/zookeeper.py", "cluster/membership/zookeeper_session.py"),
-    *("store/backup.py", "store/files.py", "wire/methods.py"),
+    *("store/backup.py", "store/conversion.py", "store/files.py", "wire/methods.py"),
 )
 
 PURE = os.environ.get("AMQBROKER_PURE")

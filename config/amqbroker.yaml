@@ -195,6 +195,17 @@ store:
   # clients that publish, acknowledge or declare.
   small_writes: direct
 
+# Encryption of the data directory and its backups. Needs the extra `encryption`. Set at most one source of keys. A key is 64
+# hexadecimal digits (openssl rand -hex 32). The first key encrypts, and all keys decrypt. A reload reads the keys again. To
+# encrypt an existing data directory, use `amqbroker journal convert`.
+encryption:
+  # The keys themselves, separated by commas. Usually set with the variable AMQBROKER_ENCRYPTION_KEYS.
+  keys: ""
+  # A file with one key per line. It must be outside the data directory.
+  key_file: ""
+  # A command that prints the keys within 30 seconds. It runs without a shell.
+  key_command: ""
+
 memory:
   # Memory usage at which the memory alarm blocks publishers (connection.blocked, "low on memory"). Either a size, such as
   # 512MiB, or a fraction of RAM, such as 0.4 or 40%. In a container or systemd unit with a memory limit, the fraction refers to

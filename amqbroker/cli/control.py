@@ -149,6 +149,9 @@ def status_rows(result: Response) -> list[tuple[str, str]]:
         ("messages", _format_message_counts(result)),
         ("memory", memory),
     ]
+    if isinstance(keys := result.get("encryption_keys"), list) and keys:
+        usage = [f"key {key['id']}: {format_size(key['bytes'])}" for key in keys]
+        rows.append(("encryption", ", ".join(usage)))
     if result.get("fault"):
         rows.append(("fault", str(result["fault"])))
     if result.get("alarm"):

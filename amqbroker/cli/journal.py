@@ -1,4 +1,4 @@
-"""`amqbroker journal verify` and `journal dump`: read-only inspection of a data directory.
+"""The `journal` command group. `verify` and `dump` inspect a data directory without changing it.
 
 Both refuse a directory that is in use, because its files would change while they are read. --force
 overrides this, and may report damage that does not exist.
@@ -24,12 +24,15 @@ from amqbroker.cli.common import (
     format_count,
     format_size,
     json_option,
+    load_config,
     print_json,
 )
+from amqbroker.cli.convert import convert, load_keyring_or_exit
 from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
     from amqbroker.store.inspect import DirectoryReport, QueueReport, StoredMessage
+    from amqbroker.store.keyring import Keyring
     from amqbroker.store.recovery import Recovered
 
 FORCE_HELP = "Read the directory even if it is in use. Writes in progress may look like damage."
@@ -37,7 +40,10 @@ FORCE_HELP = "Read the directory even if it is in use. Writes in progress may lo
 
 @click.group("journal")
 def journal_commands() -> None:
-    """Inspect the data directory of a stopped node."""
+    """Inspect or convert the data directory of a stopped node."""
+
+
+journal_commands.add_command(convert)
 
 
 @journal_commands.command()
@@ -49,13 +55,14 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
 
     Reads every byte and changes nothing. Exits with 0 if the directory is intact, and 1 if it is
     damaged. Crash leftovers that the next start cleans up are reported, but do not count as damage.
+    Without the keys of an encrypted directory, only its checksums are verified.
     """
     from amqbroker.store.files import RealDisk
     from amqbroker.store.inspect import inspect_directory
 
     path = find_data_dir(config_file, data_dir)
     with _require_stopped(path, force):
-        report = inspect_directory(RealDisk(path))
+        report = inspect_directory(RealDisk(path), _keyring_for(path, config_file))
         if as_json:
             _print_report_as_json(path, report)
         else:
@@ -93,7 +100,7 @@ def dump(
     printer = _Printer(as_json, bodies)
     with _require_stopped(path, force):
         disk = RealDisk(path)
-        recovered = read_directory(disk)
+        recovered = read_directory(disk, _keyring_for(path, config_file))
         names = queue_names(recovered)
         queue_lines = line_ids(recovered)
         wanted = [
@@ -118,6 +125,16 @@ def dump(
     if recovered.problems:
         lines = [*map(str, recovered.problems), "damaged data was skipped: run `journal verify`"]
         fail(EXIT_FAILED, *lines)
+
+
+def _keyring_for(path: Path, config_file: str | None) -> Keyring | None:
+    """Return the configured keys if the data directory is encrypted."""
+    from amqbroker.store.features import ENCRYPTION
+    from amqbroker.store.files import RealDisk
+    from amqbroker.store.key_usage import stored_features
+
+    is_encrypted = stored_features(RealDisk(path)) & ENCRYPTION
+    return load_keyring_or_exit(load_config(config_file, {}), path) if is_encrypted else None
 
 
 def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:
@@ -300,12 +317,11 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
     from amqbroker.store.records import format_version
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
-    features = report.recovered.features if report.recovered is not None else 0
     print_json(
         "folder",
         path=str(path),
-        format_version=format_version(features),
-        features=feature_names(features),
+        format_version=format_version(report.features),
+        features=feature_names(report.features),
         stop=_shutdown_state(report),
     )
     for file in report.files:
@@ -347,6 +363,7 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
     print_json(
         "summary",
         sound=not (report.problems or report.refusal),
+        checksums_only=report.is_checksums_only,
         problems=len(report.problems),
         notes=len(report.notes),
         queues=len(names),
@@ -363,7 +380,7 @@ def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
         "unclean": "no shutdown record (normal for a backup or after a crash)",
         "unknown": "shutdown state unknown",
     }[_shutdown_state(report)]
-    features = report.recovered.features if report.recovered is not None else 0
+    features = report.features
     used = f" with {' and '.join(feature_names(features))}" if features else ""
     _echo(f"{path}: format version {format_version(features)}{used}, {stop}")
     if report.files:
@@ -375,7 +392,8 @@ def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
         records = (
             f"{format_count(file.records, 'record')}, {format_count(file.messages, 'message')}"
         )
-        _echo(f"  {file.name:<22} {format_size(file.size):>11}  {blocks}, {records}")
+        contents = blocks if report.is_checksums_only else f"{blocks}, {records}"
+        _echo(f"  {file.name:<22} {format_size(file.size):>11}  {contents}")
     _print_segments(report)
     _print_queues(report)
     if report.unknown_files:
@@ -388,6 +406,8 @@ def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
             _echo(f"\n{title}")
         for problem in problems:
             _echo(f"  {problem}")
+    if report.is_checksums_only:
+        _echo("\nNo key is configured, so only checksums were verified. Tampering goes unnoticed.")
     if report.refusal:
         _echo(f"\nThe node would refuse to start: {report.refusal}")
     if report.problems or report.refusal:
@@ -405,9 +425,9 @@ def _print_segments(report: DirectoryReport) -> None:
             settled = format_count(len(segment.settled), "settled range")
             messages = format_count(segment.live, "message")
             text += f"index {segment.first} to {segment.last}, {messages}, {settled}"
-        else:
+        elif not report.is_checksums_only:
             text += "unreferenced"
-        _echo(text)
+        _echo(text.rstrip())
 
 
 def _print_queues(report: DirectoryReport) -> None:

@@ -244,12 +244,14 @@ def sample_config() -> None:
 def check_config(file: str) -> None:
     """Validate a configuration file.
 
-    Also checks the certificates and definitions that it refers to, and the AMQBROKER_* environment
-    variables.
+    Also checks the certificates, keys and definitions that it refers to, and the AMQBROKER_*
+    environment variables.
     """
+    from amqbroker.cli.convert import load_keyring_or_exit
     from amqbroker.config import unknown_variables
 
     config = load_config(file, {})
+    load_keyring_or_exit(config, Path(config.data_dir or default_data_dir()))
     if config.definitions.file:
         from amqbroker.server.definitions_file import check_file
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from amqbroker.config.model import Amount, Config, Listener
-from amqbroker.redaction import without_secrets
+from amqbroker.redaction import HIDDEN, without_secrets
 
 
 def redacted_settings(config: Config) -> dict[str, object]:
@@ -20,6 +20,9 @@ def redacted_settings(config: Config) -> dict[str, object]:
     tree["cluster"]["zookeeper"]["hosts"] = [str(host) for host in config.cluster.zookeeper.hosts]
     tree["memory"]["high_watermark"] = _display_amount(config.memory.high_watermark)
     tree["disk"]["free_limit"] = _display_amount(config.disk.free_limit)
+    # A command often includes the credentials of a key service.
+    for name in ("keys", "key_command"):
+        tree["encryption"][name] = tree["encryption"][name] and HIDDEN
     redacted = without_secrets(tree)
     assert isinstance(redacted, dict)
     return redacted

@@ -21,6 +21,7 @@ from msgspec import inspect, structs
 from amqbroker.config.addresses import listeners_overlap, parse_allowed_network, parse_listener
 from amqbroker.config.auth import auth_problems
 from amqbroker.config.clusters import cluster_problems
+from amqbroker.config.encryption import encryption_problems
 from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
 from amqbroker.config.hashes import check_hash
 from amqbroker.config.model import (
@@ -375,6 +376,8 @@ class _Checker:
                 "tls.certificate",
                 "management.tls_listeners require a PEM file with the broker's certificate",
             )
+        for key, text in encryption_problems(config.encryption):
+            self._report(_locate(tree, "encryption", key), f"encryption.{key}", text)
         for key, text in auth_problems(config.auth):
             self._report(_locate(tree, "auth", *key.split(".")), f"auth.{key}", text)
         for i, network in enumerate(config.links.allowed):

@@ -276,6 +276,14 @@ class Store(Struct, frozen=True, forbid_unknown_fields=True):
     small_writes: Literal["direct", "thread"] = "direct"
 
 
+class Encryption(Struct, frozen=True, forbid_unknown_fields=True):
+    """The source of the keys that encrypt the data directory. Encryption is off without one."""
+
+    keys: str = ""
+    key_file: Path = ""
+    key_command: str = ""
+
+
 class Memory(Struct, frozen=True, forbid_unknown_fields=True):
     """The memory budget for messages, and the threshold at which publishers are blocked."""
 
@@ -410,6 +418,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     auth: Auth = field(default_factory=Auth)
     limits: Limits = field(default_factory=Limits)
     store: Store = field(default_factory=Store)
+    encryption: Encryption = field(default_factory=Encryption)
     memory: Memory = field(default_factory=Memory)
     dead_letters: DeadLetters = field(default_factory=DeadLetters)
     disk: Disk = field(default_factory=Disk)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from amqbroker.config.encryption import key_sources
 from amqbroker.config.model import Config
 from amqbroker.config.text import has_fences
 from amqbroker.config.tree import Problem
@@ -29,4 +30,14 @@ def config_warnings(config: Config, text: str, source: str) -> list[Problem]:
             "generate a secret with `openssl rand -hex 32`"
         )
         warnings.append(Problem(source or "AMQBROKER_CLUSTER_SECRET", text))
+    if (
+        key_sources(config.encryption)
+        and config.cluster.name
+        and not config.cluster.tls.certificate
+    ):
+        text = (
+            "the data directory is encrypted, but messages travel between nodes in plain text: "
+            "set cluster.tls"
+        )
+        warnings.append(Problem(source, text))
     return warnings

@@ -18,6 +18,9 @@ def idle_reason(consumer: Consumer) -> str:
     consumers = queue.consumers
     if consumers.is_paused:
         return PAUSED
+    line = queue.first_line()
+    if line.backlog is not None and line.backlog.is_tampered() and not line.is_head_loaded():
+        return "a segment file fails authentication: see the log"
     if consumers.is_single_active and consumers.active_consumer is not consumer:
         return "another consumer is the single active consumer"
     if queue.retries is not None and queue.retries.is_full:

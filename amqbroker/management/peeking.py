@@ -25,7 +25,7 @@ from amqbroker.queues.states import entries_in
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.records import FILE_HEADER_BYTES
 from amqbroker.store.segment import Segment
-from amqbroker.store.segments import FLAG_REDELIVERED, SegmentReader
+from amqbroker.store.segments import FLAG_REDELIVERED
 
 PIECE_BYTES: Final = 64 * 1024
 
@@ -183,8 +183,8 @@ class _LinePeek:
         assert self._backlog is not None
         segment = self._segments[0]
         redelivered = self._backlog.redelivered
-        reader = SegmentReader(
-            data, self._offset, segment.readable_bytes, segment.crc, self._is_searching_for_block
+        reader = segment.reader(
+            data, self._offset, segment.readable_bytes, self._is_searching_for_block
         )
         while reader.next_block():
             while (message := reader.next_record()) is not None:
@@ -198,7 +198,7 @@ class _LinePeek:
                     PeekedMessage(reader.index, message, is_redelivered, requeues)
                 )
         self.problems += [
-            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
+            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.findings()
         ]
         stuck = reader.offset == self._offset and reader.needed_bytes <= len(data)
         self._offset = reader.offset

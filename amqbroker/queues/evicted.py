@@ -17,7 +17,6 @@ from mypy_extensions import i64
 
 from amqbroker.queues.memory import SMALL_READ_BYTES
 from amqbroker.store.backlog import SegmentSlice
-from amqbroker.store.segments import SegmentReader
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -80,14 +79,14 @@ class EvictedMessageReader:
         """Decode the messages in `data`, the contents of the slice that `next_piece` returned."""
         segment = self._segment
         assert segment is not None
-        reader = SegmentReader(data, self._next_read_offset, segment.offset, segment.crc)
+        reader = segment.reader(data, self._next_read_offset, segment.offset)
         self._messages = {}
         while reader.next_block():
             while (message := reader.next_record()) is not None:
                 self._messages[reader.index] = message
                 self._last_read_index = reader.index
         self.problems += [
-            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.problems
+            f"{segment.name}, offset {at}: {problem}" for at, problem in reader.findings()
         ]
         needs_more = reader.needed_bytes > self._next_read_length and len(data) > 0
         is_stuck = reader.offset == self._next_read_offset and not needs_more

@@ -19,6 +19,7 @@ from amqbroker.message import VOLATILE
 from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX, DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import SMALL_READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.paging import retry_if_tampered
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segments import SegmentReader
 
@@ -144,8 +145,11 @@ class DeadLetterLoader(ReadHandler):
             self._drop_unreadable(turn, request, reason)
         else:
             segment = self._segment_of(entry)
-            reader = SegmentReader(data, request.offset, segment.offset, segment.crc)
+            reader = segment.reader(data, request.offset, segment.offset)
             self._load(first, reader)
+            if retry_if_tampered(turn, request, segment, reader):
+                self._is_reading = True
+                return
             for offset, problem in reader.problems:
                 name = self._queue.name
                 text = f"queue '{name}': {request.name}, offset {offset}: {problem}"

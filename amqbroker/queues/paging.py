@@ -2,7 +2,8 @@
 
 The I/O layer reads part of a segment, and this module decodes it into entries. Corrupt data is
 skipped, counted, and logged with its file and offset. A failed read is retried for a while, because
-the error may be temporary.
+the error may be temporary. A block that fails authentication is never skipped: its queue waits
+until the file is restored or the queue is purged.
 """
 
 from __future__ import annotations
@@ -16,13 +17,14 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.memory import ReadRequest
-from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED
+from amqbroker.store.keyring import TAMPERED_BLOCK
+from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
 from amqbroker.timers import TimerTarget
 
 if TYPE_CHECKING:
-    from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
+    from amqbroker.store.segment import Segment
 
 # Retry for about a minute, so that a brief disk outage does not lose messages.
 READ_ATTEMPTS_MAX: Final = 60
@@ -44,6 +46,24 @@ class ReadRetry(TimerTarget):
         self._turn.memory.reads.append(self._request)
 
 
+def retry_if_tampered(
+    turn: Turn, request: ReadRequest, segment: Segment, reader: SegmentReader
+) -> bool:
+    """Repeat a read later if its first block failed authentication. Return whether it did."""
+    if not reader.is_tampered or reader.offset > request.offset:
+        if segment.tampered_offset == request.offset:
+            segment.tampered_offset = -1
+        return False
+    if segment.tampered_offset != request.offset:
+        segment.tampered_offset = request.offset
+        advice = "The queue cannot deliver past it: restore the file, or purge the queue"
+        problem = f"{TAMPERED_BLOCK}. {advice}"
+        _log_problem(turn, request.line.queue, request.name, request.offset, problem)
+    request.attempts = 0
+    turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+    return True
+
+
 def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
     """Handle a completed segment read. If it failed, `data` is None and `reason` describes the
     error.
@@ -61,7 +81,7 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     if queue.deleted or backlog is None or backlog.generation != request.generation:
         return
     if data is not None:
-        _load(turn, line, request.name, data)
+        _load(turn, request, data)
     elif request.attempts < (DAMAGED_ATTEMPTS_MAX if backlog.is_damaged() else READ_ATTEMPTS_MAX):
         if request.attempts == 1:
             turn.log(
@@ -80,12 +100,12 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     queue.wake()
 
 
-def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
+def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
     """Decode segment data into entries, and add them to the line's ready list."""
+    line = request.line
     queue = line.queue
     backlog = line.backlog
     assert backlog is not None, queue.name
-    memory = line.memory
     reader = backlog.begin_read(data)
     redelivered = backlog.redelivered
     counts = line.log.counts if line.log is not None else None
@@ -142,12 +162,14 @@ def _load(turn: Turn, line: Line, name: str, data: bytes) -> None:
             size += message.cost
             body_bytes += len(message.body)
             entries.append(entry)
-    memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
+    if retry_if_tampered(turn, request, backlog.segment_being_read(), reader):
+        return
+    line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
     for offset, problem in reader.problems:
-        _log_problem(turn, queue, name, offset, problem)
-    _count_lost(turn, queue, name, lost)
+        _log_problem(turn, queue, request.name, offset, problem)
+    _count_lost(turn, queue, request.name, lost)
 
 
 def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:

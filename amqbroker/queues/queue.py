@@ -619,7 +619,9 @@ class Queue:
             # Only administrative requests wait for a commit here. Clients wait in
             # sessions/commit_wait.py.
             return not self.watermark.is_pending()
-        return is_caught_up and line.is_head_loaded()
+        # A tampered segment stops the queue indefinitely, so requests do not wait for it.
+        is_stopped = line.backlog is not None and line.backlog.is_tampered()
+        return is_caught_up and (is_stopped or line.is_head_loaded())
 
     def _bring_next_to_head(self, ignore_group_limits: bool) -> bool:
         """Bring the message that `take` should return to the head of the ready list. Return False

@@ -14,7 +14,7 @@ Invariants:
 - A segment contains every durable message of its queue between its `first` and `last` index. A
   queue that has read all its segments may deliver straight from memory, and must then start a new
   segment.
-- A segment that existed at startup is never appended to.
+- A segment that existed at startup, or before the encryption key changed, is never appended to.
 - A segment is deleted when it is fully read and has no live messages, after the batch that records
   this is synced.
 
@@ -231,6 +231,8 @@ class Backlog:
         """
         segment = self._open_segment
         holes = holes_between(entries)
+        if segment is not None and segment.seed != self._outbox.seed:
+            segment = None
         if segment is None or holes or segment.last + 1 != entries[0].index:
             segment = self._new_segment(entries[0].index)
             if self.unread == 0:
@@ -287,6 +289,7 @@ class Backlog:
 
     def _new_segment(self, first: i64) -> Segment:
         segment = Segment(self.queue_id, self._next_segment_number, self._outbox.seed, first)
+        segment.keyring = self._outbox.keyring
         self._next_segment_number += 1
         return segment
 
@@ -299,7 +302,7 @@ class Backlog:
     ) -> None:
         """Encode entries and schedule them to be appended to `segment` by the next batch."""
         offset = segment.size
-        writer.begin(segment.crc)
+        writer.begin(segment.crc, segment.cipher())
         for entry in entries:
             writer.add(entry)
         chunks = writer.take()
@@ -350,14 +353,15 @@ class Backlog:
             segment.add_seek_point()
         return SegmentSlice(segment.name, self._cursor_offset, length, self.generation)
 
+    def segment_being_read(self) -> Segment:
+        assert self._segment_being_read is not None, self.queue_id
+        return self._segment_being_read
+
     def begin_read(self, data: bytes) -> SegmentReader:
         """Return a reader for the data of the current read. Call `end_read` afterwards."""
-        segment = self._segment_being_read
-        assert segment is not None, self.queue_id
+        segment = self.segment_being_read()
         end = self._read_limit(segment)
-        return SegmentReader(
-            data, self._cursor_offset, end, segment.crc, self._is_searching_for_block
-        )
+        return segment.reader(data, self._cursor_offset, end, self._is_searching_for_block)
 
     def _read_limit(self, segment: Segment) -> i64:
         """Return the file offset at which the current read or reread of `segment` must stop."""
@@ -429,6 +433,11 @@ class Backlog:
     def is_damaged(self) -> bool:
         """Return whether damage was found in the segment being read."""
         return self._segment_being_read is not None and self._segment_being_read.is_damaged
+
+    def is_tampered(self) -> bool:
+        """Return whether reading has stopped at a block that fails authentication."""
+        segment = self._segment_being_read
+        return segment is not None and segment.tampered_offset == self._cursor_offset
 
     def cancel_read(self) -> None:
         """Cancel the current read, so that the same range can be requested again."""

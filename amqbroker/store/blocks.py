@@ -8,7 +8,9 @@ from librt.strings import read_i32_be, read_i64_be
 from mypy_extensions import i64
 
 from amqbroker.store.checksum import crc32
+from amqbroker.store.keyring import OVERHEAD_BYTES, FileCipher
 from amqbroker.store.records import (
+    BLOCK_CRCS_BYTES,
     BLOCK_HEADER_BYTES,
     BLOCK_MARKER,
     FILE_HEADER_BYTES,
@@ -49,13 +51,22 @@ def _header_crc_matches(data: bytes, offset: i64, file_crc: int) -> bool:
 class BlockReader:
     """A cursor over the intact blocks of a file.
 
-    After `next()` returns True, the block's records lie between `start` and `end`. Damaged regions
-    are skipped and listed in `damage` as (offset, description). If no intact block follows a
-    damaged region, its offset is stored in `tail_offset`, which is otherwise -1. In the last
-    journal file, such a tail is usually a torn write.
+    After `next()` returns True, the block's records lie in `plaintext` between `start` and `end`,
+    and the next block begins at `offset`. Damaged regions are skipped and listed in `damage` as
+    (offset, description). If no intact block follows a damaged region, its offset is stored in
+    `tail_offset`, which is otherwise -1. In the last journal file, such a tail is usually a torn
+    write.
+
+    With a cipher, the whole file is decrypted at once, because recovery keeps offsets into it.
+    `tampered` lists the offsets of the blocks that fail authentication. They appear to be empty.
     """
 
-    def __init__(self, data: bytes, file_crc: int) -> None:
+    def __init__(self, data: bytes, file_crc: int, cipher: FileCipher | None = None) -> None:
+        self.tampered: list[int] = []
+        self.plaintext = (
+            data if cipher is None else _decrypt_file(data, file_crc, cipher, self.tampered)
+        )
+        self._overhead_bytes: i64 = 0 if cipher is None else OVERHEAD_BYTES
         self.start: i64 = 0
         self.end: i64 = 0
         self.sequence: i64 = 0
@@ -64,13 +75,13 @@ class BlockReader:
         self.tail_description = ""
         self._data = data
         self._file_crc = file_crc
-        self._offset: i64 = FILE_HEADER_BYTES
+        self.offset: i64 = FILE_HEADER_BYTES
 
     def next(self) -> bool:
         """Advance to the next intact block. Return False at the end of the file."""
         size: i64 = len(self._data)
-        while self._offset < size:
-            offset = self._offset
+        while self.offset < size:
+            offset = self.offset
             if not self._header_is_valid(offset):
                 description = "the header of a block is damaged"
                 search_from = offset + 1
@@ -83,17 +94,19 @@ class BlockReader:
                 else:
                     self.sequence = read_i64_be(self._data, offset + 8)
                     self.start = offset + BLOCK_HEADER_BYTES
-                    self.end = search_from
-                    self._offset = search_from
+                    self.end = search_from - self._overhead_bytes
+                    if offset in self.tampered:
+                        self.end = self.start
+                    self.offset = search_from
                     return True
             following = self._find_header(search_from)
             if following < 0:
                 self.tail_offset = offset
                 self.tail_description = description
-                self._offset = size
+                self.offset = size
             else:
                 self.damage.append((offset, description))
-                self._offset = following
+                self.offset = following
         return False
 
     def tail_is_padding(self) -> bool:
@@ -122,3 +135,24 @@ class BlockReader:
                 return found
             found = self._data.find(BLOCK_MARKER, found + 1)
         return -1
+
+
+def _decrypt_file(data: bytes, file_crc: int, cipher: FileCipher, tampered: list[int]) -> bytes:
+    """Return a buffer that has each intact block's records at the block's offset in `data`.
+
+    The offsets of the blocks that fail authentication are appended to `tampered`.
+    """
+    pieces: list[bytes] = []
+    size: i64 = 0
+    reader = BlockReader(data, file_crc)
+    while reader.next():
+        offset = reader.start - BLOCK_HEADER_BYTES
+        header = data[offset : reader.start - BLOCK_CRCS_BYTES]
+        records = cipher.decrypt(header, memoryview(data)[reader.start : reader.end])
+        if records is None:
+            tampered.append(offset)
+        else:
+            pieces.append(bytes(reader.start - size))
+            pieces.append(records)
+            size = reader.start + len(records)
+    return b"".join(pieces)

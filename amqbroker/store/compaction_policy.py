@@ -32,6 +32,12 @@ class CompactionPolicy:
         self.sparse_divisor: i64 = SPARSE_DIVISOR
         self._last_excess_file: i64 = 0
         self._last_sparse_file: i64 = 0
+        self._last_retired_file: i64 = 0
+
+    def retire_files(self, last: i64) -> None:
+        """Treat the files up to number `last` as excess, however few files there are."""
+        self._last_retired_file = last
+        self._last_excess_file = 0
 
     def sparse_bytes(self, file_bytes_max: i64) -> i64:
         """Return the maximum in-memory size of the live messages in a file considered sparse."""
@@ -48,6 +54,8 @@ class CompactionPolicy:
         """
         oldest = files[0]
         files_max = FILES_MAX + 2 * resident_bytes // file_bytes_max
+        if oldest.number <= self._last_retired_file:
+            files_max = 1
         if (
             len(files) <= files_max
             or oldest.live_count == 0

@@ -35,15 +35,16 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.disk import Disk, DiskFile
+from amqbroker.store.file_format import FileFormat
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
 from amqbroker.store.journal_appender import JournalAppender
+from amqbroker.store.keyring import Keyring
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, Mark
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
     SNAPSHOT_NAME,
     SNAPSHOT_NEW_NAME,
-    file_header,
     journal_name,
     journal_number,
 )
@@ -389,10 +390,10 @@ def _write_mark(disk: Disk, mark: Mark) -> None:
     disk.sync_directory()
 
 
-def read_directory(disk: Disk) -> Recovered:
+def read_directory(disk: Disk, keyring: Keyring | None = None) -> Recovered:
     """Recover the state without modifying any file. Raise DiskError if startup must abort."""
     names = disk.list_names()
-    recovery = Recovery()
+    recovery = Recovery(keyring)
     if MARK_NAME in names:
         recovery.add_mark(disk.read(MARK_NAME))
     if SNAPSHOT_NAME in names:
@@ -404,7 +405,10 @@ def read_directory(disk: Disk) -> Recovered:
 
 
 def open_directory(
-    disk: Disk, seed: bytes, file_bytes_max: int = JOURNAL_FILE_BYTES
+    disk: Disk,
+    seed: bytes,
+    file_bytes_max: int = JOURNAL_FILE_BYTES,
+    keyring: Keyring | None = None,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
@@ -412,15 +416,15 @@ def open_directory(
     that fits creates the new journal file.
     """
     try:
-        return _open_directory(disk, seed, file_bytes_max, False)
+        return _open_directory(disk, seed, file_bytes_max, keyring, False)
     except DiskFullError:
         if RESERVE_NAME in disk.list_names():
             disk.delete(RESERVE_NAME)
-        return _open_directory(disk, seed, file_bytes_max, True)
+        return _open_directory(disk, seed, file_bytes_max, keyring, True)
 
 
 def _open_directory(
-    disk: Disk, seed: bytes, file_bytes_max: int, is_full: bool
+    disk: Disk, seed: bytes, file_bytes_max: int, keyring: Keyring | None, is_full: bool
 ) -> tuple[Recovered, Journal, JournalFiles]:
     names = disk.list_names()
     existing = _journal_numbers(names)
@@ -428,7 +432,7 @@ def _open_directory(
         # The disk may be too full to rewrite the file's unsynced end. Drop the page cache instead,
         # so that recovery reads only data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
-    recovered = read_directory(disk)
+    recovered = read_directory(disk, keyring)
     number = max([recovered.marked_number, *existing]) + 1
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
@@ -437,7 +441,8 @@ def _open_directory(
         _make_last_file_durable(disk, recovered)
     disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
-    header = file_header(JOURNAL_MAGIC, number, seed, recovered.features)
+    file_format = FileFormat(seed, recovered.features, keyring)
+    header = file_format.header(JOURNAL_MAGIC, number)
     numbers = [found.number for found in recovered.files if found.blocks]
     file: DiskFile | None = None
     try:
@@ -450,7 +455,7 @@ def _open_directory(
     else:
         try:
             oldest = numbers[0] if numbers else 0
-            _write_mark(disk, Mark(number, recovered.sequence, oldest, recovered.features))
+            _write_mark(disk, Mark(number, recovered.sequence, oldest, file_format.features))
             # Delete empty journal files only now, because the old mark file may have listed one of
             # them.
             _remove_empty_journal_files(disk, recovered)
@@ -458,7 +463,9 @@ def _open_directory(
             if not isinstance(error, DiskFullError):
                 file.close()
                 raise
-    journal = Journal(recovered, number, seed, file_bytes_max)
+    journal = Journal(recovered, number, seed, file_bytes_max, keyring=keyring)
+    if keyring is not None and recovered.key_ids - {keyring.key_ids[0]}:
+        journal.rotate_key()
     damaged = frozenset(problem.file for problem in recovered.problems)
     return recovered, journal, JournalFiles(disk, file, [*numbers, number], header, damaged)
 

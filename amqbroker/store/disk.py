@@ -47,7 +47,7 @@ class Disk(Protocol):
         """Return the sorted names in a directory, or [] if the subdirectory does not exist."""
 
     def sizes(self, directory: str) -> dict[str, int]:
-        """Return the size of each file in a subdirectory, or {} if the subdirectory is missing."""
+        """Return the size of each file in a directory, or {} if the subdirectory is missing."""
 
     def read(self, name: str) -> bytes:
         """Return the contents of a file."""

@@ -1,25 +1,31 @@
-"""The parameters with which a node writes new journal files and snapshots."""
+"""The parameters with which a node writes new files."""
 
 from __future__ import annotations
 
 from typing import final
 
+from amqbroker.store.features import ENCRYPTION
+from amqbroker.store.keyring import Keyring
 from amqbroker.store.records import file_header
 
 
 @final
 class FileFormat:
-    """The seed and the feature flags of new files.
+    """The seed, feature flags and keys of new files. With keys, the seed names the first key.
 
     An instance never changes. The journal starts a new file whenever it gets a new instance.
     """
 
-    def __init__(self, seed: bytes, features: int) -> None:
-        self.seed = seed
-        self.features = features
+    def __init__(self, seed: bytes, features: int, keyring: Keyring | None) -> None:
+        self.seed = seed if keyring is None else keyring.seed_from(seed)
+        self.features = features & ~ENCRYPTION if keyring is None else features | ENCRYPTION
+        self.keyring = keyring
 
     def with_feature(self, feature: int) -> FileFormat:
-        return FileFormat(self.seed, self.features | feature)
+        return FileFormat(self.seed, self.features | feature, self.keyring)
+
+    def with_current_key(self) -> FileFormat:
+        return FileFormat(self.seed, self.features, self.keyring)
 
     def header(self, magic: bytes, number: int) -> bytes:
         """Encode the header of a journal file or snapshot."""

@@ -25,6 +25,8 @@ from amqbroker.errors import DiskError
 from amqbroker.store.backup import Backup, GrowingFiles
 from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
+from amqbroker.store.key_usage import bytes_by_key
+from amqbroker.store.keyring import Keyring
 from amqbroker.store.open_file import OpenFile, OsErrors, sync_all
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.records import SEED_BYTES
@@ -371,6 +373,10 @@ class DataDirectory:
         free: int = await self._free_bytes()
         return free
 
+    async def bytes_by_key(self) -> dict[str, int]:
+        """Return the total size of the files that each key encrypts, by key id."""
+        return await to_thread.run_sync(bytes_by_key, RealDisk(self._path))
+
     async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
         """Back up the data directory to `destination`, and return the finished `Backup`.
 
@@ -422,11 +428,14 @@ class DataDirectory:
             self._lock.release()
 
 
-def open_data_directory(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) -> DataDirectory:
+def open_data_directory(
+    path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES, keyring: Keyring | None = None
+) -> DataDirectory:
     """Create the data directory if necessary, lock it, and recover its contents.
 
-    Raise DiskError if the directory is locked by another process, is not writable or has an
-    unsupported format, or if it is so damaged that starting would lose more data.
+    Raise DiskError if the directory is locked by another process, is not writable, has an
+    unsupported format or does not match `keyring`, or if it is so damaged that starting would lose
+    more data.
     """
     with OsErrors(path, "create"):
         try:
@@ -436,7 +445,8 @@ def open_data_directory(path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES) ->
     lock = DirectoryLock(path)
     try:
         disk = PinnedDisk(RealDisk(path))
-        recovered, journal, files = open_directory(disk, os.urandom(SEED_BYTES), file_bytes_max)
+        seed = os.urandom(SEED_BYTES)
+        recovered, journal, files = open_directory(disk, seed, file_bytes_max, keyring)
         try:
             files.create_reserves()
         except DiskError:

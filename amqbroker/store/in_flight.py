@@ -22,7 +22,7 @@ from amqbroker.store.records import SegmentRecord
 class JournalFile:
     """A journal file and its number of live entries.
 
-    `format` is None until the file is started, and for the files of earlier runs.
+    `format` is None for the files of earlier runs.
     """
 
     def __init__(self, number: i64) -> None:

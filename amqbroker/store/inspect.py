@@ -12,11 +12,13 @@ There are two kinds of findings:
 
 A damaged block at the end of the last file is a note if it is truncated or ends in zeros, which is
 how a crash leaves it. Otherwise it points to a faulty disk and is a problem.
+
+An encrypted directory can be inspected without its keys. Only its checksums are verified then.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, final
 
 from librt.strings import read_i64_be
@@ -27,6 +29,9 @@ from amqbroker.message import Entry, Message
 from amqbroker.store.blocks import INCOMPLETE_BLOCK, BlockReader, guess_header_crc
 from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
 from amqbroker.store.disk import SOCKET_NAME, Disk
+from amqbroker.store.features import ENCRYPTION
+from amqbroker.store.key_usage import stored_features
+from amqbroker.store.keyring import TAMPERED_BLOCK, FileCipher, Keyring, key_id_in
 from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME
 from amqbroker.store.records import (
     BLOCK_HEADER_BYTES,
@@ -45,6 +50,7 @@ from amqbroker.store.records import (
     journal_number,
     read_file_header,
     read_records,
+    snapshot_label,
 )
 from amqbroker.store.recovery import Problem, Recovered, Recovery
 from amqbroker.store.reserve import RESERVE_NAMES
@@ -128,6 +134,7 @@ class DirectoryReport:
     """The result of an inspection.
 
     If the node would refuse to start, `recovered` is None and `refusal` gives the reason.
+    `recovered` is also None if `is_checksums_only` is set, because the keys were not available.
     """
 
     def __init__(self) -> None:
@@ -139,6 +146,8 @@ class DirectoryReport:
         self.notes: list[Problem] = []
         self.recovered: Recovered | None = None
         self.refusal = ""
+        self.features = 0
+        self.is_checksums_only = False
 
 
 @final
@@ -216,13 +225,16 @@ class _RecordCounter(RecordVisitor):
 class _Inspection:
     """A single pass over a data directory."""
 
-    def __init__(self, disk: Disk) -> None:
+    def __init__(self, disk: Disk, keyring: Keyring | None) -> None:
         self._disk = disk
-        self._recovery = Recovery()
+        self._keyring = keyring
+        self._recovery = Recovery(keyring)
         # Sequence number of the last intact journal block read so far.
         self._sequence = UNKNOWN
         self._snapshot_sequence = 0
         self.report = DirectoryReport()
+        self.report.features = stored_features(disk)
+        self.report.is_checksums_only = keyring is None and self.report.features & ENCRYPTION != 0
 
     def run(self) -> None:
         """Inspect every file and fill in the report."""
@@ -247,13 +259,35 @@ class _Inspection:
                 self._add_note(name, 0, "damaged file, kept for inspection")
             elif name not in KNOWN_NAMES and name not in known:
                 self.report.unknown_files.append(name)
-        if not self.report.refusal:
-            recovered = self.report.recovered = self._recovery.finish()
-            self.report.problems += [
-                each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
-            ]
-            self._count_queues(recovered)
+        self._recover(self._finish_recovery)
         self._check_segments(bool(self.report.problems or self.report.refusal))
+
+    def _recover(self, step: Callable[[], None]) -> None:
+        """Run a step of recovery, unless the keys are missing or an earlier step has failed."""
+        if not (self.report.refusal or self.report.is_checksums_only):
+            try:
+                step()
+            except DiskError as error:
+                self.report.refusal = str(error)
+
+    def _finish_recovery(self) -> None:
+        recovered = self.report.recovered = self._recovery.finish()
+        self.report.problems += [
+            each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
+        ]
+        self._count_queues(recovered)
+
+    def _cipher(self, label: str, header: FileHeader | None) -> FileCipher | None:
+        """Return the cipher for a file, or None if the file is plain or its key is missing."""
+        keyring = self._keyring
+        if keyring is None or (
+            header is not None and key_id_in(header.seed) not in keyring.key_ids
+        ):
+            return None
+        return FileCipher(keyring, label)
+
+    def _can_decode(self, cipher: FileCipher | None) -> bool:
+        return cipher is not None or self.report.features & ENCRYPTION == 0
 
     # Checks of the snapshot and the journal files.
 
@@ -272,27 +306,20 @@ class _Inspection:
         else:
             file.number = header.number
             counter = _RecordCounter()
-            reader = BlockReader(data, header.crc)
-            self._check_blocks(file, data, reader, counter, findings)
+            cipher = self._cipher(snapshot_label(header.number), header)
+            reader = self._check_blocks(file, data, header.crc, cipher, counter, findings)
             if reader.tail_offset >= 0:
                 findings.append(Problem(name, reader.tail_offset, reader.tail_description))
-            elif not counter.has_end:
+            elif not counter.has_end and self._can_decode(cipher) and not reader.tampered:
                 findings.append(Problem(name, len(data), "the end is missing"))
         if is_current:
             self._snapshot_sequence = file.number
-            try:
-                self._recovery.add_snapshot(data)
-            except DiskError as error:
-                self.report.refusal = str(error)
+            self._recover(lambda: self._recovery.add_snapshot(data))
 
     def _check_mark(self) -> None:
         data = self._read(MARK_NAME)
-        if data is None:
-            return
-        try:
-            self._recovery.add_mark(data)
-        except DiskError as error:
-            self.report.refusal = self.report.refusal or str(error)
+        if data is not None:
+            self._recover(lambda: self._recovery.add_mark(data))
 
     def _check_journal_file(self, number: int, is_last: bool) -> None:
         name = journal_name(number)
@@ -321,16 +348,11 @@ class _Inspection:
             else:
                 self._check_tail(name, 0, "the file header is damaged or incomplete", data, is_last)
         if crc is not None:
-            counter = _RecordCounter()
-            reader = BlockReader(data, crc)
-            self._check_blocks(file, data, reader, counter, problems)
+            cipher = self._cipher(name, header)
+            reader = self._check_blocks(file, data, crc, cipher, _RecordCounter(), problems)
             if reader.tail_offset >= 0:
                 self._check_tail(name, reader.tail_offset, reader.tail_description, data, is_last)
-        if not self.report.refusal:
-            try:
-                self._recovery.add_file(number, data, is_last)
-            except DiskError as error:
-                self.report.refusal = str(error)
+        self._recover(lambda: self._recovery.add_file(number, data, is_last))
 
     def _read_header(
         self, name: str, data: bytes, magic: bytes, findings: list[Problem]
@@ -347,10 +369,14 @@ class _Inspection:
         self,
         file: FileReport,
         data: bytes,
-        reader: BlockReader,
+        file_crc: int,
+        cipher: FileCipher | None,
         counter: _RecordCounter,
         findings: list[Problem],
-    ) -> None:
+    ) -> BlockReader:
+        """Check all blocks of a file, and return the exhausted cursor."""
+        reader = BlockReader(data, file_crc, cipher)
+        findings += [Problem(file.name, offset, TAMPERED_BLOCK) for offset in reader.tampered]
         reported = 0
         is_journal = journal_number(file.name) is not None
         while reader.next():
@@ -367,12 +393,15 @@ class _Inspection:
                 file.first_sequence = sequence
             file.blocks += 1
             file.last_sequence = sequence
+            if not self._can_decode(cipher):
+                continue
             try:
-                read_records(data, reader.start, reader.end, counter)
+                read_records(reader.plaintext, reader.start, reader.end, counter)
             except RecordError as error:
                 findings.append(Problem(file.name, error.offset, error.description))
         file.records = counter.records
         file.messages = counter.messages
+        return reader
 
     def _check_sequence(self, file: FileReport, sequence: int, offset: i64) -> None:
         """Report a gap or a repetition in the sequence numbers of journal blocks."""
@@ -431,6 +460,8 @@ class _Inspection:
             segment = referenced.pop(name, None)
             if segment is not None:
                 self._check_referenced_segment(segment)
+            elif name.endswith(SEGMENT_SUFFIX) and self.report.is_checksums_only:
+                self._check_segment_checksums(name)
             elif name.endswith(SEGMENT_SUFFIX):
                 self._check_unreferenced_segment(name, journal_is_damaged)
             elif name.endswith(DAMAGED_SUFFIX):
@@ -462,9 +493,7 @@ class _Inspection:
                 break
         if len(data) < segment.size:
             self._add_problem(name, len(data), describe_truncation(segment))
-        reader = SegmentReader(
-            data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), segment.crc, False
-        )
+        reader = segment.reader(data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data))
         damaged = False
         for offset, description in self._check_segment_blocks(reader, segment, report):
             if offset < segment.size:
@@ -500,11 +529,35 @@ class _Inspection:
             findings.append(Problem(name, 0, "the file header is damaged or incomplete"))
             return
         report.queue_id = header.number
+        cipher = self._cipher(name, header)
+        if not self._can_decode(cipher):
+            return
         reader = SegmentReader(
-            data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), header.crc, False
+            data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), header.crc, False, cipher
         )
         for offset, description in self._check_segment_blocks(reader, None, report):
             findings.append(Problem(name, offset, description))
+
+    def _check_segment_checksums(self, name: str) -> None:
+        """Check a segment without the journal's records, which say how much of it is valid.
+
+        An incomplete end may be the leftover of a crash, so it is only a note.
+        """
+        data = self._read(name)
+        if data is None:
+            return
+        self.report.segments.append(SegmentReport(name, len(data)))
+        header = self._read_header(name, data, SEGMENT_MAGIC, self.report.problems)
+        if header is None:
+            report = self._add_note if len(data) < FILE_HEADER_BYTES else self._add_problem
+            report(name, 0, "the file header is damaged or incomplete")
+            return
+        reader = SegmentReader(data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data), header.crc)
+        while reader.next_block():
+            pass
+        for offset, description in reader.problems:
+            report = self._add_note if description == INCOMPLETE_BLOCK else self._add_problem
+            report(name, offset, description)
 
     def _check_segment_blocks(
         self, reader: SegmentReader, segment: Segment | None, report: SegmentReport
@@ -533,7 +586,7 @@ class _Inspection:
                         f"in the preceding block: {records} records instead of {reader.count}"
                     )
                     findings.append((end, description))
-        return [*reader.problems, *findings]
+        return [*reader.findings(), *findings]
 
     # Other checks and helpers.
 
@@ -573,9 +626,9 @@ def _is_live(segment: Segment, reader: SegmentReader) -> bool:
     )
 
 
-def inspect_directory(disk: Disk) -> DirectoryReport:
+def inspect_directory(disk: Disk, keyring: Keyring | None = None) -> DirectoryReport:
     """Inspect a data directory. Raise DiskError only if the directory cannot be listed."""
-    inspection = _Inspection(disk)
+    inspection = _Inspection(disk, keyring)
     inspection.run()
     return inspection.report
 
@@ -592,7 +645,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
     for segment in recovered.segments.get(queue_id, []):
         data = _read_valid_part(disk, segment, recovered.problems)
         end = FILE_HEADER_BYTES + len(data)
-        reader = SegmentReader(data, FILE_HEADER_BYTES, end, segment.crc, False)
+        reader = segment.reader(data, FILE_HEADER_BYTES, end)
         while reader.next_block():
             while True:
                 message = reader.next_record()
@@ -612,7 +665,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
                     reader.flags & FLAG_REDELIVERED != 0
                     or (redelivered is not None and redelivered.contains(reader.index)),
                 )
-        for offset, description in reader.problems:
+        for offset, description in reader.findings():
             recovered.problems.append(Problem(segment.name, offset, description))
     for entry in entries[at:]:
         yield _stored_from_entry(entry)

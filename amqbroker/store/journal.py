@@ -41,6 +41,7 @@ from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.compaction_policy import CompactionPolicy
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
+from amqbroker.store.keyring import Keyring, file_cipher
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -52,6 +53,7 @@ from amqbroker.store.records import (
     BlockWriter,
     SegmentRecord,
     header_crc,
+    journal_name,
 )
 from amqbroker.store.recovery import QueueState, Recovered
 from amqbroker.store.segment_outbox import SegmentOutbox
@@ -87,6 +89,7 @@ class Journal:
         seed: bytes = bytes(8),
         file_bytes_max: i64 = JOURNAL_FILE_BYTES,
         settle_delay_s: float = SETTLE_DELAY_S,
+        keyring: Keyring | None = None,
     ) -> None:
         """Resume from `recovered`, appending to the new, header-only file `file_number`."""
         recovered = recovered or Recovered()
@@ -96,12 +99,11 @@ class Journal:
         self.broken = False
         self.failure = ""
         self.next_queue_id: i64 = recovered.next_queue_id
-        self.format = FileFormat(seed, recovered.features)
+        self.format = FileFormat(seed, recovered.features, keyring)
         self.file_bytes_max: i64 = file_bytes_max
         # Delay before settled ranges are written, unless another batch includes them sooner.
         self.settle_delay_s = settle_delay_s
-        # Entries waiting for the next batch.
-        self.appended: list[Entry] = []
+        self.appended: list[Entry] = []  # entries waiting for the next batch
         # Number of entries in `appended` that have since moved to segments.
         self._moved_entries: i64 = 0
         self.moved_bytes: i64 = 0  # size of the pending entries that moved to segments
@@ -129,7 +131,7 @@ class Journal:
         self._redelivered_entries: list[Entry] = []
         self._rewrites: list[Entry] = []
         self.compaction_policy = CompactionPolicy()
-        self.segments = SegmentOutbox(seed)
+        self.segments = SegmentOutbox(self.format.seed, keyring)
         # Position of the batch in flight, or 0 if there is none.
         self._in_flight_position: i64 = 0
         self._in_flight_batch: InFlightBatch | None = None
@@ -147,8 +149,7 @@ class Journal:
         self.files_by_number: dict[int, JournalFile] = {}
         self._first_uncovered_file: i64 = file_number  # the snapshot covers all earlier files
         self._recover(recovered)
-        self._file = self._add_file(file_number)
-        self._file.format = self.format
+        self._file = self._add_file(file_number, self.format)
         self._file_bytes: i64 = FILE_HEADER_BYTES
         self._file_crc = header_crc(self.format.header(JOURNAL_MAGIC, file_number))
 
@@ -162,6 +163,19 @@ class Journal:
             return False
         self.format = self.format.with_feature(feature)
         return True
+
+    def rotate_key(self) -> None:
+        """Encrypt all further data with the keyring's first key, which must have just changed.
+
+        The next batch starts a new file. Compaction then empties the older files, and their
+        deletion replaces the snapshot. Existing segments keep their key until they are deleted.
+        """
+        self.format = self.format.with_current_key()
+        self.segments.seed = self.format.seed
+        self.compaction_policy.retire_files(self._file.number)
+        # A file starts only with a record. Deleting a definition that cannot exist changes nothing.
+        self._pending_definitions.append((b"", None))
+        self._definitions_are_due = True
 
     def open_queue(self, queue_id: i64) -> QueueLog:
         """Open the log of a durable queue, restoring its recovered state if there is any."""
@@ -363,7 +377,7 @@ class Journal:
             header = self.format.header(JOURNAL_MAGIC, number)
             crc = header_crc(header)
         writer = self._writer
-        writer.begin(crc)
+        writer.begin(crc, file_cipher(self.format.keyring, journal_name(number)))
         outbox = self.segments
         in_flight = InFlightBatch(
             is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes
@@ -386,7 +400,7 @@ class Journal:
         if starts_file:
             chunks.insert(0, header)
             if not self._must_create_file:
-                self._file = self._add_file(number)
+                self._file = self._add_file(number, self.format)
             self._must_create_file = False
             self._file.format = self.format
             self._file_crc = crc
@@ -570,7 +584,7 @@ class Journal:
     def _recover(self, recovered: Recovered) -> None:
         for found in recovered.files:
             if found.blocks:
-                self._add_file(found.number)
+                self._add_file(found.number, None)
                 if found.last_sequence > recovered.snapshot_sequence:
                     self._first_uncovered_file = min(self._first_uncovered_file, found.number)
         for queue_id in recovered.next_index:
@@ -579,8 +593,9 @@ class Journal:
             for number, count in state.live.items():
                 self.files_by_number[number].live_count += count
 
-    def _add_file(self, number: i64) -> JournalFile:
+    def _add_file(self, number: i64, file_format: FileFormat | None) -> JournalFile:
         file = JournalFile(number)
+        file.format = file_format
         self._files.append(file)
         self.files_by_number[number] = file
         return file

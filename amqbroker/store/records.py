@@ -27,6 +27,7 @@ from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.checksum import crc32
 from amqbroker.store.features import unknown_flags
+from amqbroker.store.keyring import OVERHEAD_BYTES, FileCipher
 
 FORMAT_VERSION: Final = 3
 # The version of a file header with feature flags, which replace the first byte of the seed.
@@ -39,6 +40,9 @@ SEED_BYTES: Final = 8
 SEED_OFFSET: Final = 20
 FILE_HEADER_BYTES: Final = 32
 BLOCK_HEADER_BYTES: Final = 24
+# Every block header, also in a segment, starts with a marker and a length, and ends with two CRCs.
+BLOCK_FIELDS_OFFSET: Final = 8
+BLOCK_CRCS_BYTES: Final = 8
 
 MESSAGE: Final = 1
 SAME: Final = 2
@@ -59,6 +63,8 @@ MESSAGE_FIXED_BYTES: Final = 37
 SAME_BYTES: Final = 27
 NEXT_INDEX_BYTES: Final = 17
 SEGMENT_BYTES: Final = 89
+SEGMENT_SEED_OFFSET: Final = 17
+SEGMENT_SIZE_OFFSET: Final = 57
 RANGES_FIXED_BYTES: Final = 13
 RANGE_BYTES: Final = 16
 DEFINE_FIXED_BYTES: Final = 9
@@ -94,6 +100,11 @@ def journal_number(name: str) -> int | None:
     digits = name.removeprefix(JOURNAL_PREFIX)
     number = int(digits) if digits.isascii() and digits.isdigit() else 0
     return number if 0 < number < FILE_NUMBER_LIMIT and journal_name(number) == name else None
+
+
+def snapshot_label(sequence: int) -> str:
+    """Return the label for encrypting a snapshot that covers the blocks up to `sequence`."""
+    return f"{SNAPSHOT_NAME}-{sequence}"
 
 
 def as_i32(crc: int) -> i32:
@@ -184,6 +195,34 @@ def header_crc(header: bytes) -> int:
     return crc32(header[: FILE_HEADER_BYTES - 4])
 
 
+def encode_block(
+    marker: bytes, fields: bytes, parts: list[bytes], file_crc: int, cipher: FileCipher | None
+) -> list[bytes]:
+    """Encode a journal or segment block as chunks, and encrypt its records if there is a cipher.
+
+    `fields` is the part of the header between the length and the CRCs, and `parts` are the records.
+    """
+    writer = BytesWriter()
+    writer.write(marker)
+    write_i32_be(writer, i32(total_size(parts) + (0 if cipher is None else OVERHEAD_BYTES)))
+    writer.write(fields)
+    if cipher is not None:
+        parts = cipher.encrypt(writer.getvalue(), parts)
+    crc = 0
+    for part in parts:
+        crc = crc32(part, crc)
+    write_i32_be(writer, as_i32(crc))
+    write_i32_be(writer, as_i32(crc32(writer.getvalue(), file_crc)))
+    return [writer.getvalue(), *parts]
+
+
+def total_size(chunks: list[bytes]) -> i64:
+    size: i64 = 0
+    for chunk in chunks:
+        size += len(chunk)
+    return size
+
+
 @final
 class BlockWriter:
     """An encoder that packs records into blocks.
@@ -197,15 +236,17 @@ class BlockWriter:
         self.sequence: i64 = sequence  # sequence number of the last closed block
         self.chunk_bytes: i64 = 0  # total size of the blocks closed since `begin`
         self._file_crc = 0
+        self._cipher: FileCipher | None = None
         self._records = BytesWriter()  # the open block's data after the chunks in `_parts`
         self._parts: list[bytes] = []  # finished chunks of the open block
         self._part_bytes: i64 = 0
         self._block_chunks: list[bytes] = []
 
-    def begin(self, file_crc: int) -> None:
+    def begin(self, file_crc: int, cipher: FileCipher | None = None) -> None:
         """Start encoding a batch. `file_crc` is the header CRC of the file to be written."""
         assert self.is_empty(), "the previous batch's records were not taken"
         self._file_crc = file_crc
+        self._cipher = cipher
         self._block_bytes = BLOCK_BYTES
         self.chunk_bytes = 0
 
@@ -344,19 +385,14 @@ class BlockWriter:
     def _close_block(self) -> None:
         if len(self._records):
             self._close_part()
-        crc = 0
-        for part in self._parts:
-            crc = crc32(part, crc)
         self.sequence += 1
-        writer = BytesWriter()
-        writer.write(BLOCK_MARKER)
-        write_i32_be(writer, i32(self._part_bytes))
-        write_i64_be(writer, self.sequence)
-        write_i32_be(writer, as_i32(crc))
-        write_i32_be(writer, as_i32(crc32(writer.getvalue(), self._file_crc)))
-        self._block_chunks.append(writer.getvalue())
-        self._block_chunks.extend(self._parts)
-        self.chunk_bytes += BLOCK_HEADER_BYTES + self._part_bytes
+        fields = BytesWriter()
+        write_i64_be(fields, self.sequence)
+        chunks = encode_block(
+            BLOCK_MARKER, fields.getvalue(), self._parts, self._file_crc, self._cipher
+        )
+        self._block_chunks.extend(chunks)
+        self.chunk_bytes += total_size(chunks)
         self._parts = []
         self._part_bytes = 0
 
@@ -412,6 +448,9 @@ class RecordVisitor:
 
     def on_segment(self, record: SegmentRecord) -> None:
         """Handle a record that describes the valid part of a segment."""
+
+    def on_segment_offset(self, offset: i64) -> None:
+        """Handle the offset of the record that was just passed to `on_segment`."""
 
 
 def read_records(data: bytes, start: i64, end: i64, visitor: RecordVisitor) -> None:
@@ -528,6 +567,7 @@ def _read_other_record(data: bytes, offset: i64, end: i64, visitor: RecordVisito
     if kind == SEGMENT:
         _check_size(offset, SEGMENT_BYTES, end)
         visitor.on_segment(_read_segment(data, offset))
+        visitor.on_segment_offset(offset)
         return offset + SEGMENT_BYTES
     if kind == NEXT_QUEUE:
         _check_size(offset, NEXT_QUEUE_BYTES, end)
@@ -546,12 +586,12 @@ def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
     return SegmentRecord(
         read_i64_be(data, offset + 1),
         read_i64_be(data, offset + 9),
-        data[offset + 17 : offset + 25],
+        data[offset + SEGMENT_SEED_OFFSET : offset + SEGMENT_SEED_OFFSET + SEED_BYTES],
         read_i64_be(data, offset + 25),
         read_i64_be(data, offset + 33),
         read_i64_be(data, offset + 41),
         read_i64_be(data, offset + 49),
-        read_i64_be(data, offset + 57),
+        read_i64_be(data, offset + SEGMENT_SIZE_OFFSET),
         read_i64_be(data, offset + 65),
         read_i64_be(data, offset + 73),
         read_i64_be(data, offset + 81),
@@ -562,8 +602,9 @@ def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
 class FileHeader:
     """A validated file header. `crc` is the initial value of the block header CRCs."""
 
-    def __init__(self, number: i64, crc: int, features: int = 0) -> None:
+    def __init__(self, number: i64, crc: int, seed: bytes = b"", features: int = 0) -> None:
         self.number: i64 = number
+        self.seed = seed
         self.crc = crc
         self.features = features
 
@@ -597,4 +638,5 @@ def read_file_header(name: str, data: bytes, magic: bytes) -> FileHeader | None:
             f"{name} uses a feature that this program does not know (flag {unknown[0]}):"
             " start the newer program"
         )
-    return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), crc, features)
+    seed = data[SEED_OFFSET : SEED_OFFSET + SEED_BYTES]
+    return FileHeader(read_i64_be(data, MAGIC_BYTES + 4), crc, seed, features)

@@ -11,9 +11,10 @@ Damaged data is never delivered and never skipped silently. Each unreadable regi
 `Problem` with a file and offset, and intact blocks after it are still used. Bytes after the last
 intact block of the last file are the `torn_tail`, which the caller truncates.
 
-Two conditions abort startup with a DiskError. With damaged definitions, the node would drop the
+Three conditions abort startup with a DiskError. With damaged definitions, the node would drop the
 messages of queues that it no longer knows. With renamed or mismatched journal files, settled
-messages would reappear.
+messages would reappear. A missing key or a block that fails authentication is not damage, so no
+data may be skipped because of it.
 
 After a crash, every recovered entry is flagged as redelivered. After a clean shutdown, where the
 last record is STOPPED, only entries that had actually been delivered are.
@@ -29,6 +30,8 @@ from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry, Message, index_of
 from amqbroker.store.blocks import BlockReader, guess_header_crc
 from amqbroker.store.file_index import FileIndex, remove_range
+from amqbroker.store.key_usage import check_encryption, check_key
+from amqbroker.store.keyring import TAMPERED_BLOCK, Keyring, file_cipher, key_id_in
 from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.records import (
@@ -37,6 +40,7 @@ from amqbroker.store.records import (
     JOURNAL_MAGIC,
     SNAPSHOT_MAGIC,
     SNAPSHOT_NAME,
+    FileHeader,
     RecordError,
     RecordVisitor,
     SegmentRecord,
@@ -45,6 +49,7 @@ from amqbroker.store.records import (
     read_file_header,
     read_message,
     read_records,
+    snapshot_label,
 )
 from amqbroker.store.recovered_segments import RecoveredSegments
 from amqbroker.store.segment import Segment
@@ -95,6 +100,7 @@ class Recovered:
 
     For the journal as a whole:
     - `features` combines the feature flags of all files (see features.py).
+    - `key_ids` holds the ids of the keys that encrypt the journal files and the snapshot.
     - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
     - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
     - `superseded_definitions` lists the definitions that were replaced or deleted after the
@@ -117,6 +123,7 @@ class Recovered:
         self.next_queue_id = 1
         self.files: list[RecoveredFile] = []
         self.features = 0
+        self.key_ids: set[str] = set()
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_queue_id = 1
@@ -202,7 +209,8 @@ class _ReplayedQueue:
 class Recovery(RecordVisitor):
     """Replays the snapshot and then the journal files. `finish` returns the recovered state."""
 
-    def __init__(self) -> None:
+    def __init__(self, keyring: Keyring | None = None) -> None:
+        self._keyring = keyring
         self._result = Recovered()
         self._queues: dict[int, _ReplayedQueue] = {}
         # Cache of the last queue looked up, since consecutive records usually share a queue.
@@ -224,11 +232,11 @@ class Recovery(RecordVisitor):
         header = read_file_header(SNAPSHOT_NAME, data, SNAPSHOT_MAGIC)
         if header is None:
             raise _damaged_snapshot(0, "the file header is damaged")
-        self._result.features |= header.features
-        reader = BlockReader(data, header.crc)
+        self._add_header(SNAPSHOT_NAME, header)
+        reader = self._read_blocks(SNAPSHOT_NAME, snapshot_label(header.number), data, header.crc)
         while reader.next():
             try:
-                read_records(data, reader.start, reader.end, self)
+                read_records(reader.plaintext, reader.start, reader.end, self)
             except RecordError as error:
                 raise _damaged_snapshot(error.offset, error.description) from error
         if reader.damage:
@@ -251,6 +259,7 @@ class Recovery(RecordVisitor):
             description = "damaged, so missing journal files cannot be detected"
             self._report_problem(MARK_NAME, 0, description)
             return
+        check_encryption(MARK_NAME, mark.features, self._keyring)
         self._result.features |= mark.features
         self._result.marked_number = mark.number
         self._result.marked_sequence = mark.sequence
@@ -272,7 +281,7 @@ class Recovery(RecordVisitor):
                     f"the header of {name} identifies it as {journal_name(header.number)}: it"
                     " was copied or renamed. Restore the original file names"
                 )
-            self._result.features |= header.features
+            self._add_header(name, header)
             crc = header.crc
         else:
             guessed = guess_header_crc(data, JOURNAL_MAGIC, number)
@@ -286,20 +295,38 @@ class Recovery(RecordVisitor):
             )
             crc = guessed
         self._file_number = number
-        reader = BlockReader(data, crc)
+        reader = self._read_blocks(name, name, data, crc)
         reported = 0
         while reader.next():
             while reported < len(reader.damage):
                 self._report_problem(name, *reader.damage[reported])
                 reported += 1
-            self._add_block(name, data, reader, file)
-        self._decode_live_messages(data)
+            self._add_block(name, reader, file)
+        self._decode_live_messages(reader.plaintext)
         if reader.tail_offset >= 0:
             self._report_tail(name, reader.tail_offset, reader.tail_description, len(data), is_last)
             self._result.tail_is_padding = reader.tail_is_padding()
 
+    def _add_header(self, name: str, header: FileHeader) -> None:
+        check_encryption(name, header.features, self._keyring)
+        self._result.features |= header.features
+        if self._keyring is not None:
+            check_key(name, header.seed, self._keyring)
+            self._result.key_ids.add(key_id_in(header.seed))
+
+    def _read_blocks(self, name: str, label: str, data: bytes, file_crc: int) -> BlockReader:
+        """Return a cursor over a file's blocks. Raise DiskError if one fails authentication."""
+        reader = BlockReader(data, file_crc, file_cipher(self._keyring, label))
+        if reader.tampered:
+            raise DiskError(
+                f"{name}, offset {reader.tampered[0]}: {TAMPERED_BLOCK}. Its checksums are valid,"
+                " so a crash or a faulty disk is not the cause: restore the data directory from a"
+                " backup"
+            )
+        return reader
+
     def finish(self) -> Recovered:
-        """Return the recovered state. Call this after the last file."""
+        """Return the state after the last file. Raise DiskError if a segment's key is missing."""
         result = self._result
         self._check_for_missing_files()
         for queue_id, queue in self._queues.items():
@@ -367,6 +394,10 @@ class Recovery(RecordVisitor):
         segments = queue.segments.live()
         if not segments:
             return
+        if self._keyring is not None:
+            for segment in segments:
+                check_key(segment.name, segment.seed, self._keyring)
+                segment.keyring = self._keyring
         self._result.segments[queue_id] = segments
         if not self._result.clean:
             queue.redelivered.add(segments[0].first, segments[-1].last)
@@ -491,7 +522,7 @@ class Recovery(RecordVisitor):
             self._cached_queue = queue
         return self._cached_queue
 
-    def _add_block(self, name: str, data: bytes, reader: BlockReader, file: RecoveredFile) -> None:
+    def _add_block(self, name: str, reader: BlockReader, file: RecoveredFile) -> None:
         result = self._result
         sequence: int = reader.sequence
         last = self._last_block_sequence
@@ -521,13 +552,13 @@ class Recovery(RecordVisitor):
         file.blocks += 1
         file.last_sequence = sequence
         if sequence <= result.marked_sequence and file.number == result.marked_number:
-            file.marked_size = reader.end
+            file.marked_size = reader.offset
         self._last_block_sequence = sequence
         result.sequence = max(result.sequence, sequence)
         result.clean = False
         self._is_after_snapshot = sequence > result.snapshot_sequence
         try:
-            read_records(data, reader.start, reader.end, self)
+            read_records(reader.plaintext, reader.start, reader.end, self)
         except RecordError as error:
             self._report_problem(name, error.offset, error.description)
 
@@ -567,9 +598,11 @@ def _damaged_snapshot(offset: int, description: str) -> DiskError:
     )
 
 
-def recover_from_bytes(snapshot: bytes | None, files: list[tuple[int, bytes]]) -> Recovered:
+def recover_from_bytes(
+    snapshot: bytes | None, files: list[tuple[int, bytes]], keyring: Keyring | None = None
+) -> Recovered:
     """Recover the state from an optional snapshot and journal files, given oldest first."""
-    recovery = Recovery()
+    recovery = Recovery(keyring)
     if snapshot is not None:
         recovery.add_snapshot(snapshot)
     for number, data in files:

@@ -8,6 +8,7 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
+from amqbroker.store.keyring import FileCipher, Keyring, file_cipher
 from amqbroker.store.ranges import Ranges, difference
 from amqbroker.store.records import FILE_HEADER_BYTES, SegmentRecord
 from amqbroker.store.segments import (
@@ -30,6 +31,7 @@ class Segment:
       durable message lies beyond `durable_size`.
     - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
       latest, or 0 if some message never expires.
+    - `tampered_offset` is the offset of a block that failed authentication, or -1.
 
     Read progress:
     - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
@@ -56,6 +58,7 @@ class Segment:
         "first",
         "is_damaged",
         "is_searching_for_block",
+        "keyring",
         "last",
         "messages",
         "name",
@@ -69,6 +72,7 @@ class Segment:
         "settled",
         "settled_at_recovery",
         "size",
+        "tampered_offset",
         "unacked_transient_count",
         "unread",
         "unread_bytes",
@@ -80,6 +84,7 @@ class Segment:
         self.name = segment_name(queue_id, number)
         self.seed = seed
         self.crc = segment_crc(queue_id, seed)
+        self.keyring: Keyring | None = None
         self.first: i64 = first
         self.last: i64 = first
         self.count: i64 = 0
@@ -106,14 +111,18 @@ class Segment:
         self._seek_offsets: list[int] = []
         self.recovered = False
         self.is_damaged = False
+        self.tampered_offset: i64 = -1
 
     def live(self) -> i64:
         """Return the number of messages that would be recovered after a crash."""
         return self.count - self.settled.total
 
+    def cipher(self) -> FileCipher | None:
+        return file_cipher(self.keyring, self.name)
+
     def reader(self, data: bytes, base: i64, end: i64, searching: bool = False) -> SegmentReader:
         """Return a cursor over `data`, which was read from this segment at offset `base`."""
-        return SegmentReader(data, base, end, self.crc, searching)
+        return SegmentReader(data, base, end, self.crc, searching, self.cipher())
 
     def to_record(self, added_from: i64) -> SegmentRecord:
         """Build the SEGMENT record that describes the current state."""

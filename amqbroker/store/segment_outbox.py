@@ -12,6 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.store.batch import Batch
+from amqbroker.store.keyring import Keyring
 from amqbroker.store.records import SegmentRecord
 from amqbroker.store.segment import Segment
 from amqbroker.store.segments import segment_name
@@ -54,8 +55,9 @@ class SegmentWrite:
 class SegmentOutbox:
     """The segment operations of all queues that are waiting for the next batch."""
 
-    def __init__(self, seed: bytes) -> None:
+    def __init__(self, seed: bytes, keyring: Keyring | None = None) -> None:
         self.seed = seed
+        self.keyring = keyring
         self.size_max: i64 = SEGMENT_SIZE_MAX
         self.messages_max: i64 = SEGMENT_MESSAGES_MAX
         self.writes: list[SegmentWrite] = []

@@ -23,8 +23,19 @@ from librt.strings import (
 from mypy_extensions import i16, i32, i64
 
 from amqbroker.message import PENDING, WRITTEN, Entry, Message
+from amqbroker.store.blocks import INCOMPLETE_BLOCK
 from amqbroker.store.checksum import crc32
-from amqbroker.store.records import LARGE_BODY_BYTES, as_i16, as_i32, file_header, header_crc
+from amqbroker.store.keyring import TAMPERED_BLOCK, FileCipher
+from amqbroker.store.records import (
+    BLOCK_CRCS_BYTES,
+    LARGE_BODY_BYTES,
+    as_i16,
+    as_i32,
+    encode_block,
+    file_header,
+    header_crc,
+    total_size,
+)
 
 SEGMENT_MAGIC: Final = b"AMQBSEGM"
 SEGMENT_MARKER: Final = b"segb"
@@ -86,9 +97,9 @@ class SegmentWriter:
         # Latest expiry time of the messages added since `begin`, or 0 if any never expires.
         self.expires_until: i64 = 0
         self._file_crc = 0
+        self._cipher: FileCipher | None = None
         self._records = BytesWriter()  # the tail of the open block; `_parts` has its earlier data
         self._parts: list[bytes] = []
-        self._part_bytes: i64 = 0
         self._record_count: i64 = 0
         self._first_index: i64 = 0
         self._last_index: i64 = 0
@@ -97,10 +108,11 @@ class SegmentWriter:
         self._previous_header = b""
         self._block_chunks: list[bytes] = []
 
-    def begin(self, file_crc: int) -> None:
+    def begin(self, file_crc: int, cipher: FileCipher | None = None) -> None:
         """Start encoding entries. `file_crc` is the header CRC of the segment to append to."""
         assert not self._block_chunks, "the previous entries were not taken"
         self._file_crc = file_crc
+        self._cipher = cipher
         self.block_first_indexes = []
         self.block_offsets = []
         self.size = 0
@@ -155,7 +167,6 @@ class SegmentWriter:
         else:
             self._close_part()
             self._parts.append(body)
-            self._part_bytes += len(body)
             self._close_block()
 
     def _record_expiry(self, expires_at: i64) -> None:
@@ -176,32 +187,24 @@ class SegmentWriter:
         return blocks
 
     def _close_part(self) -> None:
-        part = self._records.getvalue()
+        self._parts.append(self._records.getvalue())
         self._records.truncate(0)
-        self._parts.append(part)
-        self._part_bytes += len(part)
 
     def _close_block(self) -> None:
         if len(self._records):
             self._close_part()
-        crc = 0
-        for part in self._parts:
-            crc = crc32(part, crc)
-        writer = BytesWriter()
-        writer.write(SEGMENT_MARKER)
-        write_i32_be(writer, i32(self._part_bytes))
-        write_i32_be(writer, i32(self._record_count))
-        write_i64_be(writer, self._first_index)
-        write_i64_be(writer, self._last_index)
-        write_i32_be(writer, as_i32(crc))
-        write_i32_be(writer, as_i32(crc32(writer.getvalue(), self._file_crc)))
-        self._block_chunks.append(writer.getvalue())
-        self._block_chunks.extend(self._parts)
+        fields = BytesWriter()
+        write_i32_be(fields, i32(self._record_count))
+        write_i64_be(fields, self._first_index)
+        write_i64_be(fields, self._last_index)
+        chunks = encode_block(
+            SEGMENT_MARKER, fields.getvalue(), self._parts, self._file_crc, self._cipher
+        )
+        self._block_chunks.extend(chunks)
         self.block_first_indexes.append(self._first_index)
         self.block_offsets.append(self.size)
-        self.size += SEGMENT_BLOCK_HEADER_BYTES + self._part_bytes
+        self.size += total_size(chunks)
         self._parts = []
-        self._part_bytes = 0
         self._record_count = 0
 
 
@@ -215,12 +218,24 @@ class SegmentReader:
 
     Damaged regions are skipped and listed in `problems` as (offset, description). `searching` is
     set if the search for an intact block must continue in the next read.
+
+    A block that fails authentication is not skipped: the cursor stays before it and sets
+    `is_tampered`.
     """
 
     def __init__(
-        self, data: bytes, base: i64, end: i64, file_crc: int, searching: bool = False
+        self,
+        data: bytes,
+        base: i64,
+        end: i64,
+        file_crc: int,
+        searching: bool = False,
+        cipher: FileCipher | None = None,
     ) -> None:
         self._data = data
+        self._cipher = cipher
+        self._plaintext = data  # the buffer that contains the current block's records
+        self.is_tampered = False
         self._base_offset: i64 = base
         self._end_offset: i64 = end
         self._file_crc = file_crc
@@ -265,25 +280,51 @@ class SegmentReader:
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
                 return self._request_more_data(end - at)
+            is_intact = read_i32_be(data, at + 28) == as_i32(crc32(memoryview(data)[start:end]))
+            if is_intact and not self._open_block(start, end):
+                self.is_tampered = True
+                return False
             self._next_block_offset = end
             self.offset = self._base_offset + end
             self.count = i64(read_i32_be(data, at + 8))
             self.first = read_i64_be(data, at + 12)
             self.last = read_i64_be(data, at + 20)
-            if read_i32_be(data, at + 28) != as_i32(crc32(memoryview(data)[start:end])):
-                description = f"a block of {self.count} messages is damaged"
-                self.problems.append((self._base_offset + at, description))
-                continue
+            if is_intact:
+                return True
+            description = f"a block of {self.count} messages is damaged"
+            self.problems.append((self._base_offset + at, description))
+
+    def _open_block(self, start: i64, end: i64) -> bool:
+        """Prepare to decode the block's records. Return False if it fails authentication."""
+        if self._cipher is None:
             self._next_record_offset = start
             self._block_end = end
             return True
+        header = self._data[start - SEGMENT_BLOCK_HEADER_BYTES : start - BLOCK_CRCS_BYTES]
+        records = self._cipher.decrypt(header, memoryview(self._data)[start:end])
+        if records is None:
+            return False
+        self._plaintext = records
+        self._next_record_offset = 0
+        self._block_end = len(records)
+        return True
+
+    def findings(self) -> list[tuple[int, str]]:
+        """Return `problems`, and the block that failed authentication if there is one."""
+        return (
+            [*self.problems, (self.offset, TAMPERED_BLOCK)] if self.is_tampered else self.problems
+        )
+
+    def remaining_records(self) -> bytes:
+        """Return the current block's records that `next_record` has not decoded yet."""
+        return self._plaintext[self._next_record_offset : self._block_end]
 
     def next_record(self) -> Message | None:
         """Decode the next record and return its message, or None at the end of the block."""
         at = self._next_record_offset
         if at >= self._block_end:
             return None
-        data = self._data
+        data = self._plaintext
         self.index = read_i64_be(data, at)
         self.expires_at = read_i64_be(data, at + 8)
         rest = read_i64_be(data, at + 16)
@@ -317,7 +358,7 @@ class SegmentReader:
         """Handle a block that extends beyond `data`: request more, or report it as truncated."""
         if self.offset + needed_bytes > self._end_offset:
             if not self.is_searching_for_block:
-                self.problems.append((self.offset, "a block is incomplete"))
+                self.problems.append((self.offset, INCOMPLETE_BLOCK))
             self.offset = self._end_offset
         self.needed_bytes = needed_bytes
         return False

@@ -7,12 +7,14 @@ from typing import TYPE_CHECKING
 from mypy_extensions import i64
 
 from amqbroker.message import Entry
+from amqbroker.store.keyring import file_cipher
 from amqbroker.store.records import (
     DELIVERIES,
     SETTLED_RANGES,
     SNAPSHOT_MAGIC,
     BlockWriter,
     header_crc,
+    snapshot_label,
 )
 from amqbroker.store.replacing import encode, in_segments
 
@@ -27,7 +29,7 @@ def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> b
     """
     header = journal.format.header(SNAPSHOT_MAGIC, sequence)
     writer = BlockWriter(0)
-    writer.begin(header_crc(header))
+    writer.begin(header_crc(header), file_cipher(journal.format.keyring, snapshot_label(sequence)))
     writer.next_queue(journal.next_queue_id)
     for queue_id, state in journal.queue_states.items():
         writer.next_index(queue_id, state.next_index)

@@ -81,6 +81,7 @@ def test_a_sound_folder_as_json(folder: Path) -> None:
     assert result.exit_code == 0
     (summary,) = of_kind(result, "summary")
     assert summary == {
+        "checksums_only": False,
         "kind": "summary",
         "sound": True,
         "problems": 0,

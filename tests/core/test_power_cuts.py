@@ -3,7 +3,8 @@
 The node has very little memory and small segment and journal files, so that every kind of disk
 operation occurs between two failures. Sometimes a backup pins the files. After each failure, and
 after an occasional clean stop, every confirmed, unacknowledged message must be present once and in
-order. No unpublished, deleted or transient message may appear.
+order. No unpublished, deleted or transient message may appear. Half of the runs are encrypted, and
+rotate their key from time to time.
 """
 
 from __future__ import annotations
@@ -37,8 +38,8 @@ QUEUES = ("a", "b")
 class FolderDisk:
     """A fake disk in the place of a MemoryDisk."""
 
-    def __init__(self, journal_bytes: int) -> None:
-        self.disk = FakeDisk()
+    def __init__(self, journal_bytes: int, is_encrypted: bool) -> None:
+        self.disk = FakeDisk(is_encrypted=is_encrypted)
         self.holding = PinnedDisk(self.disk)
         self._journal_bytes = journal_bytes
         self._files: JournalFiles | None = None
@@ -46,7 +47,9 @@ class FolderDisk:
     def open(self) -> tuple[Journal, Recovered]:
         """Start on what the disk has."""
         self.holding = PinnedDisk(self.disk)
-        recovered, journal, self._files = open_directory(self.holding, SEED, self._journal_bytes)
+        recovered, journal, self._files = open_directory(
+            self.holding, SEED, self._journal_bytes, self.disk.keys.keyring()
+        )
         assert recovered.problems == []
         return journal, recovered
 
@@ -64,10 +67,14 @@ class CutHouse(House):
     """A node on a fake disk, with journal files of one of these sizes."""
 
     def __init__(
-        self, random: Random, journal_bytes: tuple[int, ...] = (600, 2_000, 20_000)
+        self,
+        random: Random,
+        journal_bytes: tuple[int, ...] = (600, 2_000, 20_000),
+        *,
+        is_encrypted: bool = False,
     ) -> None:
         self._draws = random
-        self.folder = FolderDisk(random.choice(journal_bytes))
+        self.folder = FolderDisk(random.choice(journal_bytes), is_encrypted)
         super().__init__()
 
     def __del__(self) -> None:
@@ -111,7 +118,7 @@ class Life:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.house = CutHouse(self.random)
+        self.house = CutHouse(self.random, is_encrypted=seed % 2 == 1)
         self.persistent = self.random.choice([0.2, 0.8])  # this share of the messages
         self.number = 0
         # Of each queue: number to whether it was confirmed; unacked and not purged only.
@@ -198,6 +205,8 @@ class Life:
         self.hear()
         if random.random() < 0.1:
             self.back_up()
+        if house.folder.disk.keys.all and random.random() < 0.1:
+            house.folder.disk.keys.rotate(core(house.node).journal)
         action = random.choice(
             ["publish"] * 6 + ["get"] * 4 + ["settle"] * 3 + ["purge", "delete", "declare", "wait"]
         )

@@ -12,6 +12,7 @@ dropped. Only writing them again makes them durable.
 from __future__ import annotations
 
 from amqbroker.errors import DiskError, DiskFullError
+from tests.store.keys import DiskKeys
 
 # Smaller than a real sector, because the tests' blocks are small too.
 SECTOR_BYTES = 64
@@ -147,7 +148,8 @@ class FakeFile:
 class FakeDisk:
     """An in-memory implementation of `Disk`."""
 
-    def __init__(self, capacity_bytes: int = 1 << 40) -> None:
+    def __init__(self, capacity_bytes: int = 1 << 40, *, is_encrypted: bool = False) -> None:
+        self.keys = DiskKeys(is_encrypted)
         self.capacity_bytes = capacity_bytes
         self.calls = 0
         self.fail_at_call = 0  # this call and all later ones fail; 0 disables
@@ -170,7 +172,7 @@ class FakeDisk:
 
     def sizes(self, directory: str) -> dict[str, int]:
         names = self.list_names(directory)
-        return {name: len(self._names[f"{directory}/{name}"].data) for name in names}
+        return {name: len(self._names[f"{directory}/{name}".lstrip("/")].data) for name in names}
 
     def make_directory(self, directory: str) -> None:
         self.count_call(f"create {directory}")

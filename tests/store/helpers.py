@@ -68,7 +68,9 @@ class Store:
         queue_ids: tuple[int, ...] = (1, 2, 3),
     ) -> None:
         self.disk = disk
-        self.recovered, self.journal, self.files = open_directory(disk, SEED, file_bytes_max)
+        self.recovered, self.journal, self.files = open_directory(
+            disk, SEED, file_bytes_max, disk.keys.keyring()
+        )
         self.logs = {queue_id: self.journal.open_queue(queue_id) for queue_id in queue_ids}
 
     def publish(self, body: bytes, *queue_ids: int) -> list[Entry]:

@@ -3,6 +3,8 @@
 After each crash, unsynced data is discarded in several ways and the directory is reopened.
 Confirmed messages must be recovered in order, and durably settled ones must not. Messages in flight
 may or may not be recovered, but nothing may appear that was never written.
+
+On an encrypted disk, the workload also changes the key, both while running and between runs.
 """
 
 from __future__ import annotations
@@ -51,10 +53,13 @@ class Run:
             waiting += store.read_all()
             for step in range(6):
                 waiting = self.step(store, waiting, b"%d.%d" % (start, step))
+                if (start, step) == (1, 2):
+                    self.disk.keys.rotate(store.journal)
             if start == 1:
                 store.journal.stop(waiting)
                 store.commit()
             store.files.close()
+            self.disk.keys.rotate()
 
     def step(self, store: SegmentStore, waiting: list[Entry], name: bytes) -> list[Entry]:
         """One batch: a definition, a fanout, a message that dies at once, settles."""
@@ -106,17 +111,19 @@ class Run:
         assert not set(found) & self.forgotten
 
 
-def test_every_crash_point() -> None:
+@pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
+def test_every_crash_point(is_encrypted: bool) -> None:
     call = 0
     while True:
         call += 1
-        disk = FakeDisk()
+        disk = FakeDisk(is_encrypted=is_encrypted)
         disk.fail_at_call = call
         run = Run(disk)
         try:
             run.all()
         except DiskError:
-            for crash in CRASHES:
+            # To save time, the encrypted variant tries one kind of crash at each point.
+            for crash in [CRASHES[call % len(CRASHES)]] if is_encrypted else CRASHES:
                 run.disk = deepcopy(disk)
                 run.disk.crash(**crash)
                 run.check()
@@ -132,7 +139,7 @@ def test_every_crash_point_of_the_start_after_a_crash(first: int) -> None:
     call = 0
     while True:
         call += 1
-        disk = FakeDisk()
+        disk = FakeDisk(is_encrypted=first % 2 == 0)
         run = Run(disk)
         disk.fail_at_call = first
         with pytest.raises(DiskError):

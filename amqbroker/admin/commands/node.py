@@ -93,7 +93,22 @@ class NodeCommands:
         return failure and f"the journal has failed ({failure}): fix the cause and restart the node"
 
     async def status(self) -> Result:
-        """Report the broker's object counts, resource usage and alarms."""
+        """Report the broker's object counts, resource usage, alarms and encryption keys."""
+        return {**await self.usage(), "encryption_keys": await self._encryption_keys()}
+
+    async def _encryption_keys(self) -> list[Result]:
+        """Return each configured key's id, and the size of the files that it encrypts."""
+        keyring = self._node.broker.journal.format.keyring
+        if keyring is None:
+            return []
+        try:
+            sizes = await self._directory.bytes_by_key()
+        except DiskError as error:
+            raise CommandError(FAILED, str(error)) from error
+        return [{"id": key, "bytes": sizes.get(key, 0)} for key in keyring.key_ids]
+
+    async def usage(self) -> Result:
+        """Return the part of the status that needs no disk access."""
         counts = self._node.counts()
         # Yield to the event loop between the counts: each takes 1-2 ms with 10,000 queues.
         await anyio.lowlevel.checkpoint()

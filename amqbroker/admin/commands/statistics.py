@@ -75,7 +75,7 @@ class Statistics:
     ) -> Rows:
         """Return one row with this node's state, counters and recent samples."""
         broker = self._runner.node.broker
-        status = await self._admin.status()
+        status = await self._admin.usage()
         await anyio.lowlevel.checkpoint()
         objects = await _count_objects(broker)
         await anyio.lowlevel.checkpoint()

@@ -22,6 +22,7 @@ from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_app
 from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.paging import retry_if_tampered
 from amqbroker.queues.replica import Replica, attach
 from amqbroker.store.backlog import Backlog, SegmentSlice
 from amqbroker.store.delivery_counts import DeliveryCounts
@@ -310,10 +311,14 @@ class CatchUp(Transfer):
         if log.backlog.segment_of(segment.first) is not segment:
             # The segment was dropped because all its messages were settled meanwhile.
             return
-        reader = SegmentReader(data, request.offset, segment.readable_bytes, segment.crc)
+        reader = segment.reader(data, request.offset, segment.readable_bytes)
         while reader.next_block():
             if self._missing_indexes.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
+        if retry_if_tampered(turn, request, segment, reader):
+            # The messages are not lost, so the mirror must not count as in sync without them.
+            self._is_reading = True
+            return
         is_stuck = reader.offset == self._read_offset and reader.needed_bytes <= len(data)
         self._read_offset = reader.offset
         if is_stuck or self._read_offset >= segment.size:

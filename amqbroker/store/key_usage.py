@@ -1,0 +1,89 @@
+"""Which keys a data directory needs, according to the headers of its files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from amqbroker.errors import DiskError
+from amqbroker.store.disk import Disk
+from amqbroker.store.features import ENCRYPTION
+from amqbroker.store.keyring import Keyring, key_id_in
+from amqbroker.store.mark import MARK_MAGIC, MARK_NAME
+from amqbroker.store.records import (
+    FILE_HEADER_BYTES,
+    JOURNAL_MAGIC,
+    SNAPSHOT_MAGIC,
+    SNAPSHOT_NAME,
+    FileHeader,
+    journal_number,
+    read_file_header,
+)
+from amqbroker.store.segments import SEGMENT_MAGIC, SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+
+
+def check_encryption(name: str, features: int, keyring: Keyring | None) -> None:
+    """Raise DiskError unless file `name` is encrypted exactly if there are keys."""
+    if features & ENCRYPTION and keyring is None:
+        raise DiskError(
+            "the data directory is encrypted, but no key is configured: set encryption.key_file,"
+            " encryption.key_command or AMQBROKER_ENCRYPTION_KEYS"
+        )
+    if not features & ENCRYPTION and keyring is not None:
+        raise DiskError(
+            f"{name} is not encrypted, but a key is configured: make an encrypted copy of the data"
+            " directory with `amqbroker journal convert --to DIR`, or remove the key"
+        )
+
+
+def check_key(name: str, seed: bytes, keyring: Keyring) -> None:
+    """Raise DiskError unless `keyring` has the key of file `name`."""
+    if key_id_in(seed) not in keyring.key_ids:
+        raise DiskError(
+            f"{name} is encrypted with key {key_id_in(seed)}, which is not among the configured"
+            f" keys ({', '.join(keyring.key_ids)}): add the missing key"
+        )
+
+
+def stored_features(disk: Disk) -> int:
+    """Return a data directory's feature flags without reading any block."""
+    features = 0
+    for name in disk.list_names():
+        header = _header_of(disk, name)
+        if header is not None:
+            features |= header.features
+    return features
+
+
+def bytes_by_key(disk: Disk) -> dict[str, int]:
+    """Return the total size of the files that each key encrypts, by key id."""
+    totals: dict[str, int] = {}
+    for name, size in _file_sizes(disk):
+        header = None if name == MARK_NAME else _header_of(disk, name)
+        if header is not None:
+            key = key_id_in(header.seed)
+            totals[key] = totals.get(key, 0) + size
+    return totals
+
+
+def _file_sizes(disk: Disk) -> Iterator[tuple[str, int]]:
+    yield from disk.sizes("").items()
+    for name, size in disk.sizes(SEGMENTS_DIRECTORY).items():
+        yield f"{SEGMENTS_DIRECTORY}/{name}", size
+
+
+def _header_of(disk: Disk, name: str) -> FileHeader | None:
+    """Return a file's header, or None if it has none, is damaged, or was just deleted."""
+    if journal_number(name) is not None:
+        magic = JOURNAL_MAGIC
+    elif name == SNAPSHOT_NAME:
+        magic = SNAPSHOT_MAGIC
+    elif name == MARK_NAME:
+        magic = MARK_MAGIC
+    elif name.endswith(SEGMENT_SUFFIX):
+        magic = SEGMENT_MAGIC
+    else:
+        return None
+    try:
+        return read_file_header(name, disk.read_at(name, 0, FILE_HEADER_BYTES), magic)
+    except DiskError:
+        return None

@@ -1,0 +1,124 @@
+"""`amqbroker journal convert`, and `verify` and `dump` on its result."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from amqbroker import cli
+from amqbroker.core import definitions
+from amqbroker.store.files import DirectoryLock
+from amqbroker.store.keyring import key_id
+from amqbroker.store.records import journal_name
+from tests.store.fake_disk import FakeDisk
+from tests.store.keys import make_key, tampered
+from tests.store.test_backlog import SegmentStore
+from tests.store.test_keyring import SEGMENT, contents
+
+
+def journal(*args: object, keys: tuple[int, ...] = ()) -> Result:
+    environment = {"AMQBROKER_ENCRYPTION_KEYS": ",".join(make_key(n).hex() for n in keys)}
+    return CliRunner().invoke(cli.main, ["journal", *map(str, args)], env=environment)
+
+
+def files_in(directory: Path) -> dict[str, bytes]:
+    paths = [path for path in directory.rglob("*") if path.is_file() and path.name != "lock"]
+    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+
+
+@pytest.fixture
+def plain(tmp_path: Path) -> Path:
+    """A plain data directory with a virtual host, a segment and some other files."""
+    store = SegmentStore(FakeDisk())
+    store.journal.define(definitions.vhost_key("secret"), bytes(4))
+    store.move(store.put(1, 2, 3))
+    store.commit()
+    others = {"node.id": b"abc\n", "notes.txt": b"secret", f"{SEGMENT}.damaged": b"secret"}
+    (tmp_path / "plain/queues").mkdir(parents=True)
+    for name, data in (contents(store.disk) | others).items():
+        (tmp_path / "plain" / name).write_bytes(data)
+    return tmp_path / "plain"
+
+
+def test_encrypt_retire_a_key_and_decrypt(plain: Path, tmp_path: Path) -> None:
+    one, two, back = tmp_path / "one", tmp_path / "two", tmp_path / "back"
+    before = files_in(plain)
+    result = journal("convert", "--data-dir", plain, "--to", one, keys=(1,))
+    assert f"encrypted with key {key_id(make_key(1))}\n" in result.stdout
+    assert f"Not copied: notes.txt, {SEGMENT}.damaged\n" in result.stdout
+    assert files_in(plain) == before
+    assert files_in(one)["node.id"] == b"abc\n"
+    assert not any(b"secret" in data for data in files_in(one).values())
+    assert journal("convert", "--data-dir", one, "--to", two, keys=(2, 1)).exit_code == 0
+    assert "add the missing key" in journal("dump", "--data-dir", two, keys=(1,)).stderr
+    assert "'secret'" in journal("dump", "--data-dir", two, keys=(2,)).stdout
+    assert journal("convert", "--data-dir", two, "--to", back, "--plain", keys=(2,)).exit_code == 0
+    assert "format version 3, " in journal("verify", "--data-dir", back).stdout
+    assert "'secret'" in journal("dump", "--data-dir", back).stdout
+
+
+def test_verify_says_what_it_cannot_check_without_a_key(plain: Path, tmp_path: Path) -> None:
+    copy = tmp_path / "copy"
+    journal("convert", "--data-dir", plain, "--to", copy, keys=(1,))
+    (copy / SEGMENT).write_bytes(tampered((copy / SEGMENT).read_bytes()))
+    result = journal("verify", "--data-dir", copy)
+    assert result.exit_code == 0
+    assert "format version 4 with encryption" in result.stdout
+    assert "only checksums were verified" in result.stdout
+    for keys, text in (((1,), "a block fails authentication"), ((2,), "add the missing key")):
+        result = journal("verify", "--data-dir", copy, keys=keys)
+        assert (result.exit_code, text in result.stdout) == (1, True)
+    assert "no key is configured" in journal("dump", "--data-dir", copy).stderr
+
+
+@pytest.mark.parametrize(
+    "error", [KeyboardInterrupt(), OSError(errno.ENOSPC, "No space left on device")]
+)
+def test_an_interrupted_conversion_leaves_only_the_original(
+    plain: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BaseException
+) -> None:
+    before, open_file = files_in(plain), os.open
+
+    def fail_at_journal(path: Path, *args: int, **options: int) -> int:
+        if path == tmp_path / "copy.partial" / journal_name(1):
+            raise error
+        return open_file(path, *args, **options)
+
+    monkeypatch.setattr(os, "open", fail_at_journal)
+    result = journal("convert", "--data-dir", plain, "--to", tmp_path / "copy", keys=(1,))
+    assert (result.exit_code, "Converting" in result.stderr) == (1, True)
+    assert (list(tmp_path.iterdir()), files_in(plain)) == ([plain], before)
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "keys", "error"),
+    [
+        ("plain", "copy", (), "no key is configured"),
+        ("plain", "plain/copy", (1,), "is inside the data directory"),
+        ("plain", "killed.partial", (1,), "already exists"),
+        ("plain", "killed", (1,), "is left from an interrupted run"),
+        ("plain", "missing/copy", (1,), "No such file or directory"),
+        ("missing", "copy", (1,), "No such file or directory"),
+        ("killed.partial", "copy", (1,), "is not a data directory"),
+    ],
+)
+def test_bad_arguments_change_nothing(
+    plain: Path, tmp_path: Path, source: str, target: str, keys: tuple[int, ...], error: str
+) -> None:
+    (tmp_path / "killed.partial").mkdir()
+    result = journal(
+        "convert", "--data-dir", tmp_path / source, "--to", tmp_path / target, keys=keys
+    )
+    assert error in result.stderr
+    assert sorted(tmp_path.iterdir()) == [tmp_path / "killed.partial", plain]
+
+
+def test_a_running_node_is_not_converted(plain: Path, tmp_path: Path) -> None:
+    lock = DirectoryLock(plain)
+    result = journal("convert", "--data-dir", plain, "--to", tmp_path / "copy", keys=(1,))
+    lock.release()
+    assert f"is in use by process {os.getpid()}" in result.stderr

@@ -1,0 +1,60 @@
+"""Loading keys from the configuration, a file and a command."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from amqbroker.config.model import Encryption
+from amqbroker.server.keys import KeySourceError, load_keys
+
+KEY = "5e" * 32
+
+
+def test_each_source_gives_the_keys(tmp_path: Path) -> None:
+    file = tmp_path / "my keys"
+    file.write_text(f"{KEY}\n")
+    for source in ({"keys": KEY}, {"key_file": str(file)}, {"key_command": f"cat '{file}'"}):
+        assert load_keys(Encryption(**source), tmp_path / "data") == [bytes.fromhex(KEY)]
+    assert load_keys(Encryption(), tmp_path) == []
+
+
+@pytest.mark.parametrize(
+    ("source", "value", "error"),
+    [
+        ("key_file", "missing", "cannot read missing: No such file or directory"),
+        ("key_file", "/dev/null", "found no key"),
+        ("key_file", "/dev/zero", "more than 65536 bytes"),
+        ("key_file", "data/../data/keys", "is inside the data directory"),
+        ("key_command", "./missing", "cannot run ./missing: No such file or directory"),
+        ("key_command", f"echo token={KEY}", "key 1 is not 64 hexadecimal digits"),
+        ("key_command", f"sh -c 'echo {KEY}; echo {KEY} >&2; exit 3'", "sh exited with status 3"),
+        ("key_command", f"yes {KEY}", "more than 65536 bytes"),
+    ],
+)
+def test_a_bad_source_is_named_without_its_content(
+    source: str,
+    value: str,
+    error: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(KeySourceError, match=f"^encryption.{source}: .*{error}") as caught:
+        load_keys(Encryption(**{source: value}), Path("data"))
+    assert KEY not in str(caught.value) + str(capfd.readouterr())
+
+
+@pytest.mark.parametrize("script", ["sleep 60; :", "exec >&-; sleep 60; :"])
+def test_a_command_that_hangs_is_killed(script: str, tmp_path: Path) -> None:
+    with pytest.raises(KeySourceError, match=r"sh did not finish within 0\.05 s"):
+        load_keys(Encryption(key_command=f"sh -c '{script}'"), tmp_path, timeout_s=0.05)
+
+
+def test_a_missing_extra_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "cryptography", None)
+    with pytest.raises(KeySourceError, match=r"pip install 'amqbroker\[encryption\]'"):
+        load_keys(Encryption(keys=KEY), tmp_path)

@@ -1,0 +1,174 @@
+"""Encrypted blocks, and how recovery treats wrong keys and tampering."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+import pytest
+
+from amqbroker.errors import DiskError
+from amqbroker.store.directory import open_directory, read_directory
+from amqbroker.store.inspect import inspect_directory, stored_messages
+from amqbroker.store.keyring import (
+    NONCE_BYTES,
+    OVERHEAD_BYTES,
+    SALT_BYTES,
+    TAMPERED_BLOCK,
+    FileCipher,
+    Keyring,
+    key_id,
+)
+from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_name
+from tests.store.fake_disk import FakeDisk
+from tests.store.helpers import SEED, Store, bodies
+from tests.store.keys import blocks_of, make_key, make_keyring, tampered, with_valid_crcs
+from tests.store.test_backlog import SegmentStore
+
+SEGMENT = "queues/1-1.seg"
+
+
+def filled_disk(*, is_encrypted: bool = True) -> FakeDisk:
+    """Return a disk with a snapshot, journal files 2 and 3, and a segment of two blocks."""
+    disk = FakeDisk(is_encrypted=is_encrypted)
+    store = SegmentStore(disk)
+    store.journal.define(b"secret name", b"secret hash")
+    store.move(store.put(1, 2))
+    store.move(store.put(3))
+    store.commit()
+    for body in (b"secret one", b"secret two"):
+        store = SegmentStore(disk)
+        store.publish(body, 2)
+        store.commit()
+    return disk
+
+
+def contents(disk: FakeDisk) -> dict[str, bytes]:
+    return {name: disk.content(name) for name in disk.names()}
+
+
+def refusal(disk: FakeDisk, keyring: Keyring | None) -> str:
+    """Return the reason why a start is refused, after checking that the start changed nothing."""
+    before = contents(disk)
+    with pytest.raises(DiskError) as caught:
+        open_directory(disk, SEED, keyring=keyring)
+    assert contents(disk) == before
+    return str(caught.value)
+
+
+def test_every_byte_of_a_block_is_authenticated() -> None:
+    cipher = FileCipher(make_keyring(1), "file")
+    payload = b"".join(cipher.encrypt(b"header", [b"rec", b"ords"]))
+    assert len(payload) == len(b"records") + OVERHEAD_BYTES
+    assert cipher.decrypt(b"header", memoryview(payload)) == b"records"
+    assert cipher.decrypt(b"Header", memoryview(payload)) is None
+    for position in range(len(payload)):
+        changed = bytearray(payload)
+        changed[position] ^= 1
+        assert cipher.decrypt(b"header", memoryview(changed)) is None
+        assert cipher.decrypt(b"header", memoryview(payload[:position])) is None
+
+
+def test_a_removed_key_decrypts_nothing() -> None:
+    keyring = make_keyring(1)
+    payload = memoryview(b"".join(keyring.encrypt(b"records", b"")))
+    keyring.replace_keys([make_key(2), make_key(1)])
+    assert keyring.decrypt(payload, b"") == b"records"
+    keyring.replace_keys([make_key(2)])
+    assert keyring.decrypt(payload, b"") is None
+
+
+def test_copies_of_a_directory_never_share_a_salt_or_nonce() -> None:
+    original = filled_disk()
+    salts, nonces = set(), set()
+    for disk in (deepcopy(original), deepcopy(original)):
+        _, journal, files = open_directory(disk, SEED, keyring=make_keyring(1))
+        journal.define(b"key", b"value")
+        files.write(journal.take_batch())
+        content = disk.content(journal_name(4))
+        for _, start, _ in blocks_of(content):
+            salts.add(content[start:][:SALT_BYTES])
+            nonces.add(content[start + SALT_BYTES :][:NONCE_BYTES])
+    assert (len(salts), len(nonces)) == (2, 4)
+
+
+def test_an_encrypted_directory_recovers_what_no_file_reveals() -> None:
+    disk = filled_disk()
+    assert not any(b"secret" in data or b"header" in data for data in contents(disk).values())
+    recovered = read_directory(disk, make_keyring(1))
+    assert recovered.definitions == {b"secret name": b"secret hash"}
+    assert bodies(recovered) == {2: [b"secret one", b"secret two"]}
+    assert [each.message.body for each in stored_messages(disk, recovered, 1)] == [b"1", b"2", b"3"]
+
+
+def test_a_start_without_the_key_is_refused() -> None:
+    disk = filled_disk()
+    assert "is encrypted, but no key is configured" in refusal(disk, None)
+    needed, given = key_id(make_key(1)), key_id(make_key(2))
+    expected = f"with key {needed}, which is not among the configured keys ({given})"
+    assert expected in refusal(disk, make_keyring(2))
+
+
+def test_a_start_without_the_key_of_a_segment_is_refused() -> None:
+    disk = filled_disk()
+    disk.keys.rotate()
+    store = Store(disk)
+    store.settle(*store.recovered.messages[2])
+    store.commit()
+    assert refusal(disk, make_keyring(2)).startswith(f"{SEGMENT} is encrypted with key")
+
+
+def test_plain_files_are_refused_if_there_is_a_key() -> None:
+    plain, disk = filled_disk(is_encrypted=False), filled_disk()
+    assert "journal convert" in refusal(plain, make_keyring(1))
+    disk.put(journal_name(3), plain.content(journal_name(3)))
+    assert refusal(disk, make_keyring(1)).startswith(f"{journal_name(3)} is not encrypted")
+
+
+@pytest.mark.parametrize("name", [SNAPSHOT_NAME, journal_name(2), journal_name(3)])
+def test_a_tampered_block_stops_the_start(name: str) -> None:
+    disk = filled_disk()
+    disk.put(name, tampered(disk.content(name)))
+    assert refusal(disk, make_keyring(1)).startswith(f"{name}, offset 32: {TAMPERED_BLOCK}")
+    report = inspect_directory(disk, make_keyring(1))
+    assert [str(each) for each in report.problems] == [f"{name}, offset 32: {TAMPERED_BLOCK}"]
+
+
+def test_a_block_from_another_file_stops_the_start() -> None:
+    disk = filled_disk()
+    moved = disk.content(journal_name(3))[FILE_HEADER_BYTES:]
+    disk.put(journal_name(2), with_valid_crcs(disk.content(journal_name(2)) + moved))
+    assert TAMPERED_BLOCK in refusal(disk, make_keyring(1))
+
+
+def test_a_snapshot_that_claims_to_cover_more_stops_the_start() -> None:
+    disk = filled_disk()
+    content = bytearray(disk.content(SNAPSHOT_NAME))
+    content[19] += 1
+    disk.put(SNAPSHOT_NAME, with_valid_crcs(bytes(content)))
+    assert TAMPERED_BLOCK in refusal(disk, make_keyring(1))
+
+
+def test_the_blocks_after_a_damaged_key_id_are_used() -> None:
+    disk = filled_disk()
+    content = bytearray(disk.content(journal_name(2)))
+    content[27] ^= 1
+    disk.put(journal_name(2), bytes(content))
+    assert bodies(read_directory(disk, make_keyring(1))) == {2: [b"secret one", b"secret two"]}
+
+
+def test_inspection_finds_a_tampered_segment_only_with_the_key() -> None:
+    disk = filled_disk()
+    disk.put(SEGMENT, tampered(disk.content(SEGMENT), 1))
+    (problem,) = inspect_directory(disk, make_keyring(1)).problems
+    assert (problem.file, problem.description) == (SEGMENT, TAMPERED_BLOCK)
+    report = inspect_directory(disk)
+    assert (report.is_checksums_only, report.problems, report.refusal) == (True, [], "")
+
+
+@pytest.mark.parametrize("name", [SNAPSHOT_NAME, journal_name(2), SEGMENT])
+def test_inspection_finds_damage_without_the_key(name: str) -> None:
+    disk = filled_disk()
+    content = bytearray(disk.content(name))
+    content[80] ^= 1
+    disk.put(name, bytes(content))
+    assert name in [problem.file for problem in inspect_directory(disk).problems]
