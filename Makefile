@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients management ansible puppet beside links
+SUITES := clients management ansible puppet beside links logins
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
@@ -57,6 +57,7 @@ help:
 	@echo "                 puppet      Puppet's RabbitMQ module"
 	@echo '                 beside      the same scenarios on RabbitMQ and amqbroker, compared'
 	@echo '                 links       shovels and federation, between amqbroker and RabbitMQ'
+	@echo '                 logins      external logins, with a real identity provider and a browser'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
 	@echo 'make fuzz      send corrupt and random input to the broker'
 	@echo 'make crash     kill a loaded broker repeatedly and check that no confirmed message is lost'
@@ -140,6 +141,10 @@ beside: $(DEV)/.ready $(REFERENCE)/.ready
 
 links: $(DEV)/.ready $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/links --pairs=all $(ARGS)
+
+logins: $(DEV)/.ready $(REFERENCE)/.ready
+	$(INSTALL) -r interop/requirements.txt
+	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)
 
 management: $(DEV)/.ready
 	$(INSTALL) -r interop/requirements.txt

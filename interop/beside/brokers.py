@@ -218,17 +218,20 @@ def rabbitmq(
     http_port: int = 0,
     installed: Installed | None = None,
     plugins: Sequence[str] = (),
+    settings: str = "",
 ) -> Iterator[Broker]:
     """Run a RabbitMQ node (by default the reference version) with a private epmd.
 
     `furnished` imports the scenarios' definitions. The HTTP API is enabled if a port is given,
-    together with the given plugins.
+    together with the given plugins. `settings` are further lines for rabbitmq.conf.
     """
     installed = installed or reference()
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(installed))
         node = node or f"beside{os.getpid()}@localhost"
-        yield stack.enter_context(_rabbitmq(installed, epmd, node, furnished, http_port, plugins))
+        yield stack.enter_context(
+            _rabbitmq(installed, epmd, node, furnished, http_port, plugins, settings)
+        )
 
 
 @contextmanager
@@ -264,6 +267,7 @@ def _rabbitmq(
     furnished: bool,
     http_port: int,
     plugins: Sequence[str],
+    settings: str = "",
 ) -> Iterator[Broker]:
     with TemporaryDirectory(prefix="beside-rabbitmq-") as name, ExitStack() as stack:
         folder = Path(name)
@@ -274,6 +278,8 @@ def _rabbitmq(
         }
         if http_port:
             _add_management(folder, http_port, plugins)
+        with (folder / "rabbitmq.conf").open("a") as file:
+            file.write(settings)
         cookie = folder / ".erlang.cookie"
         cookie.write_text(f"beside{os.getpid()}")
         cookie.chmod(0o400)

@@ -1,0 +1,1 @@
+"""Logins through external services, tested with real providers, clients and a browser."""
