@@ -12,6 +12,7 @@ from __future__ import annotations
 import binascii
 import logging
 from base64 import b64decode
+from collections import Counter
 from typing import Final, final
 
 import anyio
@@ -27,7 +28,7 @@ POLICYMAKER: Final = "policymaker"
 MONITORING: Final = "monitoring"
 TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 
-# The maximum number of pending password checks.
+# The maximum number of pending password checks per back end.
 PENDING_CHECKS_MAX: Final = 100
 REALM: Final = 'Basic realm="amqbroker"'
 # The request header that identifies the web UI. The UI has its own login form, so 401 responses to
@@ -44,7 +45,7 @@ class HttpAuthenticator:
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._limiter = anyio.CapacityLimiter(1)
-        self._checks_in_flight = 0
+        self._checks_in_flight: Counter[str] = Counter()
 
     async def authenticate(self, header: str, host: str, *, is_web_ui: bool) -> User:
         """Authenticate an Authorization header and return the user.
@@ -56,6 +57,7 @@ class HttpAuthenticator:
         credentials = self._read_credentials(header)
         if credentials is None:
             raise refused
+        credentials.host = host
         user_name = credentials.user
         users = self._broker.users
         churn = self._broker.churn
@@ -91,16 +93,17 @@ class HttpAuthenticator:
 
     async def _authenticate(self, credentials: Credentials) -> User | None:
         authenticators = self._broker.authenticators
+        source = authenticators.backend_name_for(credentials)
         if (
-            self._checks_in_flight > PENDING_CHECKS_MAX
+            self._checks_in_flight[source] > PENDING_CHECKS_MAX
             and authenticators.cached_user(credentials) is None
         ):
             raise ApiError(503, "busy", "too many concurrent logins: try again")
-        self._checks_in_flight += 1
+        self._checks_in_flight[source] += 1
         try:
             return await authenticate(authenticators, credentials, self._limiter)
         finally:
-            self._checks_in_flight -= 1
+            self._checks_in_flight[source] -= 1
 
 
 def has_tag(user: User, *tags: str) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final, final
 from urllib.parse import parse_qsl, unquote
@@ -20,6 +21,7 @@ from amqbroker.admin.registry import Commands
 from amqbroker.api import nodes, routes, single_sign_on
 from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator
 from amqbroker.api.api import Api
+from amqbroker.api.authorization import run_authorized
 from amqbroker.api.bodies import read_body
 from amqbroker.api.forms import authorization_from_form
 from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
@@ -29,9 +31,11 @@ from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
 from amqbroker.api.static_files import static_file, static_file_headers
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
+from amqbroker.auth.users import INTERNAL
 from amqbroker.server.runner import Runner
 
-# The maximum number of requests handled concurrently. Further requests wait.
+# The maximum number of requests handled concurrently for the users of one back end. Further
+# requests wait. A request whose command waits for an external service keeps its slot.
 CONCURRENT_REQUESTS_MAX: Final = 16
 # The limit on long-polling requests, which do not count towards the concurrency limit.
 LONG_POLLS_MAX: Final = 256
@@ -73,7 +77,9 @@ class HttpServer:
         self._api = Api(runner, commands)
         self._authenticator = HttpAuthenticator(runner.node.broker)
         self._metrics = Metrics(self._api)
-        self._request_slots = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        self._request_slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+        )
         self._long_poll_count = 0
         self._handler_tasks: set[asyncio.Task[Response | DeferredResponse]] = set()
         config = runner.node.broker.config
@@ -176,7 +182,11 @@ class HttpServer:
             await read_body(request),
             {name.lower(): value for name, value in request.headers.items()},
         )
-        route.check(self._api, api_request)
+
+        async def check() -> None:
+            route.check(self._api, api_request)
+
+        await run_authorized(self._api, api_request, check)
         audit_text = (
             "" if method == GET or parts[-1] in UNAUDITED_ACTIONS else f"{method} {'/'.join(parts)}"
         )
@@ -194,9 +204,12 @@ class HttpServer:
     async def _run_handler(
         self, handler: Handler, api_request: Request, audit_text: str, host: str
     ) -> Response | DeferredResponse:
+        async def handle() -> Response | DeferredResponse:
+            async with self._request_slots[api_request.user.source]:
+                return await handler(self._api, api_request)
+
         try:
-            async with self._request_slots:
-                response = await handler(self._api, api_request)
+            response = await run_authorized(self._api, api_request, handle)
         except ApiError as error:
             return error_response(error, is_web_ui=WEB_UI_HEADER in api_request.headers)
         if audit_text:
@@ -218,7 +231,7 @@ class HttpServer:
         path, _, query = request.raw_path.partition("?")
         parameters = parse_qsl(query, keep_blank_values=True)
         try:
-            async with self._request_slots:
+            async with self._request_slots[INTERNAL]:
                 chunks = await self._metrics.render(path, parameters)
         except ApiError as error:
             return await self._send(request, error_response(error), HEADERS)

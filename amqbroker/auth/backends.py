@@ -144,13 +144,13 @@ class Authenticators:
 
     def cached_user(self, credentials: Credentials) -> User | None:
         """Return the user if these credentials were verified earlier, and None otherwise."""
-        source = self._backend_name_for(credentials)
+        source = self.backend_name_for(credentials)
         user = self._backends[source].cached_user(credentials)
         return None if self._cluster_refusal(source) else self._admit_user(source, user)
 
     def create_check(self, credentials: Credentials, connection_id: int = 0) -> PasswordCheck:
         """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
-        source = self._backend_name_for(credentials)
+        source = self.backend_name_for(credentials)
         check = self._backends[source].create_check(credentials, connection_id)
         check.source = source
         return check
@@ -196,7 +196,8 @@ class Authenticators:
         older = self.find_older_node(EXTERNAL_USERS_RELEASE)
         return f"external users cannot log in while {older}" if older else ""
 
-    def _backend_name_for(self, credentials: Credentials) -> str:
+    def backend_name_for(self, credentials: Credentials) -> str:
+        """Return the name of the back end that is responsible for a login."""
         if self.is_token_login(credentials):
             return OAUTH
         for source, backend in self._backends.items():

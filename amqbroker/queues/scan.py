@@ -83,8 +83,8 @@ class QueueScan(ReadHandler):
         self.unreadable_count = 0
 
     def step(self) -> int:
-        """Advance towards the next message. After FOUND, the caller must call `take` or `leave`
-        immediately.
+        """Advance towards the next message. After FOUND, the caller must call `take`, `leave` or
+        `revisit` immediately.
         """
         queue = self._queue
         if queue.needs_message_checks and queue.may_expire() and drop_expired(queue, 1, False) > 0:
@@ -138,6 +138,12 @@ class QueueScan(ReadHandler):
         """Leave the current message in the queue."""
         if scanned.state == READY:
             skip(self._queue, scanned.entry.line.ready.take())
+
+    def revisit(self, scanned: ScannedMessage) -> None:
+        """Rewind the scan, as if it had not reached the current message yet."""
+        self._line_id, self._index = scanned.entry.queue_id, scanned.entry.index
+        if scanned.is_first_visit:
+            self._farthest_line_id, self._farthest_index = self._line_id, self._index
 
     def put_back(self, taken: list[ScannedMessage]) -> None:
         """Return taken messages to the queue, and rewind the scan to visit them again. The caller

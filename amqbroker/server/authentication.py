@@ -23,6 +23,7 @@ from amqbroker.management.errors import REFUSED, TRY_AGAIN_SUFFIX, ManagementErr
 
 # Bounds the requests that one command or HTTP request can send to the authorization service.
 DECISIONS_PER_OPERATION_MAX: Final = 10_000
+SERVICE_FAILED: Final = f"the authorization service failed{TRY_AGAIN_SUFFIX}"
 
 T = TypeVar("T")
 
@@ -89,5 +90,5 @@ async def repeat_until_authorized(operation: Callable[[], Awaitable[T]]) -> T:
             decision = pending.decision
         await wait_for_decision(decision)
         if decision.has_failed:
-            raise ManagementError(REFUSED, f"the authorization service failed{TRY_AGAIN_SUFFIX}")
+            raise ManagementError(REFUSED, SERVICE_FAILED)
     raise ManagementError(REFUSED, "the request needs too many permission checks")

@@ -67,20 +67,22 @@ class HttpBackend(Authenticator):
         return None if decision is None else self._user(credentials, decision)
 
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
-        request = partial(self._log_in, credentials)
-        return PasswordCheck(connection_id, None, credentials.password, request)
+        async def request() -> User | None:
+            query = login_query(credentials)
+            decision = self._cache.request(self._cache.key_of(query), query)
+            await wait_for_decision(decision)
+            if decision.has_failed:
+                check.refusal = "the request to auth.http.user_path failed"
+            return self._user(credentials, decision)
+
+        check = PasswordCheck(connection_id, None, credentials.password, request)
+        return check
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
         return check.user
 
     def decode_grants(self, name: str, tags: tuple[str, ...], encoded: str) -> Grants:
         return HttpGrants(self._cache, name, tags, encoded, self._checks_topics)
-
-    async def _log_in(self, credentials: Credentials) -> User | None:
-        query = login_query(credentials)
-        decision = self._cache.request(self._cache.key_of(query), query)
-        await wait_for_decision(decision)
-        return self._user(credentials, decision)
 
     def _user(self, credentials: Credentials, decision: Decision) -> User | None:
         if not decision.is_allowed:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.permissions import QUEUE, WRITE
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.vhost import VirtualHost
@@ -217,13 +218,17 @@ class Move(ExternalHolder):
         self._broker = broker
         self._selection = selection
         self._user = user
+        # The last permission check for which the move had to wait.
+        self._decision: Decision | None = None
         self._trusts_publishers = broker.config.dead_letters.published_history == "believed"
         self._publisher = MovePublisher()
         broker.external_holders.append(self)
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the next message is still being read from disk."""
+        """Whether the next message is waiting for a disk read or a permission check."""
+        if self._decision is not None and self._decision.is_pending:
+            return True
         return self.awaits_head or self.scan.is_reading()
 
     def send_batch(self, count: int, scan_max: int) -> int:
@@ -255,7 +260,13 @@ class Move(ExternalHolder):
         elif outcome == FOUND:
             scanned = self.scan.current
             assert scanned is not None, self.queue.name
-            if not self._send(scanned):
+            try:
+                is_sent = self._send(scanned)
+            except AuthorizationPending as pending:
+                self._decision = pending.decision
+                self.scan.revisit(scanned)
+                return False
+            if not is_sent:
                 self.scan.leave(scanned)
                 if scanned.is_first_visit:
                     self.remaining_count -= 1
@@ -269,11 +280,16 @@ class Move(ExternalHolder):
     def is_aborted(self) -> bool:
         """Return whether the move must stop early.
 
-        It stops if the queue is deleted or changes leader, or if too many messages were skipped.
+        It stops if the queue is deleted or changes leader, if too many messages were skipped, or if
+        the authorization service fails.
         """
         skipped = self.queue.skipped
         has_too_many = skipped is not None and skipped.entries.count >= SKIPPED_MAX
-        return self.lost_leadership or self.queue.deleted or has_too_many
+        return self.lost_leadership or self.queue.deleted or has_too_many or self.has_check_failed()
+
+    def has_check_failed(self) -> bool:
+        """Return whether the authorization service failed to decide a permission check."""
+        return self._decision is not None and self._decision.has_failed
 
     def warning(self) -> str:
         """Return a warning about dropped or unreadable messages, or "" if there were none."""

@@ -33,7 +33,9 @@ def service(shared_service):
 
 @pytest.fixture(scope="module")
 def running(shared_service):
-    with broker(auth={"http": shared_service.settings()}, listeners=LISTENERS) as started:
+    with broker(
+        auth={"http": shared_service.settings(timeout_s=60)}, listeners=LISTENERS
+    ) as started:
         yield started
 
 
@@ -157,7 +159,7 @@ def test_a_dead_service_is_logged_once_and_without_the_password(caplog):
     with broker(auth={"http": settings}) as started:
         assert not logs_in(started, "ann", "hunter2")
         assert not logs_in(started, "ann", "hunter2")
-    assert caplog.text.count("auth.http.user_path failed") == 1
+    assert caplog.text.count("user_path failed, so access is refused") == 1
     assert "cannot connect" in caplog.text
     assert "hunter2" not in caplog.text
 

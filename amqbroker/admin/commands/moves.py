@@ -30,6 +30,7 @@ from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error
 from amqbroker.queues.limits import REFUSED as NOT_TAKEN
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.server.authentication import SERVICE_FAILED
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.access import locked_error
 from amqbroker.transfer.moves import SKIPPED_MAX, InFlightMessage, Move
@@ -294,6 +295,8 @@ def _abort_reason(move: Move) -> str:
     """Return the reason why a move ended early."""
     if move.lost_leadership:
         return leader_changed_text(move.queue.name)
+    if move.has_check_failed():
+        return SERVICE_FAILED
     if move.queue.deleted:
         return f"queue '{move.queue.name}' was deleted"
     return f"{SKIPPED_MAX:,} messages were skipped, which is the limit: move or consume some first"

@@ -121,7 +121,7 @@ class QueueCommands:
                 user,
             )
 
-        await self._runner.wait_durable(self._runner.administer(change))
+        await self._runner.wait_durable(await self._runner.administer_across_turns(change))
         return {}
 
     async def delete_queue(

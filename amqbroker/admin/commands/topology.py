@@ -131,8 +131,9 @@ class TopologyCommands:
         return await self._execute(frame, vhost, user)
 
     async def _execute(self, frame: Frame, vhost: str, user: str, client_node: str = "") -> Result:
+        account = find_user(self._runner.node.broker, user) if user else None
+
         def execute(broker: Broker) -> int:
-            account = find_user(broker, user) if user else None
             session = Session(broker, find_vhost(broker, vhost), account)
             try:
                 return session.execute(frame, client_node)

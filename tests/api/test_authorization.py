@@ -1,0 +1,202 @@
+"""The HTTP API for users of the HTTP back end."""
+
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from amqbroker.api.access import PENDING_CHECKS_MAX
+from amqbroker.api.routes import ROUTES
+from amqbroker.api.server import CONCURRENT_REQUESTS_MAX
+from amqbroker.testing import broker, cluster
+from tests.api.client import Api
+from tests.auth.service import http_service, usual_response
+
+MANAGEMENT = {"listeners": ["127.0.0.1:0"]}
+MESSAGE = {"payload": "m", "payload_encoding": "string", "properties": {}, "routing_key": "q"}
+GET = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
+DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+SHOVEL = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "dead"}
+# Each request that a user other than an administrator can make to change a virtual host.
+CHANGES = [
+    ("PUT", "exchanges/v/new", {"type": "fanout", "arguments": {"alternate-exchange": "x"}}, 201),
+    ("DELETE", "exchanges/v/x", None, 204),
+    ("POST", "exchanges/v/x/publish", {**MESSAGE, "properties": {"headers": {"CC": ["c"]}}}, 200),
+    ("PUT", "queues/v/new", {"durable": True, "arguments": DEAD_LETTERS}, 201),
+    ("DELETE", "queues/v/q", None, 204),
+    ("DELETE", "queues/v/q/contents", None, 204),
+    ("PUT", "queues/v/q/arguments", {"x-dead-letter-exchange": "x"}, 204),
+    ("PUT", "queues/v/q/pause", {}, 204),
+    ("PUT", "queues/v/q/resume", {}, 204),
+    ("POST", "queues/v/q/get", GET, 200),
+    ("POST", "queues/v/q/retry-now", {}, 200),
+    ("POST", "queues/v/q/settle", {"tokens": ["unknown"], "outcome": "ack"}, 404),
+    ("POST", "queues/v/q/move", {"destination": "dead"}, 200),
+    ("DELETE", "queues/v/q/move", None, 404),
+    ("POST", "bindings/v/e/x/q/dead", {"routing_key": "k"}, 201),
+    ("DELETE", "bindings/v/e/x/q/q/q", None, 204),
+    ("PUT", "policies/v/new", {"pattern": "^$", "definition": {"max-length": 1}}, 201),
+    ("DELETE", "policies/v/p", None, 204),
+    ("PUT", "parameters/shovel/v/new", {"value": SHOVEL}, 201),
+    ("DELETE", "parameters/shovel/v/unknown", None, 404),
+    ("GET", "aliveness-test/v", None, 200),
+]
+
+names = (f"user-{number}" for number in count())
+
+
+@pytest.fixture(scope="module")
+def shared_service():
+    with http_service() as started:
+        yield started
+
+
+@pytest.fixture
+def service(shared_service):
+    shared_service.respond = usual_response
+    yield shared_service
+    shared_service.release()
+
+
+@pytest.fixture(scope="module")
+def running(shared_service):
+    with broker(
+        auth={"http": shared_service.settings(timeout_s=60)}, management=MANAGEMENT
+    ) as started:
+        yield started
+
+
+@pytest.fixture
+def api(running):
+    """An administrator's client. The virtual host "v" has a queue "q" with one message."""
+    api = Api(running)
+    api.put("vhosts/v", {})
+    api.put("permissions/v/guest", dict.fromkeys(("configure", "write", "read"), ".*"))
+    api.put("exchanges/v/x", {"type": "topic", "durable": True})
+    api.put("queues/v/q", {"durable": True, "arguments": DEAD_LETTERS})
+    api.put("queues/v/dead", {"durable": True})
+    api.put("policies/v/p", {"pattern": "^$", "definition": {"max-length": 1}})
+    api.ask("POST", "bindings/v/e/x/q/q", {"routing_key": "q"})
+    api.ask("POST", "exchanges/v/x/publish", MESSAGE)
+    yield api
+    api.ask("DELETE", "vhosts/v")
+
+
+@pytest.fixture
+def user(api, service):
+    """A client for a new external user, for whom no decision is cached."""
+    return api.as_user(next(names))
+
+
+def test_the_table_has_every_request_that_changes_a_virtual_host():
+    untested = [
+        (method, "/".join(route.parts))
+        for route in ROUTES
+        for method in route.handlers
+        if method != "GET" and route.tag != "administrator" and "{vhost}" in route.parts
+        if not any(each[0] == method and route.match(each[1].split("/")) for each in CHANGES)
+    ]
+    assert untested == []
+
+
+@pytest.mark.parametrize(("method", "path", "body", "status"), CHANGES, ids=range(len(CHANGES)))
+def test_every_check_precedes_the_first_change(running, service, user, method, path, body, status):
+    thread = running._require_thread()
+    core = thread.runner.node.broker
+
+    def state():
+        queues = core.vhosts["v"].queues.values()
+        return core.journal.position, {queue.name: queue.ready_count() for queue in queues}
+
+    def respond(kind, _):
+        states.append(thread.call(state))
+        return "allow policymaker"
+
+    before, states = thread.call(state), []
+    service.respond = respond
+    assert user.ask(method, path, body)[0] == status
+    assert len(states) > 1
+    assert states == [before] * len(states)
+
+
+def test_listings_contain_only_the_allowed_virtual_hosts(service, user):
+    service.respond = lambda kind, fields: (
+        "deny" if fields.get("vhost") == "/" else "allow management"
+    )
+    assert [row["name"] for row in user.get("vhosts")] == ["v"]
+    assert {row["vhost"] for row in user.get("exchanges")} == {"v"}
+    assert user.ask("GET", "queues/%2F")[0] == 401
+    assert {fields.get("ip") for _, _, fields in service.requests[-2:]} == {"127.0.0.1"}
+
+
+def test_every_listing_waits_for_its_checks(api, service):
+    values = {"{vhost}": "v", "{name}": "q"}
+    for route in ROUTES:
+        if "GET" in route.handlers and route.tag == "management":
+            path = "/".join(values.get(part, part.strip("{}")) for part in route.parts)
+            assert api.as_user(next(names)).ask("GET", path)[0] != 500, path
+
+
+def test_publishing_needs_the_topic_permission(api, user):
+    status, error = user.ask(
+        "POST", "exchanges/v/x/publish", {**MESSAGE, "routing_key": "forbidden"}
+    )
+    assert (status, "topic 'forbidden'" in error["reason"]) == (401, True)
+    assert api.get("queues/v/q")["messages"] == 1
+
+
+@pytest.mark.parametrize("failing", ["vhost", "resource"])
+def test_a_failure_of_the_service_is_503(api, service, user, failing):
+    service.respond = lambda kind, fields: (500, "") if kind == failing else "allow management"
+    assert user.ask("PUT", "queues/v/new", {})[0] == 503
+    assert user.ask("DELETE", "queues/v/q")[0] == 503
+    assert {row["name"] for row in api.get("queues/v")} == {"q", "dead"}
+
+
+@pytest.mark.parametrize(
+    ("response", "status", "moved"), [("allow", 200, 1), ("deny", 200, 0), ((500, ""), 503, 0)]
+)
+def test_a_move_checks_the_queue_to_which_it_returns_a_dead_letter(
+    api, service, user, response, status, moved
+):
+    api.ask("POST", "queues/v/q/get", {**GET, "ackmode": "reject_requeue_false"})
+    service.respond = lambda _, fields: (
+        response if fields.get("name") == "q" else "allow management"
+    )
+    code, result = user.ask("POST", "queues/v/dead/move", {"destination": ""})
+    assert code == status
+    if status == 200:
+        assert (result["messages"], result["skipped"]) == (moved, 1 - moved)
+    assert [api.get(f"queues/v/{name}")["messages"] for name in ("q", "dead")] == [moved, 1 - moved]
+
+
+def test_a_hanging_service_does_not_delay_internal_users(api, service, user):
+    logins, declarations = PENDING_CHECKS_MAX + 1, CONCURRENT_REQUESTS_MAX
+    user.get("queues/v")
+    api.put("users/internal", {"password": "internal", "tags": "administrator"})
+    service.hangs = lambda kind, fields: True
+    with ThreadPoolExecutor(logins + declarations) as pool:
+        for number in range(declarations):
+            pool.submit(user.ask, "PUT", f"queues/v/q{number}", {})
+        service.wait_for_hanging(declarations)
+        waiting = [
+            pool.submit(api.as_user(next(names)).ask, "GET", "whoami") for _ in range(logins)
+        ]
+        service.wait_for_hanging(64)
+        try:
+            assert len(api.as_user("internal").get("queues/v")) == 2
+            assert not any(each.done() for each in waiting)
+        finally:
+            service.release()
+
+
+def test_every_node_of_a_cluster_serves_external_users(service):
+    with cluster(2, auth={"http": service.settings()}, management=MANAGEMENT) as nodes:
+        for number, thread in nodes._nodes.items():
+            (listener,) = thread.wait().http_listeners
+            node = SimpleNamespace(management_url=f"http://127.0.0.1:{listener['port']}")
+            user = Api(node, next(names))
+            assert user.put(f"queues/%2F/q{number}", {"durable": True}) == 201
+            assert user.ask("PUT", "queues/%2F/forbidden", {})[0] == 401
+            assert user.ask("DELETE", "queues/%2F/q0/contents")[0] == 204
