@@ -90,6 +90,7 @@ THIRD_PARTY = {
     "jwt": ["amqbroker.server.oauth.keys"],
     "prometheus_client": ["amqbroker.api.metrics"],
     "psutil": ["amqbroker.server.monitor"],
+    "cryptography": ["amqbroker.server.aes"],
     "pcre2": ["amqbroker.patterns"],
     "yaml": ["amqbroker.config"],
     "anyio": [

@@ -1,8 +1,8 @@
 """Reloads the configuration of a running broker, on SIGHUP or `amqbroker ctl reload`.
 
 A reload is atomic: an error in the file or an invalid certificate leaves everything unchanged.
-Logging, limits, alarms, certificates, users and virtual hosts are updated. Changed settings that
-take effect only at start-up are reported as needing a restart.
+Logging, limits, alarms, certificates, encryption keys, users and virtual hosts are updated. Changed
+settings that take effect only at start-up are reported as needing a restart.
 """
 
 from __future__ import annotations
@@ -12,6 +12,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import final
 
+import anyio
+
 from amqbroker.admin.registry import BAD_DATA
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
@@ -19,9 +21,11 @@ from amqbroker.config.changes import (
     changed_settings,
     reloaded_config,
 )
+from amqbroker.config.encryption import key_sources
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server import logs
 from amqbroker.server.guest import warn_about_guest
+from amqbroker.server.key_rotation import KeyRotation
 from amqbroker.server.listeners import Listeners
 from amqbroker.server.monitor import apply_limits
 from amqbroker.server.runner import Runner
@@ -34,19 +38,32 @@ ConfigReader = Callable[[], Config]
 
 @final
 class ConfigReloader:
-    """Reloads a broker's configuration, or only its certificates if `reread` is None."""
+    """Reloads a broker's configuration, or only its certificates and keys if `reread` is None."""
 
-    def __init__(self, runner: Runner, listeners: Listeners, reread: ConfigReader | None) -> None:
+    def __init__(
+        self, runner: Runner, listeners: Listeners, keys: KeyRotation, reread: ConfigReader | None
+    ) -> None:
+        self._keys = keys
+        # Loading the keys can take long, and reloads must not overlap.
+        self._lock = anyio.Lock()
+        self._sighup = anyio.Event()
         self._runner = runner
         self._listeners = listeners
         self._reread = reread
 
     def handle_sighup(self) -> None:
-        """Reload the configuration on SIGHUP. Success or failure is reported only in the log."""
-        with suppress(ManagementError):
-            self.reload()
+        """Make `run` reload the configuration."""
+        self._sighup.set()
 
-    def reload(self) -> tuple[list[str], list[str], int]:
+    async def run(self) -> None:
+        """Reload after each SIGHUP until cancelled. The outcome is reported only in the log."""
+        while True:
+            await self._sighup.wait()
+            self._sighup = anyio.Event()
+            with suppress(ManagementError):
+                await self.reload()
+
+    async def reload(self) -> tuple[list[str], list[str], int]:
         """Reload the configuration. Return (applied settings, settings that need a restart,
         position).
 
@@ -54,29 +71,31 @@ class ConfigReloader:
         reason is logged and ManagementError is raised.
         """
         try:
-            return self._reload()
+            async with self._lock:
+                return await self._reload()
         except ManagementError as error:
             for line in error.text.splitlines():
                 logger.error("configuration not reloaded: %s", line)
             raise
 
-    def _reload(self) -> tuple[list[str], list[str], int]:
+    async def _reload(self) -> tuple[list[str], list[str], int]:
         if self._reread is None:
             logger.info(
                 "the configuration was not read from a file: reloading only the certificates"
+                " and keys"
             )
-            self._reload_certificates(None)
-            return self._listeners.renewed_certificates(), [], 0
-        before = self._runner.node.broker.config
+            renewed = await self._renew_credentials(None)
+            self._runner.end_turn()
+            return renewed, [], 0
         try:
             after = self._reread()
         except ConfigError as error:
             text = "\n".join(str(problem) for problem in error.problems)
             raise ManagementError(BAD_DATA, text) from None
-        self._reload_certificates(after)
+        renewed = await self._renew_credentials(after)
+        before = self._runner.node.broker.config
         differing = changed_settings(before, after)
         restart = [path for path in differing if path in SETTINGS_NEEDING_RESTART]
-        renewed = self._listeners.renewed_certificates()
         changed = [path for path in {*differing, *renewed} if path not in SETTINGS_NEEDING_RESTART]
         changed.sort()
         position = self._apply(before, reloaded_config(before, after))
@@ -87,12 +106,20 @@ class ConfigReloader:
             logger.warning("changed settings that need a restart: %s", ", ".join(restart))
         return changed, restart, position
 
-    def _reload_certificates(self, config: Config | None) -> None:
+    async def _renew_credentials(self, config: Config | None) -> list[str]:
+        """Reload both the certificates and the keys, or neither. Return the affected settings.
+
+        If `config` is None, the settings themselves are unchanged.
+        """
+        encryption = (config or self._runner.node.broker.config).encryption
+        keys = await self._keys.prepare(encryption)
         # If the new file has no TLS listeners, it may have no certificate settings either.
         tls = config.tls if config is not None and config.tls_listeners else None
         problem = self._listeners.reload_certificates(tls)
         if problem:
             raise ManagementError(REFUSED, problem)
+        sources = key_sources(encryption) if self._keys.apply(keys) else []
+        return self._listeners.renewed_certificates() + [f"encryption.{key}" for key in sources]
 
     def _apply(self, before: Config, config: Config) -> int:
         runner = self._runner

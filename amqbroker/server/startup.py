@@ -53,6 +53,8 @@ from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
+from amqbroker.server.key_rotation import KeyRotation
+from amqbroker.server.keys import KeySourceError, load_keyring
 from amqbroker.server.listeners import Listeners, StartConfigError, StartError
 from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
 from amqbroker.server.oauth.service import enable_tokens
@@ -184,8 +186,7 @@ async def serve(
     """
     started_at = time.monotonic()
     data_dir = Path(config.data_dir)
-    directory = open_data_directory(data_dir, config.store.journal_file_size_bytes)
-    directory.writer.allows_direct_writes = config.store.small_writes == "direct"
+    directory = _open_directory(config, data_dir)
     try:
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         runner = _make_runner(config, directory, environment, local_node)
@@ -193,7 +194,8 @@ async def serve(
         backend_tasks = _add_login_backends(runner, config)
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
-        add_commands(runner, listeners, admin, application)
+        add_commands(runner, listeners, admin)
+        reloader = _add_reloader(runner, listeners, directory, admin, application)
         environment.on_start(runner, admin.commands)
         statistics = Statistics(runner, admin)
         monitor = ResourceMonitor(runner, directory)
@@ -206,7 +208,8 @@ async def serve(
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
-                for task in (runner.run, monitor.run, StallDetector(runner).run, *backend_tasks):
+                stalls = StallDetector(runner)
+                for task in (runner.run, monitor.run, stalls.run, reloader.run, *backend_tasks):
                     start(tasks, task)
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
@@ -234,6 +237,19 @@ async def serve(
     finally:
         directory.close()
     logger.info("amqbroker stopped")
+
+
+def _open_directory(config: Config, data_dir: Path) -> DataDirectory:
+    """Load the keys and recover the data directory. Raises StartConfigError or DiskError."""
+    try:
+        keyring = load_keyring(config.encryption, data_dir)
+    except KeySourceError as error:
+        raise StartConfigError(str(error)) from None
+    directory = open_data_directory(data_dir, config.store.journal_file_size_bytes, keyring)
+    directory.writer.allows_direct_writes = config.store.small_writes == "direct"
+    if keyring is not None:
+        logger.info("new data is encrypted with key %s", keyring.key_ids[0])
+    return directory
 
 
 def _make_runner(
@@ -269,9 +285,7 @@ async def _start_serving(
     node.start_serving(resident_bytes() or 0)
 
 
-def add_commands(
-    runner: Runner, listeners: Listeners, admin: NodeCommands, application: Application | None
-) -> None:
+def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> None:
     """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
     MaintenanceCommands(runner, listeners, admin)
     HealthCommands(runner.node, listeners, admin)
@@ -283,12 +297,23 @@ def add_commands(
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
+
+
+def _add_reloader(
+    runner: Runner,
+    listeners: Listeners,
+    directory: DataDirectory,
+    admin: NodeCommands,
+    application: Application | None,
+) -> ConfigReloader:
+    """Register the commands that reload the configuration or restart the broker."""
     reread = None if application is None else application.config_reader
-    reloader = ConfigReloader(runner, listeners, reread)
+    reloader = ConfigReloader(runner, listeners, KeyRotation(runner.node.broker, directory), reread)
     ConfigCommands(runner, admin.commands, reloader)
     if application is not None:
         application.set_reloader(reloader)
         add_application_commands(admin.commands, application)
+    return reloader
 
 
 # A monotonic clock that keeps running while this machine is suspended, because time passes on the

@@ -80,9 +80,7 @@ class ClusterNode(NodeBroker):
 
     def has_on_disk(self, body):
         """Return whether the disk contains a message with this body, even a settled one."""
-        return any(
-            body in data for data in (*self._disk.files.values(), *self._disk.segments.values())
-        )
+        return self._disk.contains(body)
 
     def turn(self):
         """Run one turn of this node only."""

@@ -289,7 +289,7 @@ class FullLife(Life):
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
-        self.house = CutHouse(self.random, (2_000, 6_000, 20_000))
+        self.house = CutHouse(self.random, (2_000, 6_000, 20_000), is_encrypted=seed % 2 == 1)
         self.is_full = False
         self.steps_full = 0
         self.is_told = False
@@ -323,6 +323,7 @@ class FullLife(Life):
             super().step()
             return
         self.steps_full += 1
+        self.sometimes_rotate_key()
         self.hear()
         action = random.choice(["publish"] * 4 + ["get"] * 6 + ["settle"] * 4 + ["purge", "wait"])
         name = random.choice([name for name in QUEUES if self.there[name]] or [""])

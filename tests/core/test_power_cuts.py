@@ -38,7 +38,7 @@ QUEUES = ("a", "b")
 class FolderDisk:
     """A fake disk in the place of a MemoryDisk."""
 
-    def __init__(self, journal_bytes: int, is_encrypted: bool) -> None:
+    def __init__(self, journal_bytes: int, is_encrypted: bool = False) -> None:
         self.disk = FakeDisk(is_encrypted=is_encrypted)
         self.holding = PinnedDisk(self.disk)
         self._journal_bytes = journal_bytes
@@ -205,8 +205,7 @@ class Life:
         self.hear()
         if random.random() < 0.1:
             self.back_up()
-        if house.folder.disk.keys.all and random.random() < 0.1:
-            house.folder.disk.keys.rotate(core(house.node).journal)
+        self.sometimes_rotate_key()
         action = random.choice(
             ["publish"] * 6 + ["get"] * 4 + ["settle"] * 3 + ["purge", "delete", "declare", "wait"]
         )
@@ -228,6 +227,11 @@ class Life:
             self.drop(name, action == "delete")
         elif action == "wait":
             house.advance(0.1)
+
+    def sometimes_rotate_key(self) -> None:
+        keys = self.house.folder.disk.keys
+        if keys.all and self.random.random() < 0.1:
+            keys.rotate(core(self.house.node).journal)
 
     def back_up(self) -> None:
         """A backup begins or ends: between two batches."""

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import tests.durability
 
+from .encrypted import EncryptedRounds
 from .rounds import Report, Rounds
 
 
@@ -24,12 +25,15 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seed", type=int, default=random.getrandbits(32))
     parser.add_argument("--verbose", "-v", action="store_true", help="a line a round")
+    parser.add_argument(
+        "--encrypted", action="store_true", help="encrypt the data, and rotate and retire keys"
+    )
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
     started_at = time.monotonic()
     reports: list[Report] = []
     with tempfile.TemporaryDirectory(prefix="amqbroker-durability-") as directory:
-        rounds = Rounds(Path(directory), options.seed)
+        rounds = (EncryptedRounds if options.encrypted else Rounds)(Path(directory), options.seed)
         try:
             for report in rounds.run(options.rounds):
                 reports.append(report)

@@ -95,11 +95,23 @@ class Rounds:
         """Terminate the broker."""
         self._broker.end()
 
+    def _settings(self) -> dict[str, object]:
+        """Return additional settings for every start."""
+        return {}
+
+    def _keep_under_load(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def _while_down(self) -> list[str]:
+        """Work on the stopped broker's files, and return the problems found."""
+        return []
+
     def _start(self) -> BrokerProcess:
         broker = BrokerProcess(
             self._directory,
             log={"level": "info"},
             store={"journal_file_size_bytes": self._random.choice(JOURNAL_FILE_BYTES)},
+            **self._settings(),
         )
         if broker.failed:
             broker.end()
@@ -117,7 +129,7 @@ class Rounds:
             client.close()
         for loader in loaders:
             loader.start()
-        time.sleep(load_s)
+        self._keep_under_load(load_s)
         ended_at = time.monotonic()
         self._broker.send_signal(signal.SIGTERM if ending == "stopped" else signal.SIGKILL)
         for loader in loaders:
@@ -130,6 +142,7 @@ class Rounds:
         if random.random() < START_KILL_CHANCE:
             ending += ", killed while it started"
             self._kill_during_startup()
+        problems += self._while_down()
         self._broker = self._start()
         problems += [line for line in self._broker.lines if " ERROR " in line]
         publishers = [loader for loader in loaders if isinstance(loader, Publisher)]
@@ -150,7 +163,7 @@ class Rounds:
         )
 
     def _kill_during_startup(self) -> None:
-        broker = BrokerProcess(self._directory, wait=False)
+        broker = BrokerProcess(self._directory, wait=False, **self._settings())
         time.sleep(self._random.uniform(*START_KILL_S))
         broker.end()
 

@@ -18,8 +18,9 @@ from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.store.journal import Batch, Journal
-from amqbroker.store.records import JOURNAL_MAGIC, file_header
+from amqbroker.store.records import JOURNAL_MAGIC, journal_name
 from amqbroker.store.recovery import Recovered, recover_from_bytes
+from tests.store.keys import DiskKeys
 
 from .peer import Transport
 
@@ -159,9 +160,13 @@ class NodeTransport:
 
 
 class MemoryDisk:
-    """A simulated data directory with journal files, segments and a snapshot."""
+    """A simulated data directory with journal files, segments and a snapshot.
+
+    If it is encrypted, every start uses a new key.
+    """
 
     def __init__(self) -> None:
+        self.keys = DiskKeys()
         self.files: dict[int, bytearray] = {}
         self.segments: dict[str, bytearray] = {}
         self.snapshot: bytes | None = None
@@ -169,13 +174,18 @@ class MemoryDisk:
     def open(self) -> tuple[Journal, Recovered]:
         """Recover the stored state, and return it with a journal that appends to a new file."""
         files = [(number, bytes(data)) for number, data in sorted(self.files.items())]
-        recovered = recover_from_bytes(self.snapshot, files)
+        self.keys.rotate()
+        keyring = self.keys.keyring()
+        recovered = recover_from_bytes(self.snapshot, files, keyring)
         assert not recovered.problems, [str(problem) for problem in recovered.problems]
         named = {segment.name for found in recovered.segments.values() for segment in found}
         self.segments = {name: data for name, data in self.segments.items() if name in named}
         number = max(self.files, default=0) + 1
-        self.files[number] = bytearray(file_header(JOURNAL_MAGIC, number, bytes(8)))
-        return Journal(recovered, number), recovered
+        journal = Journal(recovered, number, keyring=keyring)
+        self.files[number] = bytearray(journal.format.header(JOURNAL_MAGIC, number))
+        if recovered.key_ids:
+            journal.rotate_key()
+        return journal, recovered
 
     def write(self, batch: Batch) -> None:
         """Apply a batch of writes and deletions."""
@@ -201,6 +211,11 @@ class MemoryDisk:
         if name not in self.segments:
             raise DiskError(f"cannot read {name}: No such file or directory")
         return bytes(self.segments[name][offset : offset + length])
+
+    def contains(self, text: bytes) -> bool:
+        """Return whether the records in any journal file or segment contain `text`."""
+        files = {journal_name(number): data for number, data in self.files.items()} | self.segments
+        return any(text in self.keys.plaintext(name, bytes(data)) for name, data in files.items())
 
 
 class NodeBroker(Broker):

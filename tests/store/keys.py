@@ -11,11 +11,15 @@ from random import Random
 from amqbroker.server.aes import AesPrimitives
 from amqbroker.store.checksum import crc32
 from amqbroker.store.journal import Journal
-from amqbroker.store.keyring import KEY_BYTES, Keyring
-from amqbroker.store.records import BLOCK_HEADER_BYTES, FILE_HEADER_BYTES, header_crc
-from amqbroker.store.segments import SEGMENT_BLOCK_HEADER_BYTES, SEGMENT_MAGIC
+from amqbroker.store.keyring import KEY_BYTES, FileCipher, Keyring
+from amqbroker.store.records import BLOCK_HEADER_BYTES, BLOCK_MARKER, FILE_HEADER_BYTES, header_crc
+from amqbroker.store.segments import SEGMENT_BLOCK_HEADER_BYTES, SEGMENT_MARKER
 
 ALWAYS_ENCRYPTED = bool(os.environ.get("TEST_ENCRYPTION"))
+HEADER_BYTES_BY_MARKER = {
+    BLOCK_MARKER: BLOCK_HEADER_BYTES,
+    SEGMENT_MARKER: SEGMENT_BLOCK_HEADER_BYTES,
+}
 
 
 def make_key(number: int) -> bytes:
@@ -48,13 +52,21 @@ class DiskKeys:
             journal.format.keyring.replace_keys(self.all)
             journal.rotate_key()
 
+    def plaintext(self, name: str, data: bytes) -> bytes:
+        """Decrypt consecutive blocks of file `name`, for tests that search a disk for messages."""
+        if not self.all:
+            return data
+        cipher = FileCipher(Keyring(self.all, AesPrimitives()), name)
+        return b"".join(
+            cipher.decrypt(data[at : start - 8], memoryview(data)[start:end])
+            for at, start, end in blocks_of(data)
+        )
+
 
 def blocks_of(content: bytes) -> list[tuple[int, int, int]]:
-    """Return the offsets of the header, payload and end of each block in an intact file."""
-    is_segment = content.startswith(SEGMENT_MAGIC)
-    header_bytes = SEGMENT_BLOCK_HEADER_BYTES if is_segment else BLOCK_HEADER_BYTES
-    blocks, at = [], FILE_HEADER_BYTES
-    while content[at : at + 4].strip(b"\0"):
+    """Return the offsets of the header, payload and end of each block in a file or a batch."""
+    blocks, at = [], FILE_HEADER_BYTES if content.startswith(b"AMQB") else 0
+    while header_bytes := HEADER_BYTES_BY_MARKER.get(content[at : at + 4]):
         end = at + header_bytes + int.from_bytes(content[at + 4 : at + 8], "big")
         blocks.append((at, at + header_bytes, end))
         at = end

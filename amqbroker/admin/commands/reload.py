@@ -37,7 +37,7 @@ class ConfigCommands:
 
     async def reload(self) -> Result:
         """Reload the configuration file and apply its users and virtual hosts cluster-wide."""
-        changed, restart, position = self._reloader.reload()
+        changed, restart, position = await self._reloader.reload()
         await self._runner.wait_durable(position)
         if self._runner.node.cluster is not None:
             found = config_differences(self._runner.node.broker)

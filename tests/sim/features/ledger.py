@@ -5,6 +5,7 @@ from collections import Counter, defaultdict
 
 from pamqp.commands import Basic
 
+from amqbroker.store.records import journal_name
 from tests.semantics.transports import MemoryDisk
 from tests.sim.features.queues import DEAD, GROUP, ID, MOVED
 
@@ -16,12 +17,14 @@ class RecordingDisk(MemoryDisk):
 
     def __init__(self, disk):
         self.files, self.segments, self.snapshot = disk.files, disk.segments, disk.snapshot
+        self.keys = disk.keys
         self.bodies = set()
 
     def write(self, batch):
         super().write(batch)
-        for chunks in (batch.chunks, *(write.chunks for write in batch.segments)):
-            self.bodies.update(BODY.findall(b"".join(chunks)))
+        writes = [(write.name, write.chunks) for write in batch.segments]
+        for name, chunks in [(journal_name(batch.file_number), batch.chunks), *writes]:
+            self.bodies.update(BODY.findall(self.keys.plaintext(name, b"".join(chunks))))
 
 
 class Record:
