@@ -45,6 +45,8 @@ from amqbroker.sessions.blocking import AlarmNotifier
 from amqbroker.sessions.client import CLOSING, DONE, Client
 from amqbroker.store.journal import RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery import Recovered
+from amqbroker.transfer.link_providers import PROVIDERS
+from amqbroker.transfer.relay.engine import Relay
 from amqbroker.wire.handshake import Offer, server_properties
 from amqbroker.wire.outbox import Piece
 
@@ -137,6 +139,8 @@ class Node:
         else:
             numbers = {} if recovered is None else recovered.numbers
             self.cluster, self._gateway = join(self._broker, identity, numbers)
+        self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
+        self._link_definitions_version: i64 = -1
 
     # Inputs.
 
@@ -373,6 +377,11 @@ class Node:
             advance_watermarks(broker.turn)
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
+        if self._link_definitions_version != broker.link_definitions_version:
+            self._link_definitions_version = broker.link_definitions_version
+            self.relay.on_definitions_changed()
+        if self.relay.is_active:
+            self.relay.run_turn()
         if broker.deferred_publishers and not broker.must_publishers_wait():
             broker.deferred_jobs.extend(broker.deferred_publishers)
             broker.deferred_publishers = []
@@ -457,6 +466,8 @@ class Node:
             done += 1
             if turn.work >= turn.work_max:
                 break
+        if self.relay.watchers:
+            self.relay.on_queues_served(queues)
         if done < len(queues):
             turn.scheduled_queues.extend(queues[done:])
         if memory.backlogged_lines:
@@ -514,6 +525,8 @@ class Node:
             broker.channels_to_confirm
             or broker.deferred_jobs
             or (broker.turn.scheduled_queues and not self._is_cut_off())
+            or (self.relay.is_active and self.relay.has_work())
+            or self._link_definitions_version != broker.link_definitions_version
         ):
             return True
         return broker.dead_letters.has_work() or any(
@@ -523,6 +536,8 @@ class Node:
     def next_deadline(self) -> float | None:
         """Return the time of the next timer or journal deadline, or None if there is none."""
         timer = self._broker.timers.next_deadline()
+        if self.relay.is_active and (timer is None or self.relay.deadline < timer):
+            timer = self.relay.deadline
         batch = self._journal.deadline()
         if timer is None or batch is None:
             return batch if timer is None else timer
@@ -536,6 +551,7 @@ class Node:
     def shut_down(self, reason: str, now: float) -> None:
         """Close every connection with 320 (CONNECTION_FORCED)."""
         self._broker.now = now
+        self.relay.abort()
         read_ahead.flush_all(self._broker)
         for client in self._broker.local_clients():
             client.force_close(f"broker forced connection closure with reason '{reason}'")
@@ -571,6 +587,8 @@ class Node:
         call.
         """
         clients = self._broker.clients_with_output
+        if self.relay.is_active:
+            self.relay.on_client_output(clients)
         # Output for clients of other nodes is forwarded in the next turn.
         self._broker.clients_with_output = [client for client in clients if client.proxy_for]
         return [client.id for client in clients if not client.proxy_for]

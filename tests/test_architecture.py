@@ -132,14 +132,13 @@ FILE_LINES_MAX = 900
 ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 35,
     "store/journal.py:Journal": 50,
-    "sessions/client.py:Client": 48,
+    "sessions/client.py:Client": 49,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
 }
 
 # Entry points and dynamically imported modules, which no import statement mentions.
 ENTRY_POINTS = {
-    "amqbroker.transfer.relay.status",
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
@@ -230,8 +229,9 @@ TESTED_BY = {
     "transfer/federation/queue_links.py": "transfer/federation/test_provider.py",
     "transfer/federation/specs.py": "transfer/federation/test_provider.py",
     "transfer/link_providers.py": "management/test_parameters.py",
+    "transfer/relay/ends.py": "transfer/relay/test_link.py",
+    "transfer/relay/local.py": "transfer/relay/test_rights.py",
     "transfer/relay/rewriter.py": "transfer/shovels/test_rewriter.py",
-    "transfer/relay/rights.py": "management/test_parameters.py",
     "transfer/relay/scripts.py": "transfer/shovels/test_provider.py",
     "transfer/relay/spec.py": "transfer/shovels/test_provider.py",
     "transfer/relay/status.py": "transfer/shovels/test_provider.py",

@@ -34,6 +34,7 @@ from amqbroker.queues.memory import ReadRequest
 from amqbroker.server.authentication import repeat_until_authorized, run_check
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
+from amqbroker.server.outgoing import OutgoingSockets
 from amqbroker.server.tasks import start
 from amqbroker.server.tcp_info import seconds_since_activity
 from amqbroker.store.journal import Batch
@@ -109,6 +110,7 @@ class Runner:
         # Connections whose reading is paused.
         self.paused_connections: dict[int, Connection] = {}
         self._next_connection_id = 1
+        self._link_sockets = OutgoingSockets(self)
         # A callback that a cluster node runs at the end of each turn.
         self.after_turn_callback: Callable[[], None] | None = None
         # True while the node is cut off from its cluster.
@@ -143,6 +145,7 @@ class Runner:
     def abort(self) -> None:
         """Halt the node and abort all remaining client connections."""
         self.halt()
+        self._link_sockets.close()
         for connection in list(self.connections.values()):
             connection.abort()
 
@@ -318,6 +321,8 @@ class Runner:
             connection = self.connections.get(connection_id)
             if connection is not None:
                 connection.flush()
+        if node.relay.is_active:
+            self._link_sockets.serve()
         if self.after_turn_callback is not None:
             self.after_turn_callback()
         for index, request in enumerate(node.take_reads()):

@@ -362,6 +362,11 @@ async def close_admin_interfaces(http: HttpListeners, control: ControlServer) ->
 async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: float) -> None:
     """Close the listeners, close all connections with code 320, and flush the journal."""
     listeners.close()
+    # Links wait for their outstanding confirms, so that a restart duplicates no message.
+    runner.administer(lambda _: runner.node.relay.shut_down())
+    with anyio.move_on_after(close_timeout_s):
+        while runner.node.relay.has_links():
+            await runner.wait_turn()
     runner.node.shut_down("shutdown", runner.now)
     runner.end_turn()
     with anyio.move_on_after(close_timeout_s):

@@ -18,6 +18,7 @@ from typing import Final, final
 
 from amqbroker.auth.certificates import validity_of
 from amqbroker.config import Tls
+from amqbroker.transfer.relay.uris import TlsOptions
 
 VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 VERIFY_MODES: Final = {
@@ -138,6 +139,33 @@ def make_client_context(tls: Tls) -> ssl.SSLContext:
     context.verify_flags = VERIFY_FLAGS
     problems = _load_certificate(context, tls) if tls.certificate else []
     problems += _load_authorities(context, tls.ca_certificates)
+    if problems:
+        raise TlsError(problems)
+    return context
+
+
+def make_link_context(options: TlsOptions) -> ssl.SSLContext:
+    """Create the TLS context for a link's `amqps` URI. Raises TlsError.
+
+    Unless the URI names its own CAs, the system's are trusted.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags = VERIFY_FLAGS
+    problems = []
+    if options.certificate_file:
+        files = Tls(
+            certificate=options.certificate_file,
+            key=options.key_file,
+            key_password=options.key_password,
+        )
+        problems += _load_certificate(context, files)
+    if not options.verifies_peer:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
+    elif options.ca_file:
+        problems += _load_authorities(context, options.ca_file)
+    else:
+        context.load_default_certs()
     if problems:
         raise TlsError(problems)
     return context

@@ -162,6 +162,9 @@ class Client(TimerTarget):
         self.blocked_notice_sent = False
         self.has_published = False
         self.last_publish_node = ""
+        # For a link's local destination, the queue that receives all messages whatever their
+        # exchange and routing key are.
+        self.target_queue = ""
         self.heartbeat_s = 0
         self._has_received_data = False
         self._heartbeat: Heartbeat | None = None

@@ -20,8 +20,10 @@ from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker.core.names import REPLY_QUEUE, decode_name, exchange_resource
+from amqbroker.core.vhost import Route
 from amqbroker.errors import NO_ROUTE, access_refused, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Exchange, Table
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.exchanges.terms import field_type
 from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
 from amqbroker.queue_options import TIME_MS_MAX
@@ -46,7 +48,6 @@ from amqbroker.wire import properties
 from amqbroker.wire.writer import write_return
 
 if TYPE_CHECKING:
-    from amqbroker.core.vhost import Route
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
@@ -127,6 +128,8 @@ def _handle_unroutable(channel: Channel, message: Message) -> None:
 
 def _find_route(channel: Channel, address: bytes) -> Route:
     """Look up the route for an address, check permissions, and cache the route on the channel."""
+    if channel.client.target_queue:
+        return _route_to_target_queue(channel, address)
     exchange = _last_exchange(channel, address)
     if exchange is None:
         name = decode_name(address[1 : 1 + address[0]])
@@ -142,6 +145,20 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     authorization = authorization_of(channel.client)
     if authorization is not None:
         authorization.route_cached()
+    return route
+
+
+def _route_to_target_queue(channel: Channel, address: bytes) -> Route:
+    """Route like the default exchange to `Client.target_queue`, but keep the message's address."""
+    client, vhost = channel.client, channel.vhost
+    access.check(client, access.WRITE, access.EXCHANGE, DEFAULT_EXCHANGE)
+    queue = vhost.queues.get(client.target_queue)
+    queues = [] if queue is None else [queue]
+    exchange = vhost.exchanges[DEFAULT_EXCHANGE]
+    route = Route(address, exchange, client.target_queue, queues, False, False)
+    channel.last_address = address
+    channel.last_route = route
+    channel.last_routing_version = vhost.routing_version
     return route
 
 
@@ -174,7 +191,11 @@ def _process_properties(
         check_expiration(properties.property_text(message.header, properties.EXPIRATION) or "")
     queues = route.queues
     keys = [route.routing_key]
-    if message.bits & WITHOUT_CC == 0 and may_have_cc(message.header):
+    if (
+        message.bits & WITHOUT_CC == 0
+        and may_have_cc(message.header)
+        and not channel.client.target_queue
+    ):
         queues = _route_by_headers(channel, message, route, keys)
     elif route.needs_per_message_routing:
         found = channel.vhost.route_by_headers_class(route.exchange, message.header)

@@ -18,6 +18,9 @@ once. The chunks of an incomplete frame are kept as received and joined when the
 so input that arrives byte by byte is still copied only once. The chunks of a large body frame
 become parts of the body directly.
 
+A link's parser reads what a server sends (`delivery_channel`). There basic.deliver starts a
+message instead of basic.publish. The content that follows basic.return is skipped.
+
 Source: AMQP 0-9-1 section 4.2; RabbitMQ's `rabbit_command_assembler`, `rabbit_reader`.
 """
 
@@ -37,7 +40,7 @@ from amqbroker.errors import (
 )
 from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
 from amqbroker.wire import frames
-from amqbroker.wire.commands import Ack, Method
+from amqbroker.wire.commands import Ack, Delivery, Method
 from amqbroker.wire.methods import decode_method
 from amqbroker.wire.properties import HAS_CC, IS_PERSISTENT, NEEDS_CHECKS, check_properties
 
@@ -63,6 +66,7 @@ class Assembly:
         "address",
         "bits",
         "channel",
+        "delivery_tag",
         "discard",
         "header",
         "header_bits",
@@ -77,6 +81,8 @@ class Assembly:
         self.state: i64 = METHOD_DUE
         self.address = b""
         self.bits: i64 = 0
+        # The tag of a basic.deliver, or 0 after basic.return.
+        self.delivery_tag: i64 = 0
         self.header = b""
         # The flags for Message.bits that follow from `header`.
         self.header_bits: i64 = 0
@@ -104,13 +110,18 @@ class Parser:
         "_parts",
         "_parts_size",
         "commands_after_error",
+        "delivery_channel",
         "error",
         "framing_lost",
         "message_size_max",
         "payload_size_max",
     )
 
-    def __init__(self, frame_size_max: int, message_size_max: int) -> None:
+    def __init__(
+        self, frame_size_max: int, message_size_max: int, delivery_channel: int = 0
+    ) -> None:
+        """With a `delivery_channel`, parse a server's output, which has messages only there."""
+        self.delivery_channel: i64 = delivery_channel
         self.error: AmqpError | None = None
         self.commands_after_error: list[object] = []
         self.framing_lost = False
@@ -357,7 +368,7 @@ class Parser:
                 f"method frame of {end - start} bytes is too short for class and method ids"
             )
         method: i64 = i64(read_i32_be(data, start))
-        if method == frames.BASIC_PUBLISH:
+        if method == frames.BASIC_PUBLISH and self.delivery_channel == 0:
             if assembly.channel == 0:
                 raise _attribute_to_publish(
                     channel_error("unexpected method in connection state running")
@@ -368,8 +379,31 @@ class Parser:
                 raise syntax_error(f"basic.ack of {end - start} bytes instead of {ACK_SIZE}")
             multiple = data[start + 12] & 1 != 0
             self._commands.append(Ack(assembly.channel, read_i64_be(data, start + 4), multiple))
+        elif self.delivery_channel == 0 or assembly.channel != self.delivery_channel:
+            self._commands.append(Method(assembly.channel, decode_method(data[start:end])))
+        elif method == frames.BASIC_DELIVER:
+            self._parse_deliver(assembly, data, start, end)
         else:
             self._commands.append(Method(assembly.channel, decode_method(data[start:end])))
+            if method == frames.BASIC_RETURN:
+                assembly.delivery_tag = 0
+                assembly.state = HEADER_DUE
+
+    def _parse_deliver(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
+        """Parse the arguments of basic.deliver, ignoring the consumer tag."""
+        tag: i64 = start + 5 + i64(data[start + 4])
+        address: i64 = tag + 9
+        if address >= end:
+            raise syntax_error("basic.deliver is truncated")
+        routing_key: i64 = address + 1 + i64(data[address])
+        if routing_key >= end or routing_key + 1 + i64(data[routing_key]) != end:
+            raise syntax_error("basic.deliver size does not match the length of its names")
+        assembly.delivery_tag = read_i64_be(data, tag)
+        if assembly.delivery_tag <= 0:
+            raise syntax_error("basic.deliver has an invalid delivery tag")
+        assembly.bits = i64(data[tag + 8]) & 1
+        assembly.address = data[address:end]
+        assembly.state = HEADER_DUE
 
     def _parse_publish(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         """Parse the arguments of basic.publish.
@@ -432,7 +466,7 @@ class Parser:
             self._complete_message(assembly, b"" if assembly.discard else data[start:end])
             return
         assembly.remaining_bytes -= length
-        if not assembly.discard:
+        if not assembly.discard and length > 0:
             assembly.parts.append(data[start:end])
         if assembly.remaining_bytes == 0:
             self._join_body(assembly)
@@ -444,6 +478,13 @@ class Parser:
 
     def _complete_message(self, assembly: Assembly, body: bytes) -> None:
         assembly.state = METHOD_DUE
+        if self.delivery_channel != 0:
+            tag = assembly.delivery_tag
+            if tag != 0:
+                self._commands.append(
+                    Delivery(tag, assembly.bits != 0, assembly.address, assembly.header, body)
+                )
+            return
         self._commands.append(
             Message(
                 assembly.channel,

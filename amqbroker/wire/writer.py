@@ -17,6 +17,7 @@ from mypy_extensions import i16, i32, i64
 
 from amqbroker.message import Message
 from amqbroker.wire import frames
+from amqbroker.wire.commands import Delivery
 from amqbroker.wire.outbox import LARGE_BODY_BYTES, POOL_THRESHOLD_BYTES, Outbox
 
 # Templates for writing eight bytes as one 64-bit integer, which is faster than separate writes.
@@ -26,6 +27,9 @@ from amqbroker.wire.outbox import LARGE_BODY_BYTES, POOL_THRESHOLD_BYTES, Outbox
 METHOD_START: Final = frames.METHOD << 56
 END_AND_HEADER: Final = (frames.END - 0x100) << 56 | frames.HEADER << 48
 END_AND_BODY: Final = (frames.END - 0x100) << 56 | frames.BODY << 48
+
+# The class id without its first byte, the method id and the unused ticket.
+PUBLISH_PREFIX: Final = b"\x3c\x00\x28\x00\x00"
 
 ACK_PAYLOAD_SIZE: Final = 13
 ACK_FRAME_SIZE: Final = ACK_PAYLOAD_SIZE + frames.OVERHEAD
@@ -67,6 +71,19 @@ def write_deliver(
     out.append(1 if redelivered else 0)
     out.write(address)
     write_content(outbox, channel, message.header, message.body, payload_size_max)
+
+
+def write_publish(
+    outbox: Outbox, channel: i64, delivery: Delivery, mandatory: bool, payload_size_max: i64
+) -> None:
+    """Write basic.publish with the address and content of a message that a link has received."""
+    out = outbox.frame_buffer
+    size: i64 = 7 + i64(len(delivery.address))
+    write_i64_be(out, METHOD_START | channel << 40 | size << 8)
+    out.write(PUBLISH_PREFIX)
+    out.write(delivery.address)
+    out.append(1 if mandatory else 0)
+    write_content(outbox, channel, delivery.header, delivery.body, payload_size_max)
 
 
 def write_get_ok(

@@ -65,6 +65,9 @@ class LinkSpec:
     is_paused: bool = False
     # The reason why the link cannot run, if its parameter is invalid.
     error: str = ""
+    # Whether the link deletes its parameter at `Subscription.limit`. Such a link runs on the
+    # controller, which is the only node that can change definitions.
+    is_temporary: bool = False
     connection_name: str = ""
     prefetch_count: int = DEFAULT_PREFETCH_COUNT
     # The pause after all URIs of an end have failed. With 0, the link does not reconnect.

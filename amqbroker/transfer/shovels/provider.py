@@ -29,6 +29,7 @@ from amqbroker.transfer.relay.spec import (
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.transfer.shovels.rewriter import ShovelRewriter
 from amqbroker.transfer.shovels.settings import (
+    NEVER,
     QUEUE_LENGTH,
     ShovelEnd,
     ShovelSettings,
@@ -78,6 +79,7 @@ def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
         destination=settings.destination.spec,
         author=parameter.author,
         is_paused=parameter.is_paused,
+        is_temporary=settings.delete_after != NEVER,
         connection_name=f"Shovel {link_id.name}",
         prefetch_count=settings.prefetch_count,
         reconnect_delay_s=settings.reconnect_delay_s,

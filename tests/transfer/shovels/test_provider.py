@@ -1,14 +1,73 @@
 """Shovel parameters become links that declare their queues and move messages."""
 
+import pytest
+
 from amqbroker.management.parameters import import_parameter
-from amqbroker.transfer.relay.status import PAUSED, idle_status
-from amqbroker.transfer.shovels.provider import ShovelProvider
-from tests.core.house import Restartable
+from tests.transfer.relay.sites import FAR, LOCAL, Sites, numbers
 
 
-def test_an_invalid_import_is_paused_with_its_reason():
-    broker = Restartable().broker
-    import_parameter(broker, "/", "shovel", "s", {})
-    [spec] = ShovelProvider().links(broker, broker.vhosts["/"])
-    status = idle_status(spec)
-    assert (status.state, status.reason) == (PAUSED, 'Key "src-uri" not found in s')
+@pytest.fixture
+def sites():
+    return Sites()
+
+
+def test_an_invalid_import_is_paused_with_its_reason(sites):
+    import_parameter(sites.sites["here"].node.broker, "/", "shovel", "s", {})
+    assert (sites.status.state, sites.status.reason) == ("paused", 'Key "src-uri" not found in s')
+
+
+@pytest.mark.parametrize("source_uri", [LOCAL, FAR])
+@pytest.mark.parametrize("destination_uri", [LOCAL, FAR + "?frame_max=4096"])
+def test_messages_arrive_in_order(sites, source_uri, destination_uri):
+    bodies = [b"", b"x" * 300_000, *numbers(20)]
+    sites.push(src_uri=source_uri, dest_uri=destination_uri, src_prefetch_count=7)
+    sites.send(sites.here if source_uri == LOCAL else sites.far, bodies)
+    assert (sites.here if destination_uri == LOCAL else sites.far).get_bodies("out") == bodies
+
+
+def test_an_exchange_as_the_source(sites):
+    sites.pull(src_queue=None, src_exchange="amq.topic", src_exchange_key="a.*")
+    sites.send(sites.far, [b"no"], "b.1", exchange="amq.topic")
+    sites.send(sites.far, [b"yes"], "a.1", exchange="amq.topic")
+    assert sites.here.get_bodies("out") == [b"yes"]
+
+
+def test_keeping_the_address_ignores_exchanges_and_cc(sites):
+    sites.pull(dest_keep_address=True)
+    sites.here.declare_queue("copy")
+    sites.far.declare_exchange("only-far")
+    sites.far.bind("in", "only-far", "k")
+    sites.send(sites.far, [b"m"], "k", exchange="only-far", headers={"CC": ["copy"]})
+    method = sites.here.must_get("out").method
+    assert (method.exchange, method.routing_key) == ("only-far", "k")
+    assert sites.here.get_bodies("copy") == []
+
+
+def test_a_predeclared_queue_is_awaited(sites):
+    sites.pull(src_predeclared=True)
+    assert "NOT_FOUND - no queue 'in'" in sites.status.reason
+    sites.far.declare_queue("in")
+    sites.advance(1.1)
+    assert sites.status.state == "running"
+
+
+@pytest.mark.parametrize(("limit", "moved"), [("queue-length", 10), (4, 4), (0, 0)])
+def test_a_shovel_deletes_itself(sites, limit, moved):
+    sites.here.declare_queue("in")
+    sites.here.fill("in", *numbers(10))
+    sites.push(src_delete_after=limit, src_prefetch_count=3)
+    assert sites.statuses("here") == []
+    assert sites.far.get_bodies("out") == numbers(moved)
+    assert sites.here.get_bodies("in") == numbers(10)[moved:]
+
+
+def test_a_ring_keeps_its_messages_and_lets_other_clients_work(sites):
+    sites.push(dest_uri=LOCAL, dest_queue="in", dest_add_forward_headers=True)
+    here = sites.sites["here"]
+    here.run = lambda: [here._turn() for _ in range(100)]
+    sites.here.publish(b"m", key="in")
+    sites.here.declare_queue("other")
+    assert sites.status.forwarded > 20
+    here.node.relay.shut_down()
+    sites.run()
+    assert sites.here.get_bodies("in") == [b"m"]

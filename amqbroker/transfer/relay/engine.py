@@ -1,0 +1,283 @@
+"""Decides which links run on this node, and gives them their turns.
+
+Every node derives the same links from the definitions, and no election is needed: the leader of a
+link's local queue runs it, and the controller runs the links that have no local queue. After a
+failover, two nodes may briefly run the same link. They are then competing consumers, which loses
+nothing.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Final, final
+
+from amqbroker import log
+from amqbroker.core.broker import Broker
+from amqbroker.core.parameters import remove_parameter
+from amqbroker.queues.queue import Queue
+from amqbroker.sessions.client import Client
+from amqbroker.transfer.relay.connection import LinkConnection
+from amqbroker.transfer.relay.ends import Transports
+from amqbroker.transfer.relay.link import FINISHED, Link
+from amqbroker.transfer.relay.local import Disconnect
+from amqbroker.transfer.relay.rights import LINK_USER, LinkAuthenticator
+from amqbroker.transfer.relay.spec import EndSpec, LinkId, LinkProvider, LinkSpec
+from amqbroker.transfer.relay.status import LinkStatus
+
+# The interval at which links check their timeouts, and at which changes of leadership are noticed.
+TICK_S: Final = 0.5
+# A node that is cut off for this long closes its links, because other nodes take them over.
+CUT_OFF_PATIENCE_S: Final = 1.0
+# The pause between two scans of the definitions that are caused by topology changes. It grows with
+# the number of queues, so that scanning takes a bounded share of the CPU time.
+SCAN_PAUSE_S: Final = 0.02
+SCAN_PAUSE_PER_QUEUE_S: Final = 50e-6
+
+
+@final
+class Relay:
+    """The link engine of one node."""
+
+    def __init__(
+        self, broker: Broker, providers: Sequence[LinkProvider], disconnect: Disconnect
+    ) -> None:
+        # Whether there are any parameters or links. If not, the node need not call the engine.
+        self.is_active = False
+        # The time at which `run_turn` must be called even if no input arrives.
+        self.deadline = 0.0
+        # The links that follow the demand of a local queue, by the queue's id.
+        self.watchers: dict[int, list[Link]] = {}
+        self._broker = broker
+        self._providers = providers
+        self._transports = Transports(broker, disconnect)
+        self._specs: dict[LinkId, LinkSpec] = {}
+        self._links: dict[LinkId, Link] = {}
+        self._awake: dict[Link, None] = {}
+        # The routing version at the last scan, for each virtual host that has parameters.
+        self._versions: dict[str, int] = {}
+        self._needs_scan = False
+        self._next_scan_at = 0.0
+        self._next_tick_at = 0.0
+        self._cut_off_since = math.inf
+        self._is_shutting_down = False
+        broker.authenticators.add(LINK_USER, LinkAuthenticator())
+        self._warn_about_legacy_parameters()
+
+    # Operations.
+
+    def specs(self) -> list[LinkSpec]:
+        """Return all links of the cluster, sorted by id."""
+        specs = [
+            spec
+            for vhost in self._broker.vhosts.values()
+            if vhost.parameters
+            for provider in self._providers
+            for spec in provider.links(self._broker, vhost)
+        ]
+        return sorted(specs, key=lambda spec: spec.id)
+
+    def statuses(self) -> list[LinkStatus]:
+        """Return the status of the links that run on this node with their current settings."""
+        current = {spec.id: spec for spec in self.specs()}
+        return [
+            link.status()
+            for link in self._links.values()
+            if link.spec == current.get(link.spec.id) and self._belongs_here(link.spec)
+        ]
+
+    def node_for(self, spec: LinkSpec) -> str:
+        """Return the id of the node that should run a link; "" if unknown or not in a cluster."""
+        cluster = self._broker.cluster
+        if cluster is None:
+            return ""
+        queue = self._local_queue(spec.source) or self._local_queue(spec.destination)
+        return cluster.controller() if queue is None or spec.is_temporary else queue.leader
+
+    def restart(self, link_id: LinkId) -> bool:
+        """Stop a link and start it again. Return False if it does not run on this node."""
+        link = self._links.get(link_id)
+        if link is not None:
+            link.has_given_up = False
+            link.stop()
+            link.wake()
+        return link is not None
+
+    def shut_down(self) -> None:
+        """Stop all links in an orderly way, and start no more."""
+        self._is_shutting_down = True
+        self._place_links()
+
+    def has_links(self) -> bool:
+        """Return whether any link is running or still stopping on this node."""
+        return bool(self._links)
+
+    def abort(self) -> None:
+        """Close the connections of all links immediately."""
+        for link in self._links.values():
+            link.abort()
+        self._links, self.watchers = {}, {}
+
+    def take_connections(self) -> list[LinkConnection]:
+        """Take the remote connections that the I/O layer has to open, flush, resume or close."""
+        changed, self._transports.changed = self._transports.changed, {}
+        return list(changed)
+
+    # Methods called by the node.
+
+    def on_definitions_changed(self) -> None:
+        """Note that a parameter or a policy has changed."""
+        self.is_active = self._needs_scan = True
+
+    def on_client_output(self, clients: list[Client]) -> None:
+        """Wake the links whose local ends are among the clients that have output."""
+        local_clients = self._transports.local_clients
+        for client in clients:
+            if wake := local_clients.get(client.id):
+                wake()
+
+    def on_queues_served(self, queues: list[Queue]) -> None:
+        """Wake the links that follow the demand of these queues."""
+        for queue in queues:
+            for link in self.watchers.get(queue.id, ()):
+                link.wake()
+
+    def has_work(self) -> bool:
+        """Return whether another turn would make progress without new input."""
+        if self._cut_off_since != math.inf:
+            return False
+        return bool(self._awake) or any(local.can_write() for local in self._transports.stalled)
+
+    def run_turn(self) -> None:
+        """Start and stop links as needed, and run those that have something to do."""
+        broker = self._broker
+        now = broker.now
+        if broker.cluster is not None and broker.cluster.is_cut_off():
+            self._wait_while_cut_off(now)
+            return
+        self._cut_off_since = math.inf
+        if self._needs_scan:
+            self._scan(now)
+        if now >= self.deadline:
+            self._on_deadline(now)
+        if self._has_topology_changed():
+            self._scan(now)
+        for local, wake in self._transports.stalled.items():
+            if local.can_write():
+                wake()
+        if self._awake:
+            self._step_links()
+        if not (self._versions or self._links or self._needs_scan or self._transports.changed):
+            self.is_active = False
+
+    def _wait_while_cut_off(self, now: float) -> None:
+        self._cut_off_since = min(self._cut_off_since, now)
+        self.deadline = now + TICK_S
+        if now - self._cut_off_since >= CUT_OFF_PATIENCE_S or self._is_shutting_down:
+            self.abort()
+
+    def _on_deadline(self, now: float) -> None:
+        is_tick = now >= self._next_tick_at
+        if is_tick:
+            self._next_tick_at = now + TICK_S
+            self._place_links()
+        self.deadline = self._next_tick_at
+        for link in self._links.values():
+            link.tick(TICK_S if is_tick else 0.0)
+
+    def _step_links(self) -> None:
+        links, self._awake = self._awake, {}
+        has_finished_links = False
+        for link in links:
+            if link.phase != FINISHED:
+                link.step()
+                self.deadline = min(self.deadline, link.next_deadline())
+            has_finished_links = has_finished_links or link.phase == FINISHED
+        if has_finished_links:
+            self._place_links()
+
+    def _wake(self, link: Link) -> None:
+        self._awake[link] = None
+
+    # Deciding which links run here.
+
+    def _has_topology_changed(self) -> bool:
+        vhosts = self._broker.vhosts
+        for name, version in self._versions.items():
+            if name not in vhosts or vhosts[name].routing_version != version:
+                if self._broker.now >= self._next_scan_at:
+                    return True
+                self.deadline = min(self.deadline, self._next_scan_at)
+        return False
+
+    def _scan(self, now: float) -> None:
+        """Derive the links from the definitions again."""
+        vhosts = [vhost for vhost in self._broker.vhosts.values() if vhost.parameters]
+        # While a policy is being applied, links would seem to be missing and be cleaned up.
+        self._needs_scan = any(vhost.policy_changes for vhost in vhosts)
+        if self._needs_scan:
+            return
+        before, self._versions = (
+            self._versions,
+            {each.name: each.routing_version for each in vhosts},
+        )
+        queue_count = sum(len(vhost.queues) for vhost in vhosts)
+        self._next_scan_at = now + SCAN_PAUSE_S + queue_count * SCAN_PAUSE_PER_QUEUE_S
+        self._specs = {spec.id: spec for spec in self.specs()}
+        self._place_links()
+        for link_id, link in self._links.items():
+            if before.get(link_id.vhost) != self._versions.get(link_id.vhost):
+                link.on_topology_changed()
+
+    def _place_links(self) -> None:
+        """Stop the links that should not run here, and start those that should."""
+        for link_id, link in list(self._links.items()):
+            spec = self._specs.get(link_id)
+            is_wanted = spec == link.spec and self._belongs_here(link.spec)
+            if link.phase != FINISHED:
+                if not is_wanted:
+                    link.stop(is_removed=spec is None)
+            elif not (is_wanted and link.has_given_up):
+                del self._links[link_id]
+                if is_wanted and link.has_reached_limit():
+                    self._delete(link.spec)
+        self.watchers = {}
+        for link_id, spec in self._specs.items():
+            if link_id not in self._links and self._belongs_here(spec):
+                self._links[link_id] = Link(self._transports, spec, self._wake)
+                self._links[link_id].wake()
+        for link in self._links.values():
+            if link.driver.follows_demand and (queue := self._local_queue(link.spec.destination)):
+                self.watchers.setdefault(queue.id, []).append(link)
+
+    def _belongs_here(self, spec: LinkSpec) -> bool:
+        cluster = self._broker.cluster
+        if spec.is_paused or spec.error or self._is_shutting_down:
+            return False
+        return cluster is None or self.node_for(spec) == cluster.node_id
+
+    def _local_queue(self, end: EndSpec) -> Queue | None:
+        uri = end.uris[0]
+        vhost = self._broker.vhosts.get(uri.vhost) if uri.is_local else None
+        return None if vhost is None else vhost.queues.get(end.queue)
+
+    def _delete(self, spec: LinkSpec) -> None:
+        """Remove the parameter of a link that has moved all its messages."""
+        broker = self._broker
+        del self._specs[spec.id]
+        vhost = broker.vhosts.get(spec.id.vhost)
+        if vhost is not None and spec in self.specs():
+            remove_parameter(broker, vhost, *spec.parameter)
+            broker.log(log.INFO, f"{spec.id} has moved its messages and is deleted")
+
+    def _warn_about_legacy_parameters(self) -> None:
+        components = [name for provider in self._providers for name in provider.components]
+        for vhost in self._broker.vhosts.values():
+            for (component, name), parameter in vhost.parameters.items():
+                if parameter.is_legacy and component in components:
+                    self._broker.log(
+                        log.WARNING,
+                        f"{component} '{name}' in vhost '{vhost.name}' is paused, because it was "
+                        "stored at a time when it could not run. `amqbroker ctl resume_link` "
+                        "starts it",
+                    )

@@ -1,0 +1,89 @@
+"""The transport of a local end: an ordinary `Client` of this broker that has no socket.
+
+Every message is encoded and parsed once more than necessary. In return, permissions, alarms, rate
+limits, fairness, forwarding to other nodes and failover apply to links without any special code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, final
+
+from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_name import cluster_name
+from amqbroker.sessions.client import Client
+from amqbroker.transfer.relay.connection import LinkConnection, client_properties
+from amqbroker.transfer.relay.rights import local_user, logs_in
+from amqbroker.wire import handshake
+from amqbroker.wire import methods as m
+
+# Connection ids must be unique in the cluster. Those of sockets stay below this number, and those
+# of local ends are drawn at random from above it.
+FIRST_CONNECTION_ID: Final = 1 << 61
+
+# `Node.client_lost`, which takes a connection id, a reason and the time.
+Disconnect = Callable[[int, str, float], None]
+
+
+@final
+class LocalTransport:
+    """Passes bytes between a link's connection and its client."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        connection: LinkConnection,
+        author: str,
+        target_queue: str,
+        disconnect: Disconnect,
+    ) -> None:
+        """Connect, or raise `InvalidLinkError`. See `Client.target_queue` for `target_queue`."""
+        uri = connection.uri
+        user = None if logs_in(uri, author) else local_user(broker, uri, author)
+        number = FIRST_CONNECTION_ID + broker.random.getrandbits(61)
+        # Only an administrator's link may log in as a user who is restricted to loopback.
+        host = "link" if author else "127.0.0.1"
+        name = f"link-{number:x}:0 -> local:0"
+        self.client = client = Client(broker, number, name, host, broker.now)
+        self._connection = connection
+        self._disconnect = disconnect
+        client.target_queue = target_queue
+        broker.clients[number] = client
+        if user is None:
+            connection.on_connected()
+            return
+        client.user = user
+        client.hello = handshake.ClientHello(
+            m.ConnectionStartOk(client_properties(connection.name), "PLAIN", "", "")
+        )
+        client.handshake.state = handshake.OPENING
+        client.apply_tuning(0, 0, 0)
+        connection.on_logged_in(client.handshake.start(cluster_name(broker)).server_properties)
+
+    def read(self) -> None:
+        """Pass the client's output to the connection, unless the window is full."""
+        client, connection = self.client, self._connection
+        if self.can_read():
+            for piece in client.take_output():
+                connection.on_data(bytes(piece))
+            if client.is_done():
+                connection.on_lost(client.close_reason)
+
+    def can_read(self) -> bool:
+        """Return whether `read` would make progress."""
+        client = self.client
+        return client.is_done() or (client.output.size() > 0 and not self._connection.must_pause())
+
+    def write(self) -> None:
+        """Pass the connection's output to the client, unless the client applies backpressure."""
+        if self.can_write():
+            for piece in self._connection.take_output():
+                self.client.receive(bytes(piece))
+
+    def can_write(self) -> bool:
+        """Return whether `write` would make progress."""
+        return self._connection.outbox.size() > 0 and not self.client.must_pause()
+
+    def close(self) -> None:
+        """Remove the client from the broker."""
+        self._disconnect(self.client.id, "", self.client.broker.now)

@@ -1,0 +1,197 @@
+"""A link loses no message and no delivery attempt, whichever end fails."""
+
+import pytest
+from msgspec.structs import replace
+
+from amqbroker.management.parameters import clear_parameter, set_paused
+from amqbroker.transfer.relay.window import WINDOW_BYTES_MAX
+from tests.transfer.relay.sites import FAR, FULL, numbers
+
+# A source queue that drops a message the first time it is returned.
+NO_SECOND_ATTEMPT = {"x-queue-type": "quorum", "x-delivery-limit": 0}
+
+
+def core(sites, name="here"):
+    return sites.sites[name].node.broker
+
+
+def test_messages_are_acknowledged_only_after_their_confirms(sites):
+    sites.push()
+    source = core(sites).vhosts["/"].queues["in"]
+    sites.sites["far"].disk_is_slow = True
+    sites.wires[0].delays_replies = True
+    sites.send(sites.here, numbers(3))
+    assert (source.unacked_count, sites.status.pending) == (3, 3)
+    sites.advance(11)
+    assert (sites.status.state, round(sites.status.waiting_s)) == ("blocked", 11)
+    sites.wires[0].delays_replies = False
+    sites.run()
+    assert (source.unacked_count, sites.status.forwarded, sites.status.state) == (0, 3, "running")
+
+
+def test_nothing_is_consumed_before_the_destination_is_ready(sites):
+    sites.here.declare_queue("in", durable=True)
+    sites.push(dest_queue=None, dest_exchange="missing")
+    assert sites.status.state == "terminated"
+    assert sites.status.reason.startswith("destination amqp://far: NOT_FOUND - no exchange")
+    assert sites.here.declare_queue("in", passive=True).consumer_count == 0
+
+
+def test_unconfirmed_messages_are_sent_again_in_order(sites):
+    sites.here.declare_queue("in", durable=True, arguments=NO_SECOND_ATTEMPT)
+    sites.push()
+    sites.wires[0].delays_requests = True
+    sites.send(sites.here, numbers(3))
+    sites.unreachable.add("far")
+    sites.cut()
+    sites.advance(3)
+    assert sites.status.reason == "destination amqp://far: cannot connect: Connection refused"
+    sites.unreachable.clear()
+    sites.advance(1.1)
+    assert (sites.far.get_bodies("out"), sites.status.state) == (numbers(3), "running")
+
+
+def test_a_full_destination_costs_no_delivery_attempt(sites):
+    sites.here.declare_queue("in", durable=True, arguments=NO_SECOND_ATTEMPT)
+    sites.far.declare_queue("out", arguments=FULL)
+    sites.push()
+    sites.send(sites.here, numbers(7))
+    assert "rejects messages" in sites.status.reason
+    received = []
+    for _ in range(4):
+        sites.advance(2)
+        received += sites.far.get_bodies("out")
+    assert (received, sites.status.state) == (numbers(7), "running")
+
+
+def test_a_deleted_destination_queue_is_declared_again(sites):
+    sites.push()
+    sites.far.delete_queue("out")
+    sites.send(sites.here, numbers(3))
+    assert "the queue no longer exists" in sites.status.reason
+    sites.advance(1.1)
+    assert sites.far.get_bodies("out") == numbers(3)
+
+
+def test_a_deleted_source_queue_is_declared_again(sites):
+    sites.pull()
+    sites.far.delete_queue("in")
+    sites.advance(1.1)
+    sites.send(sites.far, numbers(2))
+    assert sites.here.get_bodies("out") == numbers(2)
+
+
+def test_a_lost_source_delivers_the_window_again(sites):
+    sites.here.declare_queue("out", arguments=FULL)
+    sites.pull()
+    sites.send(sites.far, numbers(4))
+    sites.cut()
+    assert (sites.status.state, sites.status.pending) == ("terminated", 0)
+    assert sites.here.get_bodies("out") == numbers(2)
+    sites.advance(1.1)
+    assert sites.here.get_bodies("out") == numbers(4)[2:]
+
+
+@pytest.mark.parametrize("direction", ["push", "pull"])
+def test_an_alarm_at_the_destination_blocks_the_link(sites, direction):
+    source, destination = (sites.here, sites.far)[:: 1 if direction == "push" else -1]
+    alarmed = sites.sites["far" if direction == "push" else "here"]
+    getattr(sites, direction)()
+    alarmed.measured(memory_is_low=True)
+    sites.send(source, numbers(2))
+    sites.send(source, [b"last"])
+    assert sites.status.reason == "the destination blocks publishers: low on memory"
+    alarmed.measured()
+    sites.advance(0.1)
+    assert (destination.get_bodies("out"), sites.status.reason) == ([*numbers(2), b"last"], "")
+
+
+def test_a_message_that_is_always_refused_does_not_cause_a_busy_loop(sites):
+    sites.push(dest_uri=[FAR, FAR], dest_publish_properties={"user_id": "somebody"})
+    sites.send(sites.here, [b"m"])
+    sites.advance(3)
+    assert (sites.status.state, sites.status.pending) == ("terminated", 1)
+    assert "user_id property set to 'somebody'" in sites.status.reason
+    assert sites.log().count("has failed") == 1
+
+
+def test_other_uris_are_tried_at_once(sites):
+    sites.push(dest_uri=["amqp://nowhere", FAR])
+    assert (sites.status.state, sites.status.destination_uri) == ("running", "amqp://far")
+
+
+def test_a_link_without_a_reconnect_delay_stays_down_until_it_is_restarted(sites):
+    sites.push(reconnect_delay=0)
+    sites.cut()
+    sites.advance(6)
+    assert (sites.status.state, sites.wires) == ("terminated", [])
+    assert sites.here.declare_queue("in", passive=True).consumer_count == 0
+    assert sites.sites["here"].node.relay.restart(sites.status.spec.id)
+    sites.run()
+    assert sites.status.state == "running"
+
+
+def test_a_silent_peer_is_noticed_and_an_idle_one_is_not(sites):
+    sites.push(dest_uri=FAR + "?heartbeat=1")
+    sites.advance(4)
+    assert sites.status.state == "running"
+    sites.wires[0].delays_replies = True
+    sites.advance(2.7)
+    assert "it sent no heartbeat for 2 s" in sites.status.reason
+
+
+def test_a_full_window_stops_reading_without_missing_heartbeats(sites):
+    bodies = [bytes([number]) * (WINDOW_BYTES_MAX // 4) for number in range(6)]
+    sites.here.declare_queue("out", arguments={**FULL, "x-max-length": 0})
+    sites.pull(src_uri=FAR + "?heartbeat=1")
+    for body in bodies:
+        sites.send(sites.far, [body])
+    sites.advance(3)
+    assert (sites.status.state, sites.status.pending) == ("blocked", 4)
+    sites.here.delete_queue("out")
+    sites.advance(2.5)
+    assert sites.here.get_bodies("out") == bodies
+
+
+def test_an_oversized_message_blocks_the_link_and_stays_in_its_queue(sites):
+    config = core(sites).config
+    core(sites).config = replace(config, limits=replace(config.limits, message_size_bytes_max=9))
+    sites.far.declare_queue("in", durable=True)
+    sites.far.fill("in", b"small", b"much too large", b"next")
+    sites.pull()
+    assert "the next message has 14 bytes" in sites.status.reason
+    assert sites.here.get_bodies("out") == [b"small"]
+    clear_parameter(core(sites), "/", "shovel", "s")
+    sites.run()
+    assert sites.far.get_bodies("in") == [b"much too large", b"next"]
+
+
+def test_stopping_waits_for_confirms(sites):
+    sites.push()
+    sites.wires[0].delays_replies = True
+    sites.send(sites.here, numbers(3))
+    set_paused(core(sites), "/", "shovel", "s", True)
+    sites.advance(1)
+    sites.wires[0].delays_replies = False
+    sites.run()
+    assert (sites.status.state, sites.wires) == ("paused", [])
+    assert (sites.here.get_bodies("in"), sites.far.get_bodies("out")) == ([], numbers(3))
+
+
+def test_stopping_gives_up_on_a_silent_destination(sites):
+    sites.push()
+    sites.wires[0].delays_requests = True
+    sites.send(sites.here, numbers(3))
+    clear_parameter(core(sites), "/", "shovel", "s")
+    sites.advance(9)
+    assert (sites.here.get_bodies("in"), sites.wires) == (numbers(3), [])
+    assert not sites.sites["here"].node.relay.is_active
+    assert len(core(sites).clients) == 1
+
+
+def test_the_backlog_is_measured(sites):
+    sites.far.declare_queue("out", arguments=FULL)
+    sites.push(src_prefetch_count=1)
+    sites.send(sites.here, numbers(6))
+    sites.advance(2)
+    assert (sites.status.forwarded, sites.status.pending, sites.status.backlog) == (2, 1, 3)
