@@ -3,7 +3,7 @@
 The parameters of a virtual host define shovels and federation upstreams, which the link engine
 runs (transfer/relay/). Virtual host and user limits have their own functions.
 
-In these functions, `author` is the qualified name of the acting user, or "" for an administrator.
+In these functions, `author` is the qualified name of the acting user, or "" for all rights.
 
 Source: RabbitMQ's `rabbit_runtime_parameters`.
 """
@@ -14,7 +14,7 @@ import json
 from typing import Final
 
 from amqbroker import log
-from amqbroker.auth.users import ADMINISTRATOR, User, parse_qualified_name
+from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, User, parse_qualified_name
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import CLUSTER_NAME_PARAMETER, DEFAULT_CLUSTER_NAME, cluster_name
@@ -197,8 +197,11 @@ def list_parameters(broker: Broker, vhost: str) -> list[dict[str, object]]:
 
 
 def link_author(user: User) -> str:
-    """Return the `author` of the parameters that this user sets."""
-    return "" if ADMINISTRATOR in user.tags else user.qualified_name()
+    """Return the `author` of the parameters that this user sets.
+
+    An internal administrator can grant itself any permission, but an external one cannot.
+    """
+    return "" if user.source == INTERNAL and ADMINISTRATOR in user.tags else user.qualified_name()
 
 
 def parameter_as_seen_by(broker: Broker, user: User, row: dict[str, object]) -> dict[str, object]:

@@ -23,7 +23,7 @@ def broker(authority):
     maker = {"name": "maker", "password": "s3cret", "tags": ["policymaker"]}
     everything = {"permissions": {"/": {"configure": ".*", "write": ".*", "read": ".*"}}}
     with testing.broker(
-        tls_listeners=[{"host": "127.0.0.1", "port": 0, "mechanisms": ["PLAIN", "EXTERNAL"]}],
+        tls_listeners=[{"address": "127.0.0.1:0", "mechanisms": ["PLAIN", "EXTERNAL"]}],
         tls=authority.tls(client_certificates="optional", ca_certificates=authority.file),
         users=[maker | everything],
         links={"allowed": ["127.0.0.0/8:1"]},

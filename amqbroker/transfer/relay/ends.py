@@ -9,7 +9,7 @@ from typing import Final, final
 from amqbroker.core.broker import Broker
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.local import Disconnect, LocalTransport
-from amqbroker.transfer.relay.rights import check_uri
+from amqbroker.transfer.relay.rights import check_uri, is_administrator
 from amqbroker.transfer.relay.spec import InvalidLinkError, LinkSpec
 from amqbroker.transfer.relay.window import Window
 from amqbroker.wire.frames import BODY_SIZE_MAX
@@ -89,7 +89,7 @@ class End:
                     broker, connection, link.author, target, self._transports.disconnect
                 )
                 self._transports.local_clients[self._local.client.id] = self._wake
-            elif link.author:
+            elif not is_administrator(link.author):
                 check_uri(broker, uri, link.author)
                 connection.allowed_networks = broker.config.links.allowed
         except InvalidLinkError as error:

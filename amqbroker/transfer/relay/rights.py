@@ -1,11 +1,13 @@
 """The limits that a link inherits from its author, the user who set its parameter.
 
-An administrator's link has no author and no limits. Any other link
+The link of an internal administrator has no author and no limits. Any other link
 
 - has the author's permissions at a local end, unless the URI logs in as another user;
 - connects only to the addresses in `links.allowed`. Otherwise `amqp://localhost` would lend the
   author the user `guest`, and any other URI the broker's place in the network;
 - reads no files.
+
+The last two limits do not apply to an external user with the administrator tag.
 """
 
 from __future__ import annotations
@@ -16,7 +18,13 @@ from typing import Final, final
 from amqbroker.auth.backends import Authenticator
 from amqbroker.auth.grants import Grants
 from amqbroker.auth.sasl import Credentials
-from amqbroker.auth.users import IMPERSONATOR, User, external_user, parse_qualified_name
+from amqbroker.auth.users import (
+    ADMINISTRATOR,
+    IMPERSONATOR,
+    User,
+    external_user,
+    parse_qualified_name,
+)
 from amqbroker.config.addresses import is_allowed_address
 from amqbroker.core.broker import Broker
 from amqbroker.redaction import HIDDEN
@@ -39,7 +47,7 @@ def check_uri(broker: Broker, uri: Uri, author: str) -> None:
         user = None if logs_in(uri, author) else local_user(broker, uri, author)
         if user is not None and not user.may_access_vhost(uri.vhost):
             raise InvalidLinkError(f'user "{user.name}" may not connect to vhost "{uri.vhost}"')
-    elif author:
+    elif not is_administrator(author):
         if uri.files():
             raise InvalidLinkError(f"only administrators may name files in the URI {uri}")
         allowed = broker.config.links.allowed
@@ -47,6 +55,11 @@ def check_uri(broker: Broker, uri: Uri, author: str) -> None:
             _is_ip_address(uri.host) and not is_allowed_address(allowed, uri.host, uri.port)
         ):
             raise InvalidLinkError(f"only administrators may use {uri}: it is not in links.allowed")
+
+
+def is_administrator(author: str) -> bool:
+    """Return whether the author's links may name any host and file."""
+    return not author or ADMINISTRATOR in parse_qualified_name(author)[2]
 
 
 def logs_in(uri: Uri, author: str) -> bool:
