@@ -7,7 +7,7 @@ import pytest
 from amqbroker import extras
 from amqbroker.config import ConfigError, load
 from amqbroker.server.listeners import StartConfigError
-from amqbroker.testing import broker
+from amqbroker.testing import broker, cluster
 from tests.api.client import Api
 from tests.semantics.peer import Peer
 from tests.semantics.transports import SocketTransport
@@ -17,7 +17,8 @@ from .test_proxy_protocol import LOCAL, UNKNOWN, version_1, version_2
 
 BALANCER = "127.0.0.2"
 LISTENERS = [{"address": "127.0.0.1:0", "proxy_protocol": [BALANCER, "2001:db8::/32"]}]
-USERS = [{"name": name, "password": name, "permissions": {"/": {}}} for name in ("guest", "ann")]
+EVERYTHING = {"/": {"configure": ".*", "write": ".*", "read": ".*"}}
+USERS = [{"name": name, "password": name, "permissions": EVERYTHING} for name in ("guest", "ann")]
 
 
 class Transport(SocketTransport):
@@ -125,6 +126,36 @@ def test_listings_have_the_clients_address_also_after_the_listeners_resume():
             "192.0.2.1",
         )
         peer.close()
+
+
+def test_a_cluster_knows_the_clients_address():
+    with cluster(2, listeners=LISTENERS, users=USERS) as nodes:
+        first, second = (int(url.rpartition(":")[2].partition("/")[0]) for url in nodes.urls)
+        for port in (first, second):
+            guest = connect(port, version_1("127.0.0.1"))
+            guest.greet()
+            guest.log_in("guest", "guest")
+            guest.expect_connection_close(403)
+            guest.drop()
+        local = connect(first, b"", source="127.0.0.1")
+        local.handshake()
+        events = local.open_channel()
+        events.declare_queue("events", exclusive=True)
+        events.declare_queue("q", durable=True)
+        events.bind("events", "amq.rabbitmq.event", "connection.created")
+        events.bind("events", "amq.rabbitmq.event", "consumer.created")
+        proxied = connect(second, version_2("203.0.113.7"))
+        proxied.handshake("ann", "ann")
+        proxied.open_channel().consume("q")
+        events.wait_ready("events", 2)
+        headers = [events.must_get("events").properties.headers for _ in range(2)]
+        # The consumer's event comes from the queue's node.
+        assert {each.get("peer_host") or each["connection"] for each in headers} == {
+            "203.0.113.7",
+            "203.0.113.7:1234 -> 192.0.2.1:5672",
+        }
+        proxied.close()
+        local.close()
 
 
 def test_a_missing_extra_stops_the_start(monkeypatch):

@@ -1,11 +1,15 @@
 """The HTTP back end, with a real service, for AMQP clients."""
 
+import re
 import ssl
+from pathlib import Path
 
 import pytest
+from msgspec import structs
 from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.auth.logins import REQUESTS_MAX
+from amqbroker.config import load
 from amqbroker.server.http_backend import RESPONSE_BYTES_MAX
 from amqbroker.testing import broker
 from tests.auth.service import http_service, usual_response
@@ -15,6 +19,8 @@ from tests.semantics.transports import SocketTransport
 from .certificates import Authority
 from .test_acceptor import LISTENERS, connect
 from .test_proxy_protocol import UNKNOWN, version_1
+
+MANUAL = Path(__file__).parents[2] / "docs" / "SECURITY.md"
 
 
 @pytest.fixture(scope="module")
@@ -54,8 +60,8 @@ def logs_in(running, name, password=None):
     return isinstance(reply, Connection.Tune)
 
 
-def open_channel(running, name):
-    peer = begin_login(running, name)
+def open_channel(running, name, password=None):
+    peer = begin_login(running, name, password)
     peer.tune_ok()
     peer.open()
     return peer.open_channel()
@@ -174,3 +180,22 @@ def test_the_services_certificate_is_verified(tmp_path, is_trusted):
         with broker(auth={"http": secure.settings("https", ca_certificates=trusted)}) as started:
             assert logs_in(started, "ann") is is_trusted
         assert bool(secure.requests) is is_trusted
+
+
+def test_the_example_in_the_manual():
+    section = MANUAL.read_text().partition("## HTTP back end")[2]
+    settings, program = re.findall(r"```(?:yaml|python)\n(.*?)```", section, re.DOTALL)[:2]
+    example = {"__name__": "example"}
+    exec(program, example)
+    with http_service() as service:
+        service.RequestHandlerClass = example["Handler"]
+        http = load(settings.replace(":8000", f":{service.server_port}")).auth.http
+        with broker(auth={"http": structs.asdict(http)}) as started:
+            assert not logs_in(started, "ann", "wrong")
+            ch = open_channel(started, "ann", "secret")
+            ch.declare_queue("ann.jobs")
+            ch.declare_exchange("ann.events", "topic")
+            ch.bind("ann.jobs", "ann.events", "ann.#")
+            ch.fails(Queue.Bind(queue="ann.jobs", exchange="ann.events", routing_key="#"), 403)
+            ch.fails(Queue.Declare(queue="bob.jobs"), 403)
+            ch.peer.close()

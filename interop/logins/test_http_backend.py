@@ -1,0 +1,121 @@
+"""The same HTTP service behind amqbroker and RabbitMQ, which must send it the same requests."""
+
+from base64 import b64encode
+
+import pytest
+from pika.exceptions import (
+    ChannelClosedByBroker,
+    ProbableAccessDeniedError,
+    ProbableAuthenticationError,
+)
+
+from interop.logins import servers
+from tests.auth.service import http_service, usual_response
+
+
+@pytest.fixture(scope="module")
+def shared_service():
+    with http_service() as running:
+        yield running
+
+
+@pytest.fixture
+def service(shared_service):
+    shared_service.requests.clear()
+    shared_service.respond = usual_response
+    return shared_service
+
+
+@pytest.fixture(scope="module")
+def server(product, shared_service, pytestconfig):
+    urls = shared_service.settings()
+    if product == "ours":
+        starting = servers.amqbroker({"auth": {"http": urls}})
+    else:
+        settings = {
+            "auth_backends.1": "internal",
+            "auth_backends.2": "http",
+            "auth_http.http_method": "post",
+            **{f"auth_http.{key}": url for key, url in urls.items()},
+        }
+        starting = servers.rabbitmq(pytestconfig, "rabbitmq_auth_backend_http", settings)
+    with starting as running:
+        yield running
+
+
+def test_the_requests_have_the_same_fields(server, service):
+    name = "ann &=+"
+    with server.connect(name, name) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        channel.queue_bind("q", "amq.topic", "a.*")
+        channel.basic_publish("amq.topic", "a.b", b"by topic")
+        channel.basic_publish("", "q", b"by name")
+        assert channel.basic_get("q")[2] == b"by topic"
+
+    user = {"username": name, "vhost": "/", "tags": "management"}
+    variables = {"variable_map.username": name, "variable_map.vhost": "/"}
+
+    def check(permission, resource, resource_name, **more):
+        fields = {**user, "resource": resource, "name": resource_name, "permission": permission}
+        return "POST", "topic" if more else "resource", {**fields, **more}
+
+    assert service.requests == [
+        ("POST", "user", {"username": name, "password": name}),
+        ("POST", "vhost", {**user, "ip": "127.0.0.1"}),
+        check("configure", "queue", "q"),
+        check("write", "queue", "q"),
+        check("read", "exchange", "amq.topic"),
+        check("read", "topic", "amq.topic", routing_key="a.*", **variables),
+        check("write", "exchange", "amq.topic"),
+        check("write", "topic", "amq.topic", routing_key="a.b", **variables),
+        check("write", "exchange", "amq.default"),
+        check("read", "queue", "q"),
+    ]
+
+
+@pytest.mark.parametrize("response", ["deny", (500, "allow")])
+def test_a_refused_login(server, service, response):
+    service.respond = lambda kind, fields: response
+    with pytest.raises(ProbableAuthenticationError):
+        server.connect(f"bob {response}", "password")
+
+
+def test_a_refused_virtual_host(server, service):
+    service.respond = lambda kind, fields: "allow" if kind == "user" else "deny"
+    with pytest.raises(ProbableAccessDeniedError, match="530"):
+        server.connect("carol", "carol")
+
+
+def test_a_refused_queue_and_routing_key(server, service):
+    with server.connect("dave", "dave") as connection:
+        with pytest.raises(ChannelClosedByBroker, match=r"403.*access to queue 'forbidden'"):
+            connection.channel().queue_declare("forbidden", durable=True)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        with pytest.raises(ChannelClosedByBroker, match=r"403.*access to topic 'forbidden'"):
+            channel.basic_publish("amq.topic", "forbidden", b"")
+
+
+def test_the_http_api_uses_the_tags(server, service):
+    login = "Basic " + b64encode(b"erin:erin").decode()
+    status, identity = server.get("whoami", login)
+    assert (status, identity["name"], identity["tags"]) == (200, "erin", ["management"])
+    assert server.get("queues/%2F", login)[0] == 200
+    assert server.get("users", login)[0] == 401
+
+
+def test_only_rabbitmq_sends_a_mistyped_internal_password_to_the_service(server, service):
+    with pytest.raises(ProbableAuthenticationError):
+        server.connect("guest", "mistyped")
+    assert bool(service.requests) is server.is_rabbitmq
+
+
+def test_only_rabbitmq_accepts_a_word_that_starts_with_allow(server, service):
+    service.respond = lambda kind, fields: "allowed nobody" if kind == "user" else "allow"
+    if server.is_rabbitmq:
+        server.connect("frank", "frank").close()
+    else:
+        with pytest.raises(ProbableAuthenticationError):
+            server.connect("frank", "frank")
