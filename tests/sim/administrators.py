@@ -47,6 +47,10 @@ class Hand:
         self.node.broker.now = self.home.now
         return action(self.node.broker)
 
+    async def administer_across_turns(self, action):
+        # No simulated command that uses this method needs more than one turn.
+        return self.administer(action)
+
     async def wait_turn(self):
         await turn()
 
