@@ -50,6 +50,10 @@ class Authenticator:
     `PasswordCheck`. An external back end creates a new user for each login, with `external_user`.
     """
 
+    def accepts_logins(self) -> bool:
+        """Return False if the back end only identifies users that the broker itself creates."""
+        return True
+
     def handles(self, credentials: Credentials) -> bool:
         """Return whether this back end is responsible for the login."""
         raise NotImplementedError
@@ -128,7 +132,10 @@ class Authenticators:
 
     def has_external_backends(self) -> bool:
         """Return whether users other than the internal ones can log in."""
-        return len(self._backends) > 1
+        return any(
+            source != INTERNAL and backend.accepts_logins()
+            for source, backend in self._backends.items()
+        )
 
     def accepts_tokens(self) -> bool:
         """Return whether OAuth 2 is configured."""

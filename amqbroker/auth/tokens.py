@@ -38,6 +38,10 @@ class TokenError(Exception):
     """A token is refused. The message is logged, so it never quotes the token."""
 
 
+class UnknownKeyError(TokenError):
+    """No known key has signed the token. The provider may have published a new key."""
+
+
 @final
 class ProviderEndpoints:
     """The URLs of the identity provider through which the web UI obtains a token."""

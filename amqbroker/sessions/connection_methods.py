@@ -61,7 +61,7 @@ def handle(client: Client, frame: Frame) -> None:
     elif isinstance(frame, m.ConnectionClose):
         client.closed_by_peer(frame.reply_code or 0, frame.reply_text)
     elif isinstance(frame, m.ConnectionUpdateSecret) and not client.is_closing():
-        renewal.update_secret(client, frame.new_secret)
+        renewal.update_secret(client, handshake.long_string_bytes(frame.new_secret))
     elif not client.is_closing():
         raise client.handshake.out_of_order(frame)
 

@@ -33,19 +33,20 @@ if TYPE_CHECKING:
 REFUSAL: Final = "New secret was refused by one of the backends"
 
 
-def update_secret(client: Client, secret: object) -> None:
-    """Verify a new secret. pamqp decodes it to a string, unless it is not valid UTF-8."""
+def update_secret(client: Client, secret: bytes) -> None:
+    """Verify a new secret, and renew or close the connection."""
     authenticators = client.broker.authenticators
-    text = secret if isinstance(secret, str) else ""
     if client.user.source != OAUTH:
         # Passwords do not expire. Accept and ignore any value, as RabbitMQ does.
         client.send(0, m.ConnectionUpdateSecretOk())
     elif client.proxy_for:
-        _renew(client, authenticators.find_user(text), "the user is unknown on this node")
-    elif not is_token(text.encode()):
+        _renew(
+            client, authenticators.find_user(secret.decode()), "the user is unknown on this node"
+        )
+    elif not is_token(secret):
         _refuse(client, "it is not a token")
     else:
-        credentials = Credentials("", text.encode())
+        credentials = Credentials("", secret)
         user = authenticators.cached_user(credentials)
         if user is not None:
             _renew(client, user, "")

@@ -4,7 +4,7 @@ import json
 
 from amqbroker.testing import broker
 from tests.api.client import Api
-from tests.auth.provider import Issuer
+from tests.auth.provider import API_ONLY, Issuer
 
 
 def settings_and_policy(api):
@@ -23,7 +23,7 @@ def test_the_ui_may_connect_to_the_token_endpoint():
         Issuer().serving() as issuer,
         broker(
             auth={"oauth": issuer.settings(client_id="ui")},
-            management={"listeners": ["127.0.0.1:0"]},
+            management=API_ONLY,
         ) as running,
     ):
         api = Api(running)

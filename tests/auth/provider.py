@@ -16,6 +16,8 @@ from amqbroker.server.oauth.keys import SigningKeys
 from amqbroker.server.oauth.provider import DISCOVERY_PATH, Provider
 
 EVERYTHING = "configure:*/* write:*/*/* read:*/*/*"
+# The `management` section of a broker that needs the HTTP API but no metrics.
+API_ONLY = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
 
 
 class Issuer:

@@ -1,16 +1,20 @@
-"""Users with tokens, on queues of other nodes and through failovers."""
+"""Users with tokens, on queues of other nodes, through failovers, and as authors of shovels."""
 
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
-from amqbroker.management.users import add_user
-from tests.auth.provider import EVERYTHING, Issuer
+from amqbroker.auth.sasl import Credentials
+from amqbroker.management.parameters import link_author
+from amqbroker.management.users import add_user, set_permissions
+from tests.auth.provider import Issuer
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel, queue
 from tests.core.test_older_nodes import run_version
 from tests.semantics.peer import Peer
 from tests.semantics.transports import WALL_AT_ZERO
 from tests.sessions.test_renewal import log_in, renew
+from tests.transfer.relay.network import Network
+from tests.transfer.relay.sites import LOCAL, shovel_value
 
 QUORUM = {"x-queue-type": "quorum"}
 
@@ -80,7 +84,7 @@ def test_a_node_without_the_back_end_closes_the_connection():
 
 def test_a_namesake_created_on_another_node_ends_the_connection():
     cluster, issuer = trusting_cluster()
-    peer = log_in(cluster, issuer.token(EVERYTHING))
+    peer = log_in(cluster, issuer.token())
     peer.open_channel().declare_queue("q")
     add_user(cluster.administered, "svc", None)
     peer.expect_connection_close(320)
@@ -117,3 +121,46 @@ def test_a_member_of_unknown_version_does_not_prevent_logins():
     issuer.trust_on(broker(cluster, "c"))
     cluster.advance(8)
     log_in(cluster, issuer.token()).open_channel().declare_queue("q")
+
+
+def shovel_by(cluster, token):
+    """Start a shovel from `in` to `out` in the name of the token's user."""
+    ch = channel(cluster, "b")
+    for name in ("in", "out"):
+        ch.declare_queue(name, durable=True, arguments=QUORUM)
+    cluster.advance(0.5)
+    author = cluster.administered.authenticators.cached_user(Credentials("", token.encode()))
+    network = Network(here=cluster)
+    value = shovel_value(dest_uri=LOCAL, src_predeclared=True, dest_predeclared=True)
+    network.set_parameter("here", "shovel", "s", value, link_author(author))
+    return network
+
+
+@pytest.mark.parametrize(
+    "scopes", ["tag:administrator read:*/other write:*/*", "tag:policymaker read:*/* write:*/other"]
+)
+def test_a_shovel_has_only_the_scopes_of_its_author(scopes):
+    cluster, issuer = trusting_cluster()
+    network = shovel_by(cluster, issuer.token(f"configure:*/* {scopes}"))
+    ch = channel(cluster, "c")
+    ch.publish(b"m", key="in")
+    network.advance(0.5)
+    assert ch.get_bodies("out") == []
+    assert "refused for user 'svc'" in network.statuses("here")[0].reason
+
+
+def test_a_shovel_outlives_its_authors_token_but_never_runs_as_a_namesake():
+    cluster, issuer = trusting_cluster()
+    network = shovel_by(cluster, issuer.token(lifetime_s=1))
+    cluster.nodes["b"].stop()
+    network.advance(4)
+    ch = channel(cluster, "c")
+    ch.publish(b"first", key="in")
+    network.advance(0.5)
+    assert ch.get_bodies("out") == [b"first"]
+    add_user(cluster.administered, "svc", None, ["administrator"])
+    set_permissions(cluster.administered, "/", "svc", ".*", ".*", ".*")
+    network.advance(0.5)
+    ch.publish(b"second", key="in")
+    network.advance(3)
+    assert (ch.get_bodies("out"), ch.get_bodies("in")) == ([], [b"second"])

@@ -2,6 +2,7 @@
 
 import pytest
 from pamqp.commands import Basic, Connection
+from pamqp.frame import marshal
 
 from amqbroker.sessions.renewal import REFUSAL
 from tests.auth.provider import Issuer
@@ -116,4 +117,10 @@ def test_a_client_cannot_renew_with_a_qualified_name(node):
     (privileged,) = node.node.broker.clients.values()
     peer = log_in(node, node.issuer.token("read:*/nothing"))
     peer.send(0, Connection.UpdateSecret(privileged.user.qualified_name(), ""))
+    peer.expect_connection_close(530)
+
+
+def test_a_secret_that_is_not_text_is_refused(node):
+    peer = log_in(node, node.issuer.token())
+    peer.send_raw(marshal(Connection.UpdateSecret("?", ""), 0).replace(b"?", b"\xff"))
     peer.expect_connection_close(530)

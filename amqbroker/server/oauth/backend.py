@@ -15,10 +15,15 @@ from amqbroker.auth.grants import Grants
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.scopes import ScopeGrants
-from amqbroker.auth.tokens import ProviderEndpoints, TokenError, is_token, user_from_claims
+from amqbroker.auth.tokens import (
+    ProviderEndpoints,
+    TokenError,
+    UnknownKeyError,
+    is_token,
+    user_from_claims,
+)
 from amqbroker.auth.users import User
 from amqbroker.config.model import OAuth
-from amqbroker.server.oauth.keys import UnknownKeyError
 from amqbroker.server.oauth.provider import Provider
 
 

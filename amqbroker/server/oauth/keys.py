@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, final
 
 import jwt
 
-from amqbroker.auth.tokens import TOKEN_BYTES_MAX, TokenError
+from amqbroker.auth.tokens import TOKEN_BYTES_MAX, TokenError, UnknownKeyError
 
 RSA_BITS_MIN: Final = 2048
 # The algorithms that each key type and curve may sign with. Symmetric keys are absent on purpose: a
@@ -27,10 +27,6 @@ ALGORITHMS: Final = {
     ("OKP", "Ed25519"): ("EdDSA",),
     ("OKP", "Ed448"): ("EdDSA",),
 }
-
-
-class UnknownKeyError(TokenError):
-    """No known key has signed the token. The provider may have published a new key."""
 
 
 class SigningKey(NamedTuple):

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.testing import broker
-from tests.auth.provider import Issuer
+from tests.auth.provider import API_ONLY, Issuer
 
 
 @pytest.fixture(scope="module")
@@ -15,5 +15,5 @@ def trusted():
 @pytest.fixture(scope="module")
 def running(trusted):
     auth = {"oauth": trusted.settings(client_id="ui")}
-    with broker(auth=auth, management={"listeners": ["127.0.0.1:0"]}) as started:
+    with broker(auth=auth, management=API_ONLY) as started:
         yield started

@@ -1,12 +1,14 @@
 """Tokens on a running broker, over AMQP and HTTP."""
 
 from base64 import b64encode
+from types import SimpleNamespace
 
 import pika
 import pytest
 
+from amqbroker.testing import cluster
 from tests.api.client import Api
-from tests.auth.provider import EVERYTHING
+from tests.auth.provider import API_ONLY, EVERYTHING
 
 
 def connect(running, token):
@@ -78,3 +80,20 @@ def test_an_external_users_connections_can_be_closed_by_name(running, trusted):
     assert Api(running).ask("DELETE", "connections/username/leaver")[0] == 204
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
         connection.channel()
+
+
+def test_the_http_api_acts_for_a_token_on_other_nodes(trusted):
+    token = trusted.token("tag:management configure:*/mine* read:*/mine* write:*/amq.default")
+    settings = {"auth": {"oauth": trusted.settings()}, "management": API_ONLY}
+    with cluster(2, **settings) as started:
+        ports = [node.wait().http_listeners[0]["port"] for node in started._nodes.values()]
+        nodes = [SimpleNamespace(management_url=f"http://127.0.0.1:{port}") for port in ports]
+        for number, node in enumerate(nodes):
+            # The dead-letter exchange is checked only by the controller.
+            forbidden = {"arguments": {"x-dead-letter-exchange": "amq.direct"}}
+            _, error = ask(node, token, "PUT", "queues/%2F/mine", forbidden)
+            assert "refused for user 'svc'" in error["reason"]
+            assert ask(node, token, "PUT", f"queues/%2F/mine{number}", {})[0] == 201
+        for node in nodes:
+            move = {"destination": "mine1"}
+            assert ask(node, token, "POST", "queues/%2F/mine0/move", move)[0] == 200

@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.utils import base64url_encode
 
-from amqbroker.auth.tokens import TokenError
-from amqbroker.server.oauth.keys import SigningKeys, UnknownKeyError
+from amqbroker.auth.tokens import TokenError, UnknownKeyError
+from amqbroker.server.oauth.keys import SigningKeys
 
 RSA = rsa.generate_private_key(65537, 2048)
 EC = ec.generate_private_key(ec.SECP256R1())

@@ -7,6 +7,7 @@ import pytest
 from amqbroker.server.listeners import StartConfigError
 from amqbroker.testing import broker
 from tests.api.client import Api
+from tests.auth.provider import API_ONLY
 
 
 def test_a_missing_extra_names_the_install_command(trusted, monkeypatch):
@@ -30,7 +31,7 @@ def test_an_unreadable_ca_file_stops_the_start(trusted, tmp_path):
 def test_the_broker_starts_while_the_provider_is_down(trusted):
     settings = trusted.settings(jwks_uri=f"{trusted.url}/down")
     trusted.overrides["/down"] = (503, "")
-    with broker(auth={"oauth": settings}, management={"listeners": ["127.0.0.1:0"]}) as running:
+    with broker(auth={"oauth": settings}, management=API_ONLY) as running:
         api = Api(running)
         header = f"Bearer {trusted.token('tag:management')}"
         assert api.ask("GET", "whoami", Authorization=header)[0] == 401
