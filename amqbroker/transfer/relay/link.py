@@ -64,7 +64,7 @@ class Link:
         self.wake = partial(wake, self)
         self._broker = broker = transports.broker
         self.driver = spec.create_driver(broker)
-        self._window = Window()
+        self._window = Window(self.driver.stream_position)
         self._source = End(transports, spec, True, self._window, self.wake)
         self._destination = End(transports, spec, False, self._window, self.wake)
         self._subscription: Subscription | None = None
@@ -147,7 +147,7 @@ class Link:
 
     def status(self) -> LinkStatus:
         """Return a snapshot of the link."""
-        window = self._window
+        window, position = self._window, self.driver.stream_position
         return LinkStatus(
             spec=self.spec,
             state=self._state,
@@ -160,6 +160,7 @@ class Link:
             remaining=None if self._limit is None else self._limit - window.forwarded,
             backlog=self._backlog,
             waiting_s=self._broker.now - self._progress_at if window.pending else 0.0,
+            offset=None if position is None else position.offset,
         )
 
     # Connecting.
@@ -248,6 +249,8 @@ class Link:
 
     def _consume(self, subscription: Subscription) -> Script[None]:
         arguments = dict(subscription.arguments)
+        if self.driver.stream_position is not None:
+            arguments.update(self.driver.stream_position.subscribe(self._broker.wall_ms()))
         if self._has_link_ids:
             arguments[CONSUMER_ARGUMENT] = True
         yield m.BasicConsume(
@@ -262,7 +265,9 @@ class Link:
         yield from self.driver.check_source() or ()
 
     def _measure_backlog(self, subscription: Subscription) -> Script[None]:
-        self._backlog = yield from check_queue(subscription.queue)
+        length = yield from check_queue(subscription.queue)
+        # The length of a stream includes the messages that the link has forwarded.
+        self._backlog = length if self.driver.stream_position is None else None
         self._checked_at = self._broker.now
         self._forwarded_at_check = self._forwarded
 

@@ -15,6 +15,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.scripts import Script
+from amqbroker.transfer.relay.stream_position import StreamPosition
 from amqbroker.transfer.relay.uris import Uri
 
 if TYPE_CHECKING:
@@ -121,6 +122,8 @@ class LinkDriver:
 
     # Whether `wants_messages` is called again whenever the local destination queue has been served.
     follows_demand = False
+    # Set if the source is a stream. The engine keeps it up to date and subscribes accordingly.
+    stream_position: StreamPosition | None = None
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         """Declare or check the target of the messages, after each connection to the destination."""

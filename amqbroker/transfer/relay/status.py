@@ -36,10 +36,13 @@ class LinkStatus:
     pending: int = 0
     # The number of messages until the link deletes itself; None if there is no limit.
     remaining: int | None = None
-    # The number of ready messages in the source queue at the last check; None before the first.
+    # The number of ready messages in the source queue at the last check; None before the first,
+    # and for a stream.
     backlog: int | None = None
     # The time for which pending messages have been waiting without any being confirmed.
     waiting_s: float = 0.0
+    # If the source is a stream, the first offset that the destination has not confirmed.
+    offset: int | None = None
 
 
 def idle_status(spec: LinkSpec) -> LinkStatus:

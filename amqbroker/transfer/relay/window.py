@@ -20,6 +20,7 @@ from mypy_extensions import i64, mypyc_attr
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.transfer.relay.stream_position import StreamPosition
 from amqbroker.wire.commands import Ack, Delivery
 from amqbroker.wire.outbox import Outbox
 from amqbroker.wire.properties import body_size_of
@@ -58,8 +59,9 @@ class Slot:
 class Window:
     """The unacknowledged messages of one link, in the order of their delivery."""
 
-    def __init__(self) -> None:
+    def __init__(self, stream_position: StreamPosition | None = None) -> None:
         self.rewriter = Rewriter(False)
+        self._stream_position = stream_position
         # The number of further messages to accept. The others return to the source when it closes.
         self.allowance: i64 = UNLIMITED
         # The number of messages that the destination has ever confirmed.
@@ -123,6 +125,8 @@ class Window:
             done += 1
         if done > 0:
             write_ack(outbox, MESSAGE_CHANNEL, slots[done - 1].delivery.tag, True)
+            if self._stream_position is not None:
+                self._stream_position.move_to(slots[done - 1].delivery.header, True)
             self._slots = slots[done:]
             self._cursor = max(self._cursor - done, 0)
 
@@ -137,6 +141,10 @@ class Window:
     def clear(self) -> None:
         """Forget all messages, which the source will deliver again. None may be in flight."""
         assert self.in_flight == 0, self.in_flight
+        if self._stream_position is not None and self._slots:
+            pending = [slot for slot in self._slots if slot.state != DONE]
+            boundary = pending[0] if pending else self._slots[-1]
+            self._stream_position.move_to(boundary.delivery.header, not pending)
         self._slots = []
         self._size = self._cursor = self.pending = self.rejected = 0
         self.allowance = self.oversized_bytes = 0

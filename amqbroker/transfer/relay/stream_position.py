@@ -1,0 +1,46 @@
+"""The position of a link in a source stream.
+
+A stream does not redeliver unacknowledged messages: each subscription starts wherever its
+`x-stream-offset` says. After a reconnect, `first` would copy the stream again, and `next` would
+skip the window and everything that arrived meanwhile. So the link asks for the first offset that
+the destination has not confirmed.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.wire.properties import headers_of
+from amqbroker.wire.tables import EPOCH
+
+if TYPE_CHECKING:
+    from pamqp.common import FieldTable, FieldValue
+
+# The name of both the consumer argument and the header of each delivery.
+STREAM_OFFSET: Final = "x-stream-offset"
+
+
+@final
+class StreamPosition:
+    """The place at which the next subscription starts."""
+
+    def __init__(self, start: FieldValue, offset: int | None = None) -> None:
+        """`start` is the configured `x-stream-offset`, which applies while `offset` is None."""
+        self._start = start
+        # The first offset that the destination has not confirmed.
+        self.offset = offset
+
+    def subscribe(self, wall_ms: int) -> FieldTable:
+        """Return the consumer arguments for a new subscription."""
+        start = self._start if self.offset is None else self.offset
+        if start == "next":
+            # Until a delivery reveals an offset, only the time can mark this place.
+            self._start = EPOCH + timedelta(seconds=wall_ms // 1000)
+        return {STREAM_OFFSET: start}
+
+    def move_to(self, header: bytes, is_confirmed: bool) -> None:
+        """Move to the message with this content header, or past it if it is confirmed."""
+        offset = (headers_of(header) or {}).get(STREAM_OFFSET)
+        if isinstance(offset, int) and 0 <= offset < 1 << 62:
+            self.offset = offset + is_confirmed

@@ -1,0 +1,37 @@
+"""A link from a stream resumes at the first message that the destination has not confirmed."""
+
+from datetime import UTC, datetime
+
+import pytest
+
+from amqbroker.transfer.relay.stream_position import StreamPosition
+from amqbroker.transfer.relay.window import Window
+from amqbroker.wire.commands import Delivery
+from amqbroker.wire.outbox import Outbox
+from amqbroker.wire.properties import encode_header
+
+
+@pytest.mark.parametrize(
+    ("confirmed", "resumes_at"), [([], 10), ([2], 10), ([1, 3], 20), ([1, 2, 3], 31)]
+)
+@pytest.mark.parametrize("acknowledges", [False, True])
+def test_a_dropped_window_is_read_again(confirmed, resumes_at, acknowledges):
+    position = StreamPosition("next")
+    window = Window(position)
+    for tag in (1, 2, 3):
+        header = encode_header(0, {"headers": {"x-stream-offset": 10 * tag}})
+        window.receive([Delivery(tag, False, b"\0\0", header, b"")], 0)
+    window.send(Outbox([]), 4088, True)
+    for sequence in confirmed:
+        window.settle(sequence, False, True)
+    if acknowledges:
+        window.acknowledge(Outbox([]))
+    window.on_destination_lost()
+    window.clear()
+    assert position.subscribe(0) == {"x-stream-offset": resumes_at}
+
+
+def test_next_means_the_time_of_the_first_subscription():
+    position = StreamPosition("next")
+    assert position.subscribe(1500) == {"x-stream-offset": "next"}
+    assert position.subscribe(9000) == {"x-stream-offset": datetime.fromtimestamp(1, UTC)}
