@@ -67,6 +67,20 @@ groups:
         annotations:
           summary: "a message on {{ $labels.instance }} has waited for {{ $value | humanizeDuration }}"
           description: "Consumers are not keeping up, or the queue is abandoned."
+      - alert: LinkFailed
+        expr: rabbitmq_shovel_dynamic{status="terminated"} > 0 or rabbitmq_federation_links{status="error"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shovels or federation links on {{ $labels.instance }} have failed"
+          description: "`amqbroker ctl shovel_status` and `amqbroker ctl federation_status` show the reason."
+      - alert: LinkBlocked
+        expr: rabbitmq_shovel_dynamic{status="blocked"} > 0 or rabbitmq_federation_links{status="blocked"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shovels or federation links on {{ $labels.instance }} cannot deliver"
+          description: "The destination is full or has an alarm. Messages accumulate at the source."
       - alert: FewFilesLeft
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response
+from amqbroker.api.links import link_findings
 from amqbroker.management.findings import LISTED_QUEUES_MAX, rank, severity
 from amqbroker.management.idle import PAUSED
 
@@ -11,6 +12,7 @@ from amqbroker.management.idle import PAUSED
 async def attention(api: Api, request: Request) -> Response:
     """List the problems detected in the user's virtual hosts, with a count for each kind."""
     rows = await api.pacer.collect(await api.iter_visible_rows("list_findings", request))
+    rows += await link_findings(api, request)
     counts: dict[str, int] = {}
     behind: dict[str, Item] = {}
     queues: list[Item] = []

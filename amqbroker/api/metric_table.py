@@ -14,6 +14,7 @@ from amqbroker.api.http import Item
 from amqbroker.management.columns import QUEUE_COARSE_METRICS, QUEUE_METRICS
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 from amqbroker.queues.discard import REASONS
+from amqbroker.transfer.relay.status import RUNNING
 
 GAUGE: Final = "gauge"
 COUNTER: Final = "counter"
@@ -65,6 +66,7 @@ def columns_for(specs: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[
 _NODE_FAMILY: Final = "node_metrics"
 _NODE_COARSE_FAMILY: Final = "node_coarse_metrics"
 _DELIVERY_FAMILY: Final = "queue_delivery_metrics"
+_LINK_FAMILY: Final = "link_metrics"
 _CHANNEL_FAMILY: Final = "channel_metrics"
 _CONNECTION_FAMILY: Final = "connection_coarse_metrics"
 
@@ -282,7 +284,31 @@ CONNECTION_METRIC_SPECS: Final = (
         _column_source("channels"),
     ),
 )
+LINK_METRIC_SPECS: Final = (
+    MetricSpec(
+        _LINK_FAMILY,
+        "link_up",
+        GAUGE,
+        "1 if a shovel or federation link is running",
+        Source(lambda row: row["state"] == RUNNING, ("state",)),
+    ),
+    MetricSpec(
+        _LINK_FAMILY,
+        "link_forwarded",
+        COUNTER,
+        "Messages that the destination of a link has confirmed",
+        _column_source("forwarded"),
+    ),
+    MetricSpec(
+        _LINK_FAMILY,
+        "link_backlog",
+        GAUGE,
+        "Messages ready in the source queue of a link",
+        Source(lambda row: row["backlog"] or 0, ("backlog",)),
+    ),
+)
 OBJECT_METRICS: Final = (
+    ("list_link_reports", LINK_METRIC_SPECS, {"vhost": "vhost", "kind": "kind", "link": "name"}),
     ("list_queues", QUEUE_METRIC_SPECS, {"vhost": "vhost", "queue": "name"}),
     ("list_channels", CHANNEL_METRIC_SPECS, {"channel": "name"}),
     ("list_connections", CONNECTION_METRIC_SPECS, {"connection": "name"}),

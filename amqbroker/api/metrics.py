@@ -9,6 +9,7 @@ Source: RabbitMQ's `prometheus_rabbitmq_core_metrics_collector`.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final, final
@@ -37,6 +38,8 @@ from amqbroker.api.metric_table import (
 )
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
+from amqbroker.management.link_fields import FEDERATION, SHOVEL, federation_status
+from amqbroker.management.links import STATES
 from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
@@ -113,8 +116,22 @@ class Metrics:
         return [
             *found,
             *_login_metrics(facts),
+            *await self._link_counts(),
             *self._info_metrics(endpoint),
             self._wait_histogram(),
+        ]
+
+    async def _link_counts(self) -> list[Metric]:
+        """Return the number of this node's shovels and federation links in each state."""
+        rows = await self._api.iter_local_rows("list_link_reports", columns=["kind", "state"])
+        counts = Counter((row["kind"], row["state"]) for row in await self._api.pacer.collect(rows))
+        shovels: list[Sample] = [({"status": state}, counts[SHOVEL, state]) for state in STATES]
+        links: list[Sample] = [
+            ({"status": federation_status(state)}, counts[FEDERATION, state]) for state in STATES
+        ]
+        return [
+            _metric("shovel_dynamic", GAUGE, "Number of dynamic shovels", shovels),
+            _metric("federation_links", GAUGE, "Number of federation links", links),
         ]
 
     def _info_metrics(self, endpoint: str) -> list[Metric]:

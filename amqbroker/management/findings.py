@@ -29,6 +29,8 @@ GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
+LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
+LINK_BLOCKED: Final = "link_blocked"  # The destination of a link does not accept messages.
 # The minor release that added BLOCKED findings. An older node's web UI fails on unknown kinds.
 BLOCKED_FINDING_RELEASE: Final = 4
 
@@ -72,7 +74,7 @@ def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding: one of SEVERITIES."""
     if kind in (RECENT_DEAD_LETTERS, UNREPLICATED) or reason == HOLDS_DEAD_LETTERS_REASON:
         return INFO
-    return CRITICAL if kind == IDLE and reason != PAUSED else WARNING
+    return CRITICAL if kind == LINK_FAILED or (kind == IDLE and reason != PAUSED) else WARNING
 
 
 def rank(kind: str, reason: str, count: int) -> tuple[int, int]:

@@ -36,6 +36,7 @@ from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import HealthCommands
 from amqbroker.admin.commands.leases import LeaseCommands
+from amqbroker.admin.commands.links import LinkCommands
 from amqbroker.admin.commands.maintenance import MaintenanceCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
@@ -297,6 +298,7 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
+    LinkCommands(runner, admin.commands)
 
 
 def _add_reloader(

@@ -21,9 +21,10 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="ne
 
 
 def scrape(url):
-    """The samples without labels."""
+    """Return the samples that have no label except `status`."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
-        return dict(re.findall(r"^(rabbitmq_\w+) (\S+)$", answer.read().decode(), re.MULTILINE))
+        text = answer.read().decode()
+    return dict(re.findall(r'^(rabbitmq_\w+(?:\{status="\w+"\})?) (\S+)$', text, re.MULTILINE))
 
 
 def assert_firing(folder, samples, *alerts):
@@ -43,7 +44,19 @@ def assert_firing(folder, samples, *alerts):
 
 
 def test_each_metric_of_a_rule_is_served(metrics_url):
-    assert set(re.findall(r"rabbitmq_\w+", RULES.read_text())) <= set(scrape(metrics_url))
+    assert set(re.findall(r"rabbitmq_\w+(?:\{.*?\})?", RULES.read_text())) <= set(
+        scrape(metrics_url)
+    )
+
+
+@needs_promtool
+def test_a_failed_link_raises_an_alert(api, metrics_url, tmp_path):
+    shovel = {"src-uri": "amqp://", "src-queue": "missing", "src-predeclared": True}
+    api.put("parameters/shovel/%2F/s", {"value": {**shovel, "dest-uri": "amqp://"}})
+    wait_until(lambda: api.get("shovels")[0]["state"] == "terminated", "the shovel fails")
+    samples = scrape(metrics_url)
+    api.ask("DELETE", "shovels/vhost/%2F/s")
+    assert_firing(tmp_path, samples, "LinkFailed")
 
 
 @needs_promtool

@@ -2,7 +2,8 @@
 //
 // `id` is the first segment of the URL. `index` renders `#/ID`, and `detail` any longer URL. A view
 // is an async function of the remaining segments and the query. It returns { title, body }, and
-// optionally a `description`, `badges` and `actions` for the page header.
+// optionally a `description`, `badges` and `actions` for the page header. With `roles`, the sidebar
+// offers the view only to users who have one of them.
 
 import { channels, connection, connections } from "./views/connections.js";
 import { consumers } from "./views/consumers.js";
@@ -10,6 +11,7 @@ import { definitions } from "./views/definitions.js";
 import { exchange, exchanges } from "./views/exchanges.js";
 import { featureFlags } from "./views/feature-flags.js";
 import { limits } from "./views/limits.js";
+import { links } from "./views/links.js";
 import { overview } from "./views/overview.js";
 import { operatorPolicy, policies, policy } from "./views/policies.js";
 import { queue } from "./views/queue.js";
@@ -23,6 +25,7 @@ export const ROUTES = [
   { id: "exchanges", group: "Messaging", label: "Exchanges", icon: "exchange", index: exchanges, detail: exchange },
   { id: "policies", group: "Messaging", label: "Policies", icon: "policy", index: policies, detail: policy },
   { id: "operator-policies", parent: "policies", index: policies, detail: operatorPolicy },
+  { id: "links", group: "Messaging", label: "Links", icon: "link", index: links, roles: ["monitoring", "policymaker"] },
   {
     id: "connections",
     group: "Clients",
@@ -34,7 +37,7 @@ export const ROUTES = [
   { id: "channels", group: "Clients", label: "Channels", icon: "channel", index: channels },
   { id: "consumers", group: "Clients", label: "Consumers", icon: "consumer", index: consumers },
   { id: "vhosts", group: "Administration", label: "Virtual hosts", icon: "vhost", index: vhosts },
-  { id: "users", group: "Administration", label: "Users", icon: "user", index: users, detail: user, adminOnly: true },
+  { id: "users", group: "Administration", label: "Users", icon: "user", index: users, detail: user, roles: ["administrator"] },
   { id: "limits", group: "Administration", label: "Limits", icon: "limit", index: limits },
   {
     id: "definitions",
@@ -42,7 +45,7 @@ export const ROUTES = [
     label: "Definitions",
     icon: "file",
     index: definitions,
-    adminOnly: true,
+    roles: ["administrator"],
   },
   { id: "features", group: "Administration", label: "Feature flags", icon: "flag", index: featureFlags },
 ];

@@ -2,7 +2,7 @@
 
 import { badge, status } from "./components/elements.js";
 import { icon } from "./components/icons.js";
-import { get, hasRole, isAdmin, session } from "./lib/api.js";
+import { get, hasRole, session } from "./lib/api.js";
 import { h } from "./lib/dom.js";
 import { render } from "./lib/render.js";
 import { url } from "./lib/router.js";
@@ -13,7 +13,7 @@ const element = (id) => document.getElementById(id);
 export function renderNavigation(current) {
   element("shell").hidden = false;
   render(element("user"), [icon("user"), h("span", {}, session.user.name)]);
-  const routes = ROUTES.filter(({ label, adminOnly }) => label && (!adminOnly || isAdmin()));
+  const routes = ROUTES.filter(({ label, roles }) => label && (!roles || roles.some(hasRole)));
   const item = (route) =>
     h(
       "a",

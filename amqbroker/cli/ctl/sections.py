@@ -78,6 +78,15 @@ SECTIONS: Final = {
         "set_global_parameter",
         "clear_global_parameter",
     ),
+    "Shovels and federation": (
+        "shovel_status",
+        "restart_shovel",
+        "delete_shovel",
+        "federation_status",
+        "restart_federation_link",
+        "pause_link",
+        "resume_link",
+    ),
     "Definitions and backups": (
         "export_definitions",
         "import_definitions",

@@ -29,6 +29,7 @@ from amqbroker.cli.rabbitmq.changes import CHANGE_COMMANDS
 from amqbroker.cli.rabbitmq.checks import CHECKS
 from amqbroker.cli.rabbitmq.command import ToolError
 from amqbroker.cli.rabbitmq.evaluation import EVAL_COMMANDS
+from amqbroker.cli.rabbitmq.links import LINK_COMMANDS
 from amqbroker.cli.rabbitmq.lists import LISTS
 from amqbroker.cli.rabbitmq.nodes import NODE_COMMANDS
 from amqbroker.cli.rabbitmq.plugins import PLUGIN_COMMANDS
@@ -178,6 +179,6 @@ def help_(context: click.Context, command: str | None, list_commands: bool) -> N
 
 for _command in (
     *(help_, *CHANGE_COMMANDS, *LISTS, *NODE_COMMANDS, *APPLICATION_COMMANDS),
-    *(*CHECKS, *PLUGIN_COMMANDS, *EVAL_COMMANDS),
+    *(*CHECKS, *PLUGIN_COMMANDS, *EVAL_COMMANDS, *LINK_COMMANDS),
 ):
     rabbitmqctl.add_command(_command)

@@ -22,6 +22,18 @@ const idleCause = ({ connection, client, reason }) =>
 
 const paused = (finding) => [[queueLink(finding), " is paused."], backlog(finding)];
 
+const linkProblem = (problem) => ({
+  describe: ({ link: kind, vhost, name, reason }) => [
+    [
+      kind === "shovel" ? "Shovel " : "Federation link ",
+      link(["links"], name),
+      vhost !== "/" && ` (virtual host ${vhost})`,
+      ` ${problem}.`,
+    ],
+    capitalize(reason),
+  ],
+});
+
 // For each kind: `describe` returns [headline, detail], and `more` describes the unlisted queues.
 const KINDS = {
   idle: {
@@ -68,6 +80,8 @@ const KINDS = {
     ],
     more: "without replication",
   },
+  link_failed: linkProblem("has failed"),
+  link_blocked: linkProblem("is blocked"),
   behind: {
     describe: ({ name, count }) => [
       `Node ${name} has out-of-sync replicas of ${plural(count, "queue")}.`,

@@ -1,0 +1,221 @@
+// Shovels, federation links and federation upstreams.
+
+import { confirmAction, dialogButton } from "../components/dialogs.js";
+import { badge, button, card, count, link, muted, stats, status } from "../components/elements.js";
+import { VHOST_COLUMN, actionsColumn, table } from "../components/table.js";
+import { perform } from "../components/toasts.js";
+import { get, hasRole, request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { capitalize, duration, number, rate } from "../lib/format.js";
+import { decodeName, path } from "../lib/paths.js";
+import { SHOVEL, UPSTREAM, linkDialog, parameterPath } from "./link-forms.js";
+
+// The label and tone of each state.
+const STATES = {
+  running: ["running", "ok"],
+  starting: ["starting", "info"],
+  blocked: ["blocked", "warning"],
+  terminated: ["failed", "critical"],
+  paused: ["paused", ""],
+};
+
+// The broker reports only a counter, so the rate is computed from two polls.
+const RATE_PERIOD_MS = { min: 2000, max: 30000 };
+let samples = new Map();
+
+function nextSample(previous, forwarded, time) {
+  const elapsed = time - previous?.time;
+  // The counter starts at zero again when the link restarts.
+  if (!previous || forwarded < previous.forwarded || elapsed > RATE_PERIOD_MS.max) return { forwarded, time };
+  if (elapsed < RATE_PERIOD_MS.min) return previous;
+  return { forwarded, time, rate: ((forwarded - previous.forwarded) * 1000) / elapsed };
+}
+
+function withRates(rows) {
+  const time = performance.now();
+  samples = new Map(rows.map(({ id, forwarded }) => [id, nextSample(samples.get(id), forwarded, time)]));
+  return rows.map((row) => ({ ...row, rate: samples.get(row.id).rate }));
+}
+
+const optional = (value, format) => (value === null || value === undefined ? muted("–") : count(value, format));
+
+const reason = (text) => text && h("small", { class: "link-reason" }, capitalize(text));
+
+function brokerOf(uri) {
+  const [isLocal, vhost] = /^amqps?:\/\/(?:\/(.*))?$/s.exec(uri) ?? [];
+  if (!isLocal) return uri;
+  return vhost ? `This cluster, virtual host ${decodeName(vhost)}` : "This cluster";
+}
+
+// One end of a link: a queue or an exchange, above the broker that has it.
+function end(uri, queue, exchange) {
+  if (!uri) return muted("–");
+  const other = exchange === undefined ? muted("Original exchange") : [exchange || "(default)", " ", badge("exchange")];
+  return [queue ?? other, h("small", {}, brokerOf(uri))];
+}
+
+const STATUS_COLUMNS = [
+  {
+    title: "State",
+    cell: (row) => [
+      status(...(STATES[row.state] ?? [row.state])),
+      row.state === "blocked" && row.waiting_s >= 1 && muted(` for ${duration(row.waiting_s)}`),
+      reason(row.reason),
+    ],
+  },
+  {
+    title: "Rate",
+    numeric: true,
+    cell: (row) => [optional(row.rate, rate), h("small", {}, `${number(row.forwarded)} total`)],
+  },
+  {
+    title: "Backlog",
+    numeric: true,
+    cell: (row) => [optional(row.backlog), row.pending > 0 && h("small", {}, `${number(row.pending)} in flight`)],
+  },
+  {
+    title: "Node",
+    className: "secondary",
+    cell: (row) => row.node,
+    visible: (rows) => new Set(rows.map((row) => row.node).filter(Boolean)).size > 1,
+  },
+];
+
+const mayEdit = () => hasRole("policymaker");
+const SMALL = { variant: "small" };
+
+const requestButton = (label, method, resource, message) =>
+  button(label, () => perform(() => request(method, resource).then(() => message)), SMALL);
+
+const pauseButton = (component, vhost, name, isPaused) =>
+  isPaused
+    ? requestButton("Resume", "PUT", `${parameterPath(component, vhost, name)}/resume`, `Resumed ${name}.`)
+    : requestButton("Pause", "PUT", `${parameterPath(component, vhost, name)}/pause`, `Paused ${name}.`);
+
+const restartButton = (resource) => requestButton("Restart", "DELETE", `${resource}/restart`, "Link restarted.");
+
+const confirmDelete = ({ component, noun, afterDeletion }, { vhost, name }) =>
+  confirmAction({
+    title: `Delete ${noun}`,
+    text: `Delete the ${noun} "${name}"? ${afterDeletion}`,
+    label: "Delete",
+    submit: () => request("DELETE", parameterPath(component, vhost, name)).then(() => `${capitalize(noun)} deleted.`),
+  });
+
+const parameterButtons = (kind, row, isPaused) => [
+  pauseButton(kind.component, row.vhost, row.name, isPaused),
+  dialogButton("Edit", () => linkDialog(kind, row), SMALL),
+  button("Delete", () => confirmDelete(kind, row), { variant: "small danger" }),
+];
+
+const editColumn = (cell) => ({ ...actionsColumn((row) => h("div", { class: "link-actions" }, cell(row))), visible: mayEdit });
+
+const addButton = (kind) => mayEdit() && dialogButton(`Add ${kind.noun}`, () => linkDialog(kind), { icon: "add" });
+
+const SHOVEL_COLUMNS = [
+  { title: "Name", className: "link-end", cell: (row) => h("b", {}, row.name) },
+  VHOST_COLUMN,
+  {
+    title: "From",
+    className: "link-end",
+    cell: ({ source_uri: uri, details }) => end(uri, details.src_queue, details.src_exchange),
+  },
+  {
+    title: "To",
+    className: "link-end",
+    cell: ({ destination_uri: uri, details }) => end(uri, details.dest_queue, details.dest_exchange),
+  },
+  ...STATUS_COLUMNS,
+  editColumn((row) => [
+    row.state !== "paused" && restartButton(`shovels/vhost/${path(row.vhost, row.name)}`),
+    parameterButtons(SHOVEL, row, row.state === "paused"),
+  ]),
+];
+
+const FEDERATION_COLUMNS = [
+  {
+    title: "Queue or exchange",
+    className: "link-end",
+    cell: ({ vhost, details }) => [
+      link([`${details.type}s`, vhost, details[details.type]], details[details.type]),
+      h("small", {}, capitalize(details.type)),
+    ],
+  },
+  VHOST_COLUMN,
+  { title: "Upstream", className: "link-end", cell: (row) => row.details.upstream },
+  {
+    title: "From",
+    className: "link-end",
+    cell: ({ source_uri: uri, details }) => end(uri, details.upstream_queue, details.upstream_exchange),
+  },
+  ...STATUS_COLUMNS,
+  editColumn((row) =>
+    row.state === "paused"
+      ? pauseButton(row.component, row.vhost, row.parameter, true)
+      : restartButton(`federation-links/vhost/${path(row.vhost, row.id, row.node || "none")}`),
+  ),
+];
+
+function upstreamState({ paused, error, links }) {
+  if (error) return [status("invalid", "critical"), reason(error)];
+  if (paused) return status("paused");
+  return links ? status("in use", "ok") : [status("unused"), reason("no policy applies it to a queue or exchange")];
+}
+
+const UPSTREAM_COLUMNS = [
+  { title: "Name", className: "link-end", cell: (row) => h("b", {}, row.name) },
+  VHOST_COLUMN,
+  { title: "URIs", className: "link-end", cell: (row) => row.uris.map((uri) => h("div", {}, uri)) },
+  { title: "State", cell: upstreamState },
+  { title: "Links", numeric: true, cell: (row) => count(row.links) },
+  editColumn((row) => parameterButtons(UPSTREAM, row, row.paused)),
+];
+
+const EMPTY = {
+  shovels: "No shovels. A shovel moves messages from one queue or exchange to another, in any broker.",
+  federation: "No federation links. Add an upstream, then a policy with the option federation-upstream.",
+  upstreams: "No upstreams. An upstream is another broker from which federated queues and exchanges receive.",
+};
+
+function totals(rows) {
+  const inState = (...states) => number(rows.filter((row) => states.includes(row.state)).length);
+  const sum = (field) => rows.reduce((total, row) => total + (row[field] ?? 0), 0);
+  return stats([
+    ["Running", inState("running")],
+    ["Failed or blocked", inState("terminated", "blocked")],
+    ["Paused", inState("paused")],
+    ["Rate", rows.some((row) => row.rate !== undefined) ? rate(sum("rate")) : "–"],
+    ["Backlog", number(sum("backlog"))],
+  ]);
+}
+
+// A policy can federate thousands of queues. Show the links that need attention first.
+const FEDERATION_ROWS_MAX = 100;
+
+function federationCard(rows) {
+  const sorted = rows.toSorted((a, b) => (a.state === "running") - (b.state === "running"));
+  const options = { empty: EMPTY.federation, keyOf: (row) => row.id };
+  return card("Federation links", [
+    table("Federation links", FEDERATION_COLUMNS, sorted.slice(0, FEDERATION_ROWS_MAX), options),
+    rows.length > FEDERATION_ROWS_MAX &&
+      h("div", { class: "card-footer" }, `${FEDERATION_ROWS_MAX} of ${number(rows.length)} links`),
+  ]);
+}
+
+export async function links() {
+  const [rows, upstreams] = await Promise.all([get("links").then(withRates), get("upstreams")]);
+  const { shovel: shovels = [], federation = [] } = Object.groupBy(rows, (row) => row.kind);
+  for (const upstream of upstreams)
+    upstream.links = federation.filter(
+      ({ vhost, details }) => vhost === upstream.vhost && details.upstream === upstream.name,
+    ).length;
+  return {
+    title: "Links",
+    body: [
+      rows.length > 0 && totals(rows),
+      card("Shovels", table("Shovels", SHOVEL_COLUMNS, shovels, { empty: EMPTY.shovels }), addButton(SHOVEL)),
+      federationCard(federation),
+      card("Upstreams", table("Upstreams", UPSTREAM_COLUMNS, upstreams, { empty: EMPTY.upstreams }), addButton(UPSTREAM)),
+    ],
+  };
+}

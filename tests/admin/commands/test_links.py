@@ -1,0 +1,32 @@
+"""Any node of a cluster lists and controls every link."""
+
+import json
+
+import pika
+
+from amqbroker.testing import cluster
+from tests.api.test_links import SHOVEL
+from tests.cli.commands import invoke
+from tests.server.process import wait_until
+
+
+def test_a_link_keeps_its_row_when_its_node_is_down():
+    with cluster(3) as running:
+        other = running._nodes[0]
+
+        def state():
+            [row] = json.loads(invoke(other, "shovel_status", "--json").stdout)
+            return row["state"], row["node"], row["reason"]
+
+        # The queue has no mirrors, so only the node that declares it can run the shovel.
+        with pika.BlockingConnection(pika.URLParameters(running.urls[2])) as connection:
+            connection.channel().queue_declare("in", durable=True)
+        assert invoke(other, "set_parameter", "shovel", "s", json.dumps(SHOVEL)).exit_code == 0
+        wait_until(lambda: state()[0] == "running", "the shovel runs")
+        node = state()[1]
+        assert node == running._nodes[2].config.cluster.node
+        assert "restarted" in invoke(other, "restart_shovel", "s").output
+        running.stop(2)
+        down = ("terminated", "", f"the link runs on node '{node}', which is down")
+        wait_until(lambda: state() == down, "the node is reported as down")
+        assert invoke(other, "delete_shovel", "s").exit_code == 0
