@@ -31,6 +31,8 @@ REPLACED: Final = 4  # settled, but kept on disk until the messages that replace
 IN_SEGMENT: Final = -1
 # The Entry.file of a delivery from a queue that another node leads.
 ON_REMOTE_NODE: Final = -3
+# The Entry.file of a delivery from a stream. Its index is the message's offset.
+IN_STREAM: Final = -4
 
 # In a cluster, the low 40 bits of an index count the messages within a leader's term, and the
 # higher bits hold the term (queues/replica.py).

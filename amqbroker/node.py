@@ -577,6 +577,8 @@ class Node:
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             redelivered.extend(queue.loading_dead_letters())
+            if queue.stream is not None:
+                queue.stream.flush()
         self._journal.stop(redelivered)
         return True
 
@@ -770,7 +772,7 @@ class Node:
                 continue
             counts.queues += 1
             counts.ready += queue.ready_count()
-            counts.unacked += queue.unacked_count
+            counts.unacked += queue.unacked_messages()
         counts.alarm = broker.alarm_reason
         return counts
 

@@ -12,14 +12,15 @@ queue types.
 
 from __future__ import annotations
 
+import re
 from typing import Final, final
 
 CLASSIC: Final = "classic"
 QUORUM: Final = "quorum"
-QUEUE_TYPES: Final = (CLASSIC, QUORUM)
-# Streams are not implemented. Their options are listed so that other queue types reject those
-# options, as in RabbitMQ.
 STREAM: Final = "stream"
+# The types that remove a message once it is consumed. Only they can be a virtual host's default.
+QUEUE_TYPES: Final = (CLASSIC, QUORUM)
+ALL_TYPES: Final = (CLASSIC, QUORUM, STREAM)
 
 # Ten years: RabbitMQ's largest timer.
 TIME_MS_MAX: Final = 315_360_000_000
@@ -110,7 +111,7 @@ class AllowedValues:
         self.maximum = maximum
         self.unit = unit
         self.choices = choices
-        # A regular expression that a string in a policy must match.
+        # A regular expression that a string must match.
         self.pattern = pattern
         # Whether a list of strings is valid too.
         self.accepts_list = accepts_list
@@ -159,6 +160,24 @@ def _either(*choices: object, reason: str = "") -> AllowedValues:
 
 _STRING: Final = AllowedValues(STRING, "a string")
 _BOOLEAN: Final = AllowedValues(BOOLEAN, "true or false")
+_AGE: Final = AllowedValues(
+    STRING,
+    "a whole number from 1 with Y, M, D, h, m or s",
+    pattern="0*[1-9][0-9]*[YMDhms]",
+    reason="invalid_max_age",
+)
+_AGE_UNITS_S: Final = {"Y": 31_536_000, "M": 2_592_000, "D": 86_400, "h": 3600, "m": 60, "s": 1}
+# Longer ages are reduced, to millions of years, so that arithmetic on them cannot overflow.
+_AGE_DIGITS_MAX: Final = 15
+_AGE_MS_MAX: Final = 1 << 60
+
+
+def age_ms(value: object) -> int:
+    """Return the milliseconds in an age such as `7D`, or 0 if the value is not a valid age."""
+    if not isinstance(value, str) or re.fullmatch(_AGE.pattern, value) is None:
+        return 0
+    count = int(value[:-1].lstrip("0")[:_AGE_DIGITS_MAX])
+    return min(count * _AGE_UNITS_S[value[-1]] * 1000, _AGE_MS_MAX)
 
 
 @final
@@ -310,12 +329,14 @@ _TABLE: Final = [
         LIMITS,
         _integer(0, unit="bytes"),
         "The maximum total body size, in bytes, of the messages waiting for delivery. The "
-        "`overflow` option determines what happens when the queue is full. Unlimited by default.",
-        argument_types=QUEUE_TYPES,
+        "`overflow` option determines what happens when the queue is full. A stream removes its "
+        "oldest messages instead. Unlimited by default.",
+        argument_types=ALL_TYPES,
         policy_noun="maximum length in bytes",
         merge=SMALLER,
         operator_merge=SMALLER,
         affects_retention=True,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "max-in-memory-length",
@@ -403,10 +424,11 @@ _TABLE: Final = [
         "queue-type",
         "Queue type",
         GENERAL,
-        _either(*QUEUE_TYPES, reason="\"unsupported queue type 'VALUE'\""),
+        _either(*ALL_TYPES, reason="\"unsupported queue type 'VALUE'\""),
         "A `quorum` queue is durable, stores every message on disk and is replicated in a "
-        "cluster. The default is the virtual host's default queue type, normally `classic`.",
-        argument_types=QUEUE_TYPES,
+        "cluster. A `stream` is too, and keeps its messages when they are consumed. The default is "
+        "the virtual host's default queue type, normally `classic`.",
+        argument_types=ALL_TYPES,
     ),
     Option(
         "quorum-initial-group-size",
@@ -419,13 +441,15 @@ _TABLE: Final = [
     Option(
         "max-age",
         "Maximum age",
-        IGNORED,
-        AllowedValues(STRING, "a whole number with Y, M, D, h, m or s", pattern="[0-9]+[YMDhms]"),
-        "The retention period of a RabbitMQ stream, such as `7D`.",
+        LIMITS,
+        _AGE,
+        "Remove a stream's messages once they are older than this, such as `7D`. The units are "
+        "years, months, days, hours, minutes and seconds. Unlimited by default.",
         argument_types=(STREAM,),
         policy_noun="max age",
         policy_types=(STREAM,),
-        validate_argument=False,
+        merge=POLICY,
+        affects_retention=True,
     ),
     Option(
         "stream-max-segment-size-bytes",
@@ -436,22 +460,21 @@ _TABLE: Final = [
         argument_types=(STREAM,),
         policy_noun="segment size",
         policy_types=(STREAM,),
-        validate_argument=False,
     ),
     Option(
         "initial-cluster-size",
         "Stream replicas",
-        IGNORED,
+        REPLICATION,
         _integer(0, unit="nodes"),
-        "The initial number of replicas of a RabbitMQ stream.",
+        "The number of replicas of a stream, including the leader. The default is 3.",
         argument_types=(STREAM,),
         policy_noun="cluster size",
         policy_types=(STREAM,),
-        validate_argument=False,
+        merge=POLICY,
     ),
     Option(
         "queue-leader-locator",
-        "Quorum queue leader locator",
+        "Leader locator",
         REPLICATION,
         _one_of(
             "client-local",
@@ -460,12 +483,13 @@ _TABLE: Final = [
             "least-leaders",
             reason="invalid_queue_locator_arg",
         ),
-        "The node that leads a new quorum queue: the declaring client's node (`client-local`, the "
-        "default) or the node that leads the fewest queues (`balanced`). `random` and "
-        "`least-leaders` are older names for `balanced`.",
-        argument_types=(QUORUM,),
+        "The node that leads a new quorum queue or stream: the declaring client's node "
+        "(`client-local`, the default) or the node that leads the fewest queues (`balanced`). "
+        "`random` and `least-leaders` are older names for `balanced`.",
+        argument_types=(QUORUM, STREAM),
         policy_noun="queue leader locator value",
         merge=POLICY,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "queue-master-locator",
@@ -501,10 +525,11 @@ _TABLE: Final = [
         _duration_ms(1),
         "Cancel a consumer and requeue its messages if it leaves a message unacknowledged for this "
         "many milliseconds. Defaults to the value of the `limits.consumer_timeout_ms` setting.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         policy_noun="consumer timeout",
         merge=SMALLER,
         compared=False,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "delayed-retry-type",
@@ -566,11 +591,12 @@ _TABLE: Final = [
         _BOOLEAN,
         "Drop a message if the queue has recently accepted another with the same deduplication "
         "id. Off by default.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         policy_noun="message deduplication value",
         affects_retention=True,
         origin=AMQBROKER,
         since=3,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "deduplication-header",
@@ -583,7 +609,7 @@ _TABLE: Final = [
         ),
         "The header that contains a message's deduplication id, or a list of headers whose values "
         "are combined to form the id. The default is `x-deduplication-header`.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         origin=AMQBROKER,
         since=3,
         list_since=4,
@@ -595,11 +621,12 @@ _TABLE: Final = [
         _integer(1_000, 604_800_000, "milliseconds"),
         "The time in milliseconds for which the queue remembers a deduplication id. The default "
         f"is {DEFAULT_CACHE_TTL_MS}.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         policy_noun="cache TTL",
         merge=SMALLER,
         origin=AMQBROKER,
         since=3,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "cache-size",
@@ -608,11 +635,12 @@ _TABLE: Final = [
         _integer(1, 10_000_000),
         "The maximum number of deduplication ids that the queue remembers; the oldest are evicted "
         f"first. The default is {DEFAULT_CACHE_SIZE}.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         policy_noun="cache size",
         merge=SMALLER,
         origin=AMQBROKER,
         since=3,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "link-ids",
@@ -622,10 +650,11 @@ _TABLE: Final = [
         "Give each message a hidden id, and drop a message that a shovel or federation link sends "
         "twice. Set it on both the source and the destination queue. Unless deduplication is on "
         f"too, the cache defaults to {LINK_ID_CACHE_SIZE} ids and one week. Off by default.",
-        argument_types=QUEUE_TYPES,
+        argument_types=ALL_TYPES,
         policy_noun="link ids value",
         origin=AMQBROKER,
         since=4,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "group-header",
@@ -664,6 +693,7 @@ _TABLE: Final = [
         "set.",
         policy_noun="alternate exchange name",
         affects_retention=True,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "relaxed-checks-on-redeclaration",
@@ -676,6 +706,7 @@ _TABLE: Final = [
         policy_noun="value for relaxed checks on redeclaration",
         origin=AMQBROKER,
         since=3,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "ha-mode",
@@ -757,6 +788,7 @@ _TABLE: Final = [
         policy_noun="number of nodes in sync",
         operator_merge=LARGER,
         origin=AMQBROKER,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "replication",
@@ -765,10 +797,11 @@ _TABLE: Final = [
         _one_of("async", "sync"),
         "With `sync` (the default), the broker confirms a message only after the in-sync mirrors "
         "have it. With `async`, the broker does not wait for mirrors, so a failover can lose "
-        "confirmed messages.",
+        "confirmed messages. Streams are always synchronous.",
         policy_noun="replication value",
         operator_merge=SAFER,
         origin=AMQBROKER,
+        policy_types=ALL_TYPES,
     ),
     Option(
         "target-group-size",
@@ -788,6 +821,7 @@ _TABLE: Final = [
         "The time in milliseconds before RabbitMQ requeues the messages of a consumer on an "
         "unreachable node. This broker requeues them as soon as the node leaves the cluster.",
         policy_noun="consumer disconnected timeout",
+        policy_types=ALL_TYPES,
     ),
     Option(
         "stream-filter-size-bytes",
@@ -796,6 +830,7 @@ _TABLE: Final = [
         _integer(16, 255, "bytes"),
         "The size in bytes of a RabbitMQ stream's Bloom filter.",
         policy_noun="filter size. Valid range is 16-255",
+        policy_types=ALL_TYPES,
     ),
     Option(
         "federation-upstream",

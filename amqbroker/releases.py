@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from amqbroker.queue_options import ARGUMENTS, OPTIONS
+from amqbroker.queue_options import ARGUMENTS, OPTIONS, STREAM
 
+STREAMS_RELEASE: Final = 4
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
 # Maps each feature to the first release that supports it. Queue arguments appear without their `x-`
 # prefix. Features that are not listed exist in every release.
@@ -37,6 +38,8 @@ def release_for(names: Iterable[str]) -> int:
 
 def release_for_argument(name: str, value: object) -> int:
     """Return the first release that supports this queue argument with this value."""
+    if name == "x-queue-type" and value == STREAM:
+        return STREAMS_RELEASE
     release = release_for([name])
     if isinstance(value, list) and name in ARGUMENTS:
         return max(release, ARGUMENTS[name].first_release_with_list)

@@ -60,8 +60,7 @@ HEADER = (
 NOTES = {
     table.REPLICATION: "These options have an effect only in a [cluster](CLUSTER.md).",
     table.IGNORED: "These options are validated and stored so that RabbitMQ's applications and "
-    "definitions work unchanged. Streams are not\nimplemented, "
-    "so no queue accepts the stream arguments.",
+    "definitions work unchanged.",
 }
 WINNERS = {
     table.SMALLER: "smaller value wins",

@@ -130,7 +130,7 @@ FILE_LINES_MAX = 900
 # here by one: a component that holds the feature's state and behaviour, and is None while the
 # feature is unused (like `Queue.retries`). It may not add loose flags or counters.
 ATTRIBUTE_COUNTS = {
-    "queues/queue.py:Queue": 35,
+    "queues/queue.py:Queue": 36,
     "store/journal.py:Journal": 50,
     "sessions/client.py:Client": 49,
     "core/broker.py:Broker": 45,
@@ -158,6 +158,16 @@ TESTED_BY = {
     "queues/idle_timeout.py": "core/test_broker.py",
     "queues/pruner.py": "queues/test_limits.py",
     "queues/state_names.py": "queues/test_states.py",
+    **{
+        f"queues/streams/{name}.py": "semantics/test_streams.py"
+        for name in (
+            *("checkpoint", "cursors", "peek", "progress", "queue_type", "reader", "reissue"),
+            *("retention", "stamps", "storage", "stream", "subscription"),
+        )
+    },
+    "core/streams.py": "semantics/test_streams.py",
+    "sessions/stream_consumers.py": "semantics/test_streams.py",
+    "store/local_records.py": "semantics/test_streams.py",
     "queues/watermark.py": "cluster/test_watermark.py",
     "sessions/commit_wait.py": "cluster/test_watermark.py",
     "admin/commands/diagnostics.py": "api/test_attention.py",

@@ -14,7 +14,12 @@ from amqbroker.core.apply_config import bootstrap_cluster
 from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.exchanges.base import Table
 from amqbroker.queues.placement import REMOTE_LEADER, read_placement
+from amqbroker.queues.settings import read_settings
+from amqbroker.queues.streams.stream import mark_directory
+from amqbroker.queues.types import type_of
+from amqbroker.store.local_records import write_local_record
 from amqbroker.wire.tables import decode_table
 
 # The encoded name of the placement field in a queue definition.
@@ -78,7 +83,9 @@ class BrokerDefinitions(Definitions):
         self.gateway.awaits_first_snapshot = False
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
-        """Stop mirroring from any queue leader that the pending `changes` will replace."""
+        """Stop mirroring from any queue leader that the pending `changes` will replace, and prepare
+        the data directory for any stream that they define.
+        """
         mirrored = self.gateway.mirrored_queues
         if is_snapshot:
             mirrored.forget_pending_terms()
@@ -89,10 +96,12 @@ class BrokerDefinitions(Definitions):
                 and value is not None
                 and ENCODED_PLACEMENT_FIELD in value
             ):
-                table = dict(decode_table(value, 0))
+                table: Table = dict(decode_table(value, 0))
                 placement = read_placement("", table["mirrors"])
                 queue_id = table["id"]
                 assert isinstance(queue_id, int), queue_id
+                if type_of(read_settings(table).arguments).retains_messages:
+                    mark_directory(self._broker.turn, self._broker.journal)
                 if placement is not None:
                     mirrored.note_pending_term(queue_id, placement.term)
 
@@ -110,14 +119,7 @@ class BrokerDefinitions(Definitions):
 
     def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write or delete a node-local record, which is not replicated."""
-        journal = self._broker.journal
-        key = definitions.node_key(name)
-        was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
-        journal.delays_definitions = can_wait
-        position = journal.undefine(key) if value is None else journal.define(key, value)
-        journal.delays_definitions = False
-        journal.replicates_definitions = was_replicating
-        return position
+        return write_local_record(self._broker.journal, name, value, can_wait=can_wait)
 
 
 @final

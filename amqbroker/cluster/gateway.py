@@ -156,6 +156,8 @@ class ClusterGateway(ClusterApi):
             protocol.SETTLEMENTS_IGNORED: self.claims.on_settlements_ignored,
             protocol.IN_SYNC: self.placements.on_in_sync,
             protocol.REPLICA_LOST: self.placements.on_replica_lost,
+            protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
+            protocol.STREAM_CHECKPOINT: self.mirrored_queues.on_stream_checkpoint,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
             protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
             protocol.NOT_FOLLOWING: self.queue_leaders.on_not_following,

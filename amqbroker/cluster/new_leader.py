@@ -32,6 +32,8 @@ from amqbroker.queues.groups import NO_KEY
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.subscription import name_of
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
 from amqbroker.sessions.access import has_lost_access
 from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
@@ -45,6 +47,7 @@ NO_TERM: Final = 1 << 62
 # Flags for the optional fields of a CLAIM message. Earlier releases know only HAS_CONSUMER.
 HAS_CONSUMER: Final = 1
 HAS_GROUP_KEYS: Final = 2
+HAS_PROGRESS: Final = 4
 
 
 @final
@@ -132,18 +135,37 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
         packer.number(number)
     consumer = claim.consumer
     has_keys = claim.queue.groups is not None
-    packer.number((0 if consumer is None else HAS_CONSUMER) + (HAS_GROUP_KEYS if has_keys else 0))
+    progress = None if consumer is None else consumer.progress
+    packer.number(
+        (0 if consumer is None else HAS_CONSUMER)
+        + (HAS_GROUP_KEYS if has_keys else 0)
+        + (0 if progress is None else HAS_PROGRESS)
+    )
     if consumer is not None:
         packer.text(consumer.tag)
         for number in (consumer.no_ack, consumer.exclusive, consumer.priority, consumer.prefetch):
             packer.number(int(number))
         packer.blob(definitions.encode(consumer.arguments))
+    if progress is not None:
+        for number in (progress.resume_offset(), progress.next_offset, progress.since_ms):
+            packer.number(number)
+        packer.number(int(progress.is_active))
     for entry in claim.deliveries:
         packer.number(entry.queue_id)
         packer.number(entry.index)
         if has_keys:
             packer.blob(entry.message.address)
     return packer
+
+
+def _read_progress(unpacker: Unpacker, arguments: Table) -> Progress:
+    """Decode the position of a stream's consumer in a CLAIM message."""
+    resume_offset, next_offset = unpacker.number(), unpacker.number()
+    progress = Progress(next_offset, unpacker.number(), name_of(arguments) != "")
+    if resume_offset < next_offset:
+        progress.delivered(resume_offset)
+    progress.is_active = unpacker.number() != 0
+    return progress
 
 
 @final
@@ -161,6 +183,7 @@ class RemoteClaim:
         "group_keys",
         "message_keys",
         "node",
+        "progress",
     )
 
     def __init__(self, node: str, unpacker: Unpacker) -> None:
@@ -179,6 +202,7 @@ class RemoteClaim:
             self.consumer_tag = unpacker.text()
             self.consumer_settings = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
+        self.progress = _read_progress(unpacker, self.arguments) if parts & HAS_PROGRESS else None
         self.message_keys: list[tuple[int, int]] = []
         # The group keys of the claimed messages, if the queue has message groups.
         self.group_keys: dict[tuple[int, int], bytes] = {}
@@ -244,6 +268,8 @@ class NewLeader:
                 replica.truncate_at_gap()
             replica.begin_term(term)
             replica.replicator = queue.replicator
+        if queue.stream is not None:
+            queue.stream.begin_term()
         self.takeovers[queue.id] = Takeover(queue, term, self._broker.now)
         self._queue_leaders.queues[queue.id].is_awaiting_claims = True
 
@@ -426,13 +452,7 @@ class NewLeader:
         for remote in claims:
             for line_id, index in remote.message_keys:
                 held.setdefault(line_id, []).append(index)
-        entries: dict[tuple[int, int], QueueEntry] = {}
-        for line in queue.lines():
-            found = attach(line, queue.replicator).promote(
-                takeover.term, held.get(int(line.id), [])
-            )
-            for index, entry in found.items():
-                entries[(int(line.id), index)] = entry
+        entries = _promote(queue, takeover.term, held) if queue.stream is None else {}
         queue.role = LEADER
         self._queue_leaders.queues[queue.id].hold_inherited_messages()
         for claim in own:
@@ -467,6 +487,9 @@ class NewLeader:
         if channel is None:
             return
         consumer: ChannelConsumer | None = None
+        if claim.progress is not None and claim.consumer_tag in channel.consumers:
+            # The client's node has discarded the deliveries in flight, so start again.
+            queue.consumers.remove(channel.consumers.pop(claim.consumer_tag or ""))
         if claim.consumer_tag is not None and has_lost_access(channel.client, queue):
             channel.client.cancel_notifier.notify(channel, claim.consumer_tag)
         elif claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:
@@ -481,6 +504,7 @@ class NewLeader:
                 prefetch,
                 claim.arguments,
             )
+            consumer.progress = claim.progress
             channel.consumers[claim.consumer_tag] = consumer
             queue.consumers.had_consumer = True
             queue.consumers.add(consumer)
@@ -510,6 +534,18 @@ class NewLeader:
             held = {(int(entry.queue_id), int(entry.index)) for entry in channel.held_entries()}
             lost = [(0, key[0], key[1]) for key in refused if key not in held]
             self._sessions.revoke(claim.node, claim.client_id, claim.channel_number, queue, lost)
+
+
+def _promote(
+    queue: Queue, term: i64, held: dict[int, list[int]]
+) -> dict[tuple[int, int], QueueEntry]:
+    """Make a queue's messages ready, and return the entries for the indexes that clients hold."""
+    entries: dict[tuple[int, int], QueueEntry] = {}
+    for line in queue.lines():
+        found = attach(line, queue.replicator).promote(term, held.get(int(line.id), []))
+        for index, entry in found.items():
+            entries[(int(line.id), index)] = entry
+    return entries
 
 
 def _revoke_ungranted(claim: Claim) -> None:

@@ -30,6 +30,7 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.user_changes import install_user, uninstall_user
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.store.local_records import local_key
 
 GUEST: Final = "guest"
 
@@ -47,7 +48,7 @@ def apply_config(broker: Broker) -> None:
             _apply_vhost(broker, Vhost(config.first_start.vhost))
         if not config.users and not imports:
             _create_first_user(broker, config.first_start)
-        broker.journal.define(definitions.node_key(definitions.DEFAULTS_CREATED), EMPTY_TABLE)
+        broker.journal.define(local_key(definitions.DEFAULTS_CREATED), EMPTY_TABLE)
         broker.defaults_created = True
     if not imports:
         warn_if_no_users(broker)

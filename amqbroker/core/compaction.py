@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from amqbroker.message import WRITTEN, Entry
-from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN
-from amqbroker.queues.replica import Replica
+from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN, SPILL_WRITES_MAX
+from amqbroker.queues.replica import Replica, sole_owner
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 def compact_file(broker: Broker, number: int) -> None:
     """Free a journal file by rewriting its live entries or moving them to segments."""
     lines = broker.all_lines()
+    _page_out_streams(lines, number)
     for line in lines:
         is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
         if is_long and _has_entries(line, number):
@@ -30,6 +31,7 @@ def compact_sparse_file(broker: Broker, number: int) -> None:
     The entries of a long, idle queue are moved to a segment instead, so that they need not be
     rewritten again.
     """
+    _page_out_streams(broker.all_lines(), number)
     short_or_active: list[Line] = []
     for line in broker.all_lines():
         is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
@@ -42,6 +44,21 @@ def compact_sparse_file(broker: Broker, number: int) -> None:
     cost = sum([entry.message.cost for entry in entries])
     if cost <= journal.compaction_policy.sparse_bytes(journal.file_bytes_max):
         journal.rewrite(entries)
+
+
+def _page_out_streams(lines: list[Line], number: int) -> None:
+    """Move the messages of long streams from journal file `number` to segments, because they are
+    unlikely to be removed soon. The other entries in the file are rewritten.
+    """
+    writes = 0
+    for line in lines:
+        if line.queue.stream is not None and _has_entries(line, number):
+            replica = sole_owner(line)
+            if replica is not None and len(replica.entries) >= SEGMENT_MESSAGES_MIN:
+                replica.move_to_segments(0)
+                writes += 1
+        if writes == SPILL_WRITES_MAX:
+            break
 
 
 def _entries_in_file(broker: Broker, number: int, lines: list[Line]) -> list[Entry]:

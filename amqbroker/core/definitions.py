@@ -31,6 +31,7 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.policies import Policy
 from amqbroker.queues.settings import Settings
 from amqbroker.releases import PUBLISH_LIMITS, release_for
+from amqbroker.store.local_records import LOCAL_KIND
 from amqbroker.wire.tables import decode_table, encode_table
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ POLICY_KIND: Final = b"p"
 OPERATOR_POLICY_KIND: Final = b"o"
 PARAMETER_KIND: Final = b"r"
 GLOBAL_PARAMETER_KIND: Final = b"g"
-NODE_KIND: Final = b"n"
+NODE_KIND: Final = LOCAL_KIND
 
 # The name of the field that records the oldest release able to use a definition.
 REQUIRED_RELEASE_FIELD: Final = "needs"
@@ -105,7 +106,7 @@ def queue_value(
     placement = placement or queue.placement
     if placement is not None:
         table["leader"] = placement.leader
-        table["mirrors"] = placement.to_table()
+        table["mirrors"] = placement.to_table(queue.stream is not None)
     elif queue.leader:
         table["leader"] = queue.leader
     if queue.owner != 0:
@@ -187,11 +188,6 @@ def _publish_limit_fields(limit: PublishLimit) -> Table:
         "max_publish_byte_rate": int(limit.bytes.per_second),
         REQUIRED_RELEASE_FIELD: release_for(PUBLISH_LIMITS),
     }
-
-
-def node_key(name: str) -> bytes:
-    """Return the journal key for a record that is not replicated to other nodes."""
-    return NODE_KIND + encode_short_string(name)
 
 
 def policy_key(vhost: str, name: str, operator: bool) -> bytes:

@@ -23,12 +23,15 @@ from amqbroker.queues.arguments import (
     check_queue_arguments,
 )
 from amqbroker.queues.rules import NO_LIMIT
-from amqbroker.queues.types import CLASSIC_TYPE, type_named, type_of
+from amqbroker.queues.streams.queue_type import STREAM_TYPE
+from amqbroker.queues.types import CLASSIC_TYPE, register, type_named, type_of
 from amqbroker.spelling import did_you_mean
 
 # The limit on cached spelling hints, and on logged warnings. A limit is needed because clients can
 # send any number of unknown arguments.
 SPELLING_WARNINGS_MAX: Final = 100
+
+register(STREAM_TYPE)
 
 
 @final

@@ -17,6 +17,8 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.memory import SPILL_WRITES_MAX
+from amqbroker.queues.replica import Replica, sole_owner
 from amqbroker.queues.unacked import Holder
 
 if TYPE_CHECKING:
@@ -36,11 +38,31 @@ def reduce_memory(broker: Broker) -> None:
     can_write = not broker.alarms.is_disk_low_or_full()
     lines = broker.all_lines()
     excess = memory.spill_longest_tails(lines)
+    if excess > 0 and can_write:
+        excess -= _page_out_replicas(lines, min(excess, memory.disk_budget))
     if excess > 0:
         excess -= _evict_stored_messages(broker, can_write)
     if excess > 0:
         memory.page_out_heads(lines, excess, _held_indexes(broker, broker.holders()), can_write)
     memory.end_paging_round()
+
+
+def _page_out_replicas(lines: list[Line], excess: i64) -> i64:
+    """Page out the streams and mirrors that use the most memory. Return the bytes freed."""
+    replicas = [replica for line in lines if (replica := sole_owner(line)) is not None]
+    replicas.sort(key=_journal_bytes_of, reverse=True)
+    freed: i64 = 0
+    for replica in replicas[:SPILL_WRITES_MAX]:
+        if freed >= excess:
+            break
+        freed += replica.journal_bytes
+        replica.move_to_segments(0)
+        freed -= replica.journal_bytes
+    return freed
+
+
+def _journal_bytes_of(replica: Replica) -> int:
+    return replica.journal_bytes
 
 
 def _evict_stored_messages(broker: Broker, can_write: bool) -> i64:

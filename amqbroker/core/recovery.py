@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from mypy_extensions import i64
-
 from amqbroker import log
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
@@ -21,7 +19,6 @@ from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
-from amqbroker.message import Entry
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
@@ -59,9 +56,7 @@ def restore(broker: Broker, recovered: Recovered) -> None:
         )
     for queue in queues:
         for line in queue.lines():
-            _restore_messages(
-                line, recovered.messages.pop(line.id, []), recovered.next_index.get(line.id, 0)
-            )
+            _restore_messages(line, recovered)
         if queue.deduplication is not None:
             queue.deduplication.restore(recovered.messages.pop(-queue.id, []))
 
@@ -208,9 +203,9 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
     return queue
 
 
-def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None:
-    recovered: list[QueueEntry] = []
-    for entry in entries:
+def _restore_messages(line: Line, recovered: Recovered) -> None:
+    entries: list[QueueEntry] = []
+    for entry in recovered.messages.pop(line.id, []):
         restored = QueueEntry(entry.message, line, entry.index)
         restored.expires_at = entry.expires_at
         restored.deliveries = entry.deliveries
@@ -218,9 +213,11 @@ def _restore_messages(line: Line, entries: list[Entry], next_index: i64) -> None
         restored.file = entry.file
         restored.redelivered = entry.redelivered
         line.memory.hold(entry.message)
-        recovered.append(restored)
-    restore_ready(line, recovered)
-    line.next_index = next_index
-    line.offered_index = next_index
+        entries.append(restored)
+    line.next_index = line.offered_index = recovered.next_index.get(line.id, 0)
+    if line.queue.stream is None:
+        restore_ready(line, entries)
+    else:
+        line.queue.stream.recover(entries, bool(recovered.problems))
     if line.queue.needs_message_checks:
         line.queue.wake()

@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
-from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError
+from amqbroker.core.streams import refuse_on_stream
+from amqbroker.errors import AmqpError
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    NOT_FOUND,
+    REFUSED,
+    ManagementError,
+    refused_error,
+)
 from amqbroker.management.listing import connection_pid
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.users import find_user
@@ -52,7 +60,12 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
 
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
     """Delete a queue's ready, blocked and delayed messages, and return how many were deleted."""
-    return find_queue(broker, vhost, name).purge()
+    queue = find_queue(broker, vhost, name)
+    try:
+        refuse_on_stream(queue, vhost, "queue.purge")
+    except AmqpError as error:
+        raise refused_error(error) from None
+    return queue.purge()
 
 
 def delete_queue(

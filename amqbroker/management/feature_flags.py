@@ -1,6 +1,6 @@
 """The RabbitMQ feature flags that this broker reports, for tools that check them.
 
-All flags are permanently enabled. Flags for streams and for RabbitMQ's internals are omitted.
+All flags are permanently enabled. Flags for RabbitMQ's internals are omitted.
 
 Source: RabbitMQ 3.13's `rabbit_core_ff`.
 """
@@ -19,6 +19,8 @@ FLAGS: Final = {
     "the database",
     "maintenance_mode_status": "Maintenance mode status",
     "quorum_queue": "Support queues of type `quorum`",
+    "stream_filtering": "Support for stream filtering.",
+    "stream_queue": "Support queues of type `stream`",
     "user_limits": "Configure connection and channel limits for a user",
     "virtual_host_metadata": "Virtual host metadata (description, tags, etc)",
 }

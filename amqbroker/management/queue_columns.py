@@ -90,7 +90,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column(
         "messages",
         lambda row: int(
-            row.queue.ready_count() + row.queue.unacked_count + row.queue.retrying_count()
+            row.queue.ready_count() + row.queue.unacked_messages() + row.queue.retrying_count()
         ),
         leader_only=True,
         in_api=ApiVisibility.ALWAYS,
@@ -128,7 +128,9 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column("messages_grouped", lambda row: row.count_in(BLOCKED), since=3, leader_only=True),
     Column(
         "messages_ram",
-        lambda row: int(row.queue.ready_count() - row.paged_out_count() + row.queue.unacked_count),
+        lambda row: int(
+            row.queue.ready_count() - row.paged_out_count() + row.queue.unacked_messages()
+        ),
         leader_only=True,
         gauges=(Gauge("queue_messages_ram", "Messages in memory"),),
     ),

@@ -8,6 +8,7 @@ the queue types' own lists of arguments.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from amqbroker.errors import AmqpError, precondition_failed
@@ -38,6 +39,7 @@ MISSPELLING_SIMILARITY: Final = 0.85
 # here are ignored.
 KNOWN_CONSUMER_ARGUMENTS: Final = (
     *CLASSIC_TYPE.consumer_arguments,
+    "x-stream-consumer-name",
     "x-stream-filter",
     "x-stream-match-unfiltered",
     "x-stream-offset",
@@ -67,6 +69,7 @@ def check_queue_arguments(resource: str, arguments: Table) -> None:
                 f"invalid arg '{key}' for {resource} of queue type rabbit_{kind.name}_queue",
                 f"{resource}: {key} is not supported by {kind.name} queues",
             )
+    kind.check_arguments(resource, arguments)
 
 
 def _check_value(resource: str, key: str, arguments: Table) -> None:
@@ -107,7 +110,10 @@ def describe_invalid(key: str, value: object) -> str:
         formatted = "an object" if isinstance(value, dict) else "a list"
     else:
         formatted = "null" if value is None else format_value(value)
-    expected = " or ".join(TYPES) if key == "x-queue-type" else ARGUMENTS[key].values.description
+    expected = ARGUMENTS[key].values.description
+    if key == "x-queue-type":
+        names = list(TYPES)
+        expected = f"{', '.join(names[:-1])} or {names[-1]}"
     return f"{key} must be {expected}, not {formatted}"
 
 
@@ -121,6 +127,8 @@ def value_error(values: AllowedValues, value: object) -> str:
             return reason
     elif not (isinstance(value, bool) if values.kind == BOOLEAN else isinstance(value, str)):
         return _wrong_type_reason(value)
+    if values.pattern and re.fullmatch(values.pattern, str(value)) is None:
+        return values.reason
     if values.choices and value not in values.choices:
         return values.reason.replace("VALUE", str(value))
     return ""

@@ -24,6 +24,7 @@ from amqbroker.message import Message
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.streams.progress import Progress
     from amqbroker.queues.turn import Turn
 
 # The capacity of a consumer without a prefetch limit.
@@ -46,6 +47,7 @@ class Consumer:
         "no_ack",
         "prefetch",
         "priority",
+        "progress",
         "queue",
         "tag",
         "unacked",
@@ -71,6 +73,8 @@ class Consumer:
         self.unacked: i64 = 0
         # The queue skips a blocked consumer until `unblock` is called.
         self.blocked = False
+        # The consumer's position, if its queue is a stream.
+        self.progress: Progress | None = None
 
     def can_take(self) -> bool:
         """Return whether the consumer can accept another message now."""
@@ -249,12 +253,16 @@ class Consumers:
         if self.active_consumer is None:
             self.active_consumer = consumer
         self.add_to_rotation(consumer)
+        if consumer.queue.stream is not None:
+            consumer.queue.stream.add_consumer(consumer)
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a cancelled consumer. If it was the active consumer, the oldest of the
         highest-priority consumers replaces it.
         """
         self.all.remove(consumer)
+        if consumer.queue.stream is not None:
+            consumer.queue.stream.cursors.remove(consumer)
         self._remove_from_rotation(consumer)
         # Otherwise, settling the consumer's remaining deliveries would call `unblock` and return it
         # to the rotation.
@@ -336,7 +344,7 @@ class Consumers:
                 return None
             if active.can_take():
                 return active
-            self._block(active)
+            self.block(active)
             return None
         while self._eligible_groups:
             group = self._eligible_groups[0]
@@ -347,7 +355,7 @@ class Consumers:
                 return consumer
             # If this is the last consumer of its priority, its group is removed and the loop
             # continues with the next priority.
-            self._block(consumer)
+            self.block(consumer)
         return None
 
     def rotate(self) -> None:
@@ -377,7 +385,8 @@ class Consumers:
         group.consumers.append(consumer)
         self._unblocked_groups.insert(position, group)
 
-    def _block(self, consumer: Consumer) -> None:
+    def block(self, consumer: Consumer) -> None:
+        """Take a consumer without capacity out of the rotation, until it calls `unblock`."""
         consumer.blocked = True
         consumer.became_blocked()
         self._remove_from_rotation(consumer)

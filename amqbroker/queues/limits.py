@@ -62,12 +62,18 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
     """
     cache = queue.deduplication
     if cache is None:
-        return line.append(message, deadline_of(queue, message))
+        return _store(queue, line, message)
     message = cache.with_link_id(message)
     index = line.next_index
-    position = line.append(message, deadline_of(queue, message))
+    position = _store(queue, line, message)
     cache.record(message, line.id - queue.id, index)
     return position
+
+
+def _store(queue: Queue, line: Line, message: Message) -> i64:
+    if queue.stream is not None:
+        return queue.stream.append(message)
+    return line.append(message, deadline_of(queue, message))
 
 
 def refuses(queue: Queue, message: Message) -> bool:

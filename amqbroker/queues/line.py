@@ -21,6 +21,7 @@ from mypy_extensions import i64
 from amqbroker.message import (
     ENTRY_OVERHEAD_BYTES,
     IN_SEGMENT,
+    IN_STREAM,
     PENDING,
     RELEASED_MESSAGE,
     SETTLED,
@@ -217,7 +218,12 @@ class Line:
         """Remove an entry permanently, releasing its memory and its storage."""
         if entry.is_dead_lettering:
             self._remove_dead_letter(entry)
-        if entry.file == IN_SEGMENT and entry.message.is_evicted():
+        if entry.file >= 0:
+            self.memory.release(entry.message)
+        elif entry.file == IN_STREAM:
+            assert self.queue.stream is not None, self.id
+            self.queue.stream.settle(entry)
+        elif entry.file == IN_SEGMENT and entry.message.is_evicted():
             self._settle_paged_out(entry)
         else:
             self.memory.release(entry.message)
@@ -320,6 +326,8 @@ class Line:
         self.ready.take_all()
         self.reset_accounting()
         self.unacked_being_written = []
+        if self.log is not None:
+            self.log.observer = None
 
     def _notify_unread_settled(self, segment: Segment) -> None:
         """Notify the log's observer that the unread messages of a segment are settled."""

@@ -17,6 +17,38 @@ REMOTE_LEADER: Final = 2  # another node is the leader, or is about to be
 # than the normal increase between two such recoveries.
 RECOVERY_VERSION_STEP: Final = 1 << 32
 RECOVERY_TERM_STEP: Final = 1 << 13
+# The number of offsets that a stream's leader reserves at a time.
+OFFSETS_PER_RESERVATION: Final = 1 << 30
+# The number of offsets that a forced recovery skips if it discards definitions, and with them an
+# unknown number of reservations. Offsets stay below 2^53 for thousands of such recoveries.
+RECOVERY_OFFSET_STEP: Final = 1 << 40
+
+
+@final
+class OffsetRange:
+    """The offsets that a stream's leader may use for new messages: from `first` to below `limit`.
+
+    No client has seen an offset from `limit` onward, so a leader that may lack messages can safely
+    continue there.
+    """
+
+    __slots__ = ("first", "limit")
+
+    def __init__(self, first: i64, limit: i64) -> None:
+        self.first: i64 = first
+        self.limit: i64 = limit
+
+    def skipped(self) -> OffsetRange:
+        """Return the range that follows this one."""
+        return offsets_from(self.limit)
+
+
+def offsets_from(first: i64) -> OffsetRange:
+    """Return a new reservation that starts at `first`."""
+    return OffsetRange(first, first + OFFSETS_PER_RESERVATION)
+
+
+INITIAL_OFFSETS: Final = offsets_from(0)
 
 
 @final
@@ -27,10 +59,20 @@ class Placement:
     needs a new term. `replicas` lists the nodes that should have a replica, including the leader.
     The nodes in `in_sync` have every confirmed message, so any of them can become the leader.
     `peak_in_sync` is the largest number of replicas that have been in sync at once; for a queue
-    replicated since its declaration, it starts at the number of replicas.
+    replicated since its declaration, it starts at the number of replicas. `offsets` is used only by
+    streams.
     """
 
-    __slots__ = ("in_sync", "incarnation", "leader", "peak_in_sync", "replicas", "term", "version")
+    __slots__ = (
+        "in_sync",
+        "incarnation",
+        "leader",
+        "offsets",
+        "peak_in_sync",
+        "replicas",
+        "term",
+        "version",
+    )
 
     def __init__(
         self,
@@ -41,6 +83,7 @@ class Placement:
         in_sync: list[str],
         replicas: list[str],
         peak_in_sync: i64 = 0,
+        offsets: OffsetRange | None = None,
     ) -> None:
         self.version: i64 = version
         self.term: i64 = term
@@ -49,6 +92,7 @@ class Placement:
         self.in_sync = in_sync
         self.replicas = replicas
         self.peak_in_sync: i64 = max(peak_in_sync, len(in_sync))
+        self.offsets = offsets or INITIAL_OFFSETS
 
     def next_version(
         self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
@@ -61,7 +105,14 @@ class Placement:
             leader = self.leader
             incarnation = int(self.incarnation)
         return Placement(
-            self.version + 1, term, leader, incarnation, in_sync, replicas, self.peak_in_sync
+            self.version + 1,
+            term,
+            leader,
+            incarnation,
+            in_sync,
+            replicas,
+            self.peak_in_sync,
+            self.offsets,
         )
 
     def after_forced_recovery(self, era: i64) -> Placement:
@@ -69,7 +120,7 @@ class Placement:
         definitions.
 
         The new version and term exceed those of any discarded placement, even one that this node
-        never saw. `era` increases with each forced recovery.
+        never saw, and so do the offsets. `era` increases with each forced recovery.
         """
         return Placement(
             max(self.version + RECOVERY_VERSION_STEP, era * RECOVERY_VERSION_STEP),
@@ -79,13 +130,16 @@ class Placement:
             self.in_sync,
             self.replicas,
             self.peak_in_sync,
+            offsets_from(
+                max(self.offsets.limit + RECOVERY_OFFSET_STEP, era * RECOVERY_OFFSET_STEP)
+            ),
         )
 
-    def to_table(self) -> Table:
+    def to_table(self, has_offsets: bool = False) -> Table:
         """Encode the placement for storage in the queue's definition. The leader is omitted,
         because the definition has its own field for it.
         """
-        return {
+        table: Table = {
             "version": int(self.version),
             "term": int(self.term),
             "life": int(self.incarnation),
@@ -93,12 +147,19 @@ class Placement:
             "copies": list(self.replicas),
             "most": int(self.peak_in_sync),
         }
+        if has_offsets:
+            table["first_offset"] = int(self.offsets.first)
+            table["offset_limit"] = int(self.offsets.limit)
+        return table
 
 
 def read_placement(leader: str, table: object) -> Placement | None:
     """Decode the placement in a queue's definition. Return None if the queue is not replicated."""
     if not isinstance(table, dict):
         return None
+    offsets: OffsetRange | None = None
+    if "first_offset" in table:
+        offsets = OffsetRange(_as_int(table["first_offset"]), _as_int(table["offset_limit"]))
     return Placement(
         _as_int(table["version"]),
         _as_int(table["term"]),
@@ -107,6 +168,7 @@ def read_placement(leader: str, table: object) -> Placement | None:
         _as_strings(table["in_sync"]),
         _as_strings(table["copies"]),
         _as_int(table["most"]),
+        offsets,
     )
 
 

@@ -172,6 +172,8 @@ def effective_value(
     declared = arguments.get(f"x-{name}")
     # An imported policy can contain keys that are valid only as queue arguments. Ignore such keys.
     from_policy = definition.get(name) if option.policy_noun else None
+    if queue_type.retains_messages and name == "max-length-bytes":
+        return declared if from_policy is None else from_policy
     if option.merge_rule == SMALLER:
         limits = [
             value

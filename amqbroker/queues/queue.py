@@ -41,6 +41,7 @@ from amqbroker.wire.properties import priority_of
 if TYPE_CHECKING:
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.skipped import SkippedMessages
+    from amqbroker.queues.streams.stream import Stream
     from amqbroker.queues.turn import Turn
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
@@ -97,6 +98,7 @@ class Queue:
         "role",
         "rules",
         "skipped",
+        "stream",
         "traffic",
         "turn",
         "unacked_count",
@@ -159,6 +161,7 @@ class Queue:
         self.pruner: Pruner | None = None
         self.retries: Retries | None = None
         self.skipped: SkippedMessages | None = None
+        self.stream: Stream | None = None
         self.watermark: Watermark | None = None
         self.deduplication = create_deduplication_cache(self, None)
         self.groups = groups_for(self, None)
@@ -166,8 +169,7 @@ class Queue:
         # Whether each message must be checked, because of the queue's options or because some
         # message has its own expiration.
         self.needs_message_checks = self.rules.needs_message_checks()
-        # Whether deliveries are suspended because of too many blocked dead letters or delayed
-        # retries.
+        # Whether too many blocked dead letters or delayed retries have suspended deliveries.
         self.is_suspended = False
         # Whether any message may have a header that clients must not see (hidden_headers.py).
         self.has_hidden_headers = self.rules.has_link_ids
@@ -272,6 +274,8 @@ class Queue:
         if self.deduplication is not None:
             self.deduplication.open_log(journal)
         update_watermark(self)
+        if self.stream is not None:
+            self.stream.open()
         priority: i64 = 1
         while priority < self.reserved_id_count():
             if self.id + priority in journal.queue_states:
@@ -319,7 +323,9 @@ class Queue:
         return self.line
 
     def ready_count(self) -> i64:
-        """Return the number of ready and blocked messages."""
+        """Return the number of ready and blocked messages. All messages of a stream are ready."""
+        if self.stream is not None:
+            return self.stream.storage.count()
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
         if self.priority_lines is None:
             count += self.line.ready.count
@@ -330,6 +336,8 @@ class Queue:
 
     def ready_bytes(self) -> i64:
         """Return the total body size of the ready and blocked messages."""
+        if self.stream is not None:
+            return self.stream.storage.body_bytes()
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
         if self.priority_lines is None:
             size += self.line.body_bytes()
@@ -337,6 +345,12 @@ class Queue:
         for line in self.priority_lines:
             size += line.body_bytes()
         return size
+
+    def unacked_messages(self) -> i64:
+        """Return the number of unacknowledged messages. A stream has none, although its consumers
+        have unacknowledged deliveries.
+        """
+        return self.unacked_count if self.stream is None else 0
 
     def overflow_drop_count(self) -> int:
         """Return the total number of messages that length limits have dropped from the head."""
@@ -463,7 +477,7 @@ class Queue:
 
     def unclaimed_count(self) -> i64:
         """Return the number of messages that remain after consumers have taken all they can."""
-        if not self.has_unclaimed_messages():
+        if self.stream is None and not self.has_unclaimed_messages():
             return 0
         self.catch_up()
         return self.ready_count()
@@ -479,6 +493,9 @@ class Queue:
 
     def _run_delivery_pass(self) -> bool:
         """Run one pass of the delivery loop. Return whether work remains."""
+        return self._deliver_ready() if self.stream is None else self.stream.deliver()
+
+    def _deliver_ready(self) -> bool:
         line = self.line
         has_priorities = self.priority_lines is not None
         consumers = self.consumers
@@ -697,6 +714,9 @@ class Queue:
         `failed` is true if the client failed to process them or disconnected, and false if it
         returned them deliberately.
         """
+        if self.stream is not None:
+            self.stream.requeue(entries)
+            return
         if self.deleted:
             for entry in entries:
                 entry.line.settle(entry)
@@ -735,6 +755,8 @@ class Queue:
 
     def step_down(self) -> None:
         """Stop timers and abandon pending work, because another node now leads the queue."""
+        if self.stream is not None:
+            self.stream.step_down()
         if self.pruner is not None:
             self.pruner.reset()
         if self.idle_timeout is not None:
@@ -804,6 +826,8 @@ class Queue:
         if self.watermark is not None:
             self.watermark.reset()
         count = self.waiting_count()
+        if self.stream is not None:
+            self.stream.close()
         for line in self.lines():
             line.close()
         self._drop_waiting_messages()

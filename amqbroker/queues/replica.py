@@ -4,7 +4,7 @@ The leader and its mirrors store the same messages under the same indexes, each 
 and segments. A `Replica` tracks the messages in the journal, and the line's log tracks the
 segments. A mirror has no other queue state: it has no consumers and applies no rules. A mirror that
 is promoted therefore rebuilds its ready list as at startup, and a leader that steps down discards
-everything but its replica.
+everything but its replica. A stream stores its messages in a replica too, even on a single node.
 
 An index consists of the leader's term followed by a 40-bit sequence number, so two leaders never
 assign the same index.
@@ -19,6 +19,7 @@ from mypy_extensions import i64
 from amqbroker.message import (
     ENTRY_OVERHEAD_BYTES,
     IN_SEGMENT,
+    IN_STREAM,
     PENDING,
     RELEASED_MESSAGE,
     TERM_BITS,
@@ -32,7 +33,9 @@ from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.replicator import Replicator
+from amqbroker.queues.streams import stamps
 from amqbroker.store.observer import LogObserver
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import Ranges, difference
@@ -265,8 +268,14 @@ class Replica(LogObserver):
                 start += 1
                 continue
             run = line.segment_run(entries, start, [])
+            if line.queue.stream is None:
+                holes = log.backlog.insert_unacked(memory.writer, run)
+            else:
+                run = stamps.consecutive_prefix(run)
+                first_offset = stamps.offset_of(run[0].message)
+                newest_ms = stamps.time_of(run[-1].message)
+                holes = log.backlog.insert_unacked(memory.writer, run, first_offset, newest_ms)
             start += len(run)
-            holes = log.backlog.insert_unacked(memory.writer, run)
             size = memory.writer.size
             log.moved_to_segment(run)
             log.settle_ranges(holes)
@@ -286,7 +295,8 @@ class Replica(LogObserver):
         log = line.log
         assert log is not None, line.id
         for entry in [*line.ready.take_all(), *outstanding]:
-            if entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED:
+            is_kept = entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED
+            if is_kept or entry.file == IN_STREAM:
                 continue
             if entry.message.is_evicted():
                 line.memory.evicted_unacked_count -= 1
@@ -441,6 +451,15 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
             requeued.append(entry)
     if requeued:
         line.ready.put_back(requeued)
+
+
+def sole_owner(line: Line) -> Replica | None:
+    """Return the line's replica if nothing else refers to its entries, as on a mirror or in a
+    stream. Only then may the replica move them to segments.
+    """
+    observer = None if line.log is None else line.log.observer
+    has_ready_list = line.queue.stream is None and line.queue.role != REMOTE_LEADER
+    return observer if isinstance(observer, Replica) and not has_ready_list else None
 
 
 def attach(line: Line, replicator: Replicator | None) -> Replica:

@@ -32,6 +32,18 @@ class Replicator:
         """
         raise NotImplementedError
 
+    def await_mirrors(self) -> None:
+        """Make this turn's replies wait until all in-sync replicas have stored all changes."""
+        raise NotImplementedError
+
+    def checkpoint_saved(self, record: bytes) -> None:
+        """Handle a stream's new checkpoint (streams/checkpoint.py)."""
+        raise NotImplementedError
+
+    def reserve_offsets(self, limit: i64) -> None:
+        """Ask the controller to reserve a stream's offsets below `limit`."""
+        raise NotImplementedError
+
     def requeued(self, line: Line, entry: QueueEntry) -> None:
         """Handle a requeued message whose delivery count has changed."""
         raise NotImplementedError

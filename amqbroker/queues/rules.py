@@ -20,6 +20,7 @@ from amqbroker.queue_options import (
     DEFAULT_RETRY_LIMIT,
     LINK_ID_CACHE_SIZE,
     LINK_ID_CACHE_TTL_MS,
+    age_ms,
 )
 from amqbroker.queues.arguments import GROUP_LIMIT
 from amqbroker.queues.backoff import read_backoff
@@ -72,6 +73,7 @@ class Rules:
         "group_header",
         "group_limit",
         "has_link_ids",
+        "max_age_ms",
         "max_length",
         "max_length_bytes",
         "max_priority",
@@ -95,6 +97,7 @@ class Rules:
         self.message_ttl_ms: i64 = options.number("message-ttl")
         self.max_length: i64 = options.number("max-length")
         self.max_length_bytes: i64 = options.number("max-length-bytes")
+        self.max_age_ms: i64 = age_ms(options.get("max-age")) or NO_LIMIT
         self.max_priority: i64 = options.number("max-priority")
         self.delivery_limit: i64 = options.number("delivery-limit")
         self.consumer_timeout_ms: i64 = options.number("consumer-timeout")
@@ -140,13 +143,14 @@ class Rules:
 
     def needs_message_checks(self) -> bool:
         """Return whether each published message must be checked because of a TTL, a length limit,
-        message groups or deduplication.
+        message groups or deduplication, or because the queue is a stream.
         """
         return (
             self.deduplication_header is not None
             or self.group_header != ""
             or self.message_ttl_ms != NO_LIMIT
             or self.has_length_limit()
+            or self.queue_type.retains_messages
         )
 
 

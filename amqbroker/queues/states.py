@@ -47,7 +47,7 @@ def count_in(queue: Queue, state: str) -> int:
     if state == READY:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
-        return int(queue.unacked_count)
+        return int(queue.unacked_messages())
     return sum([int(entries.count) for entries in _entry_lists(queue, state)])
 
 
@@ -56,7 +56,8 @@ def bytes_in(queue: Queue, state: str) -> int:
     if state == READY:
         return int(queue.ready_bytes()) - bytes_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
-        return sum([int(line.unacked_bytes) for line in queue.lines()])
+        lines = queue.lines() if queue.unacked_messages() > 0 else []
+        return sum([int(line.unacked_bytes) for line in lines])
     if state == DEAD_LETTERING:
         return sum([int(line.dead_letter_bytes) for line in queue.lines()])
     waiting = _waiting_messages(queue, state)
@@ -77,7 +78,7 @@ def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntr
     be read from the lines' ready lists.
     """
     if state == UNACKNOWLEDGED:
-        holders = queue.turn.holders() if queue.unacked_count > 0 else []
+        holders = queue.turn.holders() if queue.unacked_messages() > 0 else []
         unacked = [entry for holder in holders for entry in unacknowledged_of(holder)]
         of_queue = [entry for entry in unacked if entry.line.queue is queue]
         return heapq.nsmallest(count_max, of_queue, key=_delivery_order)
@@ -111,7 +112,7 @@ def _oldest_index(line: Line, state: str) -> i64:
     there are none.
     """
     if state == UNACKNOWLEDGED:
-        return line.oldest_unacked_index if line.queue.unacked_count > 0 else line.next_index
+        return line.oldest_unacked_index if line.queue.unacked_messages() > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
     for entries in _entry_lists(line.queue, state):
         entry = entries.first_from(line.id, 0)

@@ -50,6 +50,7 @@ class QueueType:
         stores_transient: bool = False,
         counts_deliveries: bool = False,
         delivers_after_commit: bool = False,
+        retains_messages: bool = False,
         supports_reject_publish_dlx: bool = False,
         prefers_policy: bool = False,
         has_members: bool = False,
@@ -75,6 +76,9 @@ class QueueType:
         # Whether a replicated queue delivers a message only once its in-sync replicas have stored
         # it.
         self.delivers_after_commit = delivers_after_commit
+        # Whether consumed messages stay in the queue. Its size limit is then a retention limit,
+        # which a policy may also raise.
+        self.retains_messages = retains_messages
         # If False, the overflow mode `reject-publish-dlx` behaves like `drop-head`.
         self.supports_reject_publish_dlx = supports_reject_publish_dlx
         # Whether a policy overrides the argument for options with the merge rule POLICY_IF_QUORUM.
@@ -103,6 +107,9 @@ class QueueType:
 
         return Queue(turn, queue_id, name, durable, auto_delete, owner, arguments)
 
+    def check_arguments(self, resource: str, arguments: Table) -> None:
+        """Raise 406 for arguments that break a rule which queue_options.py cannot express."""
+
     def invalid_property(self, durable: bool, exclusive: bool, auto_delete: bool) -> str:
         """Return RabbitMQ's name for the first flag that this type forbids, or an empty string."""
         if not self.is_permanent:
@@ -113,9 +120,9 @@ class QueueType:
             return "exclusive-owner"
         return "" if durable else "non-durable"
 
-    def replica_count(self, arguments: Table) -> int | None:
-        """Return a queue's number of replicas, or None to let `ha-mode` and `cluster.copies`
-        decide."""
+    def replica_count(self, arguments: Table, definition: Table) -> int | None:
+        """Return a queue's number of replicas, given its effective policy, or None to let `ha-mode`
+        and `cluster.copies` decide."""
         return None
 
     def leader_strategy(self, arguments: Table, definition: Table) -> str:
@@ -131,7 +138,7 @@ class QueueType:
 
 @final
 class _QuorumType(QueueType):
-    def replica_count(self, arguments: Table) -> int | None:
+    def replica_count(self, arguments: Table, definition: Table) -> int | None:
         size = arguments.get("x-quorum-initial-group-size")
         return size if isinstance(size, int) and size > 0 else QUORUM_REPLICAS
 

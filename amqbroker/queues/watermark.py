@@ -34,18 +34,24 @@ if TYPE_CHECKING:
 ALL_COMMITTED: Final = 1 << 62
 
 
+def is_async(queue: Queue) -> bool:
+    """Return whether confirms and deliveries do not wait for mirrors. Streams always wait."""
+    definition = effective_definition(queue.rules.policy, queue.rules.operator_policy)
+    return queue.stream is None and definition.get(REPLICATION) == ASYNC
+
+
 def update_watermark(queue: Queue) -> None:
     """Create or remove the queue's watermark, as its type, rules and replicas require."""
     log = queue.line.log
-    rules = queue.rules
     # An uncommitted message that is lost in a failover is resent under a new index. With groups, a
     # second worker would receive it while the first is still processing that group.
     needs_replicas = queue.type.delivers_after_commit or queue.groups is not None
-    if (
-        log is not None
-        and ((needs_replicas and queue.placement is not None) or queue.deduplication is not None)
-        and effective_definition(rules.policy, rules.operator_policy).get(REPLICATION) != ASYNC
-    ):
+    is_needed = (
+        (needs_replicas and queue.placement is not None)
+        or queue.deduplication is not None
+        or queue.stream is not None
+    )
+    if log is not None and is_needed and not is_async(queue):
         if queue.watermark is None:
             queue.watermark = Watermark(queue, log.journal)
     elif queue.watermark is not None:
@@ -110,9 +116,10 @@ class Watermark:
             if self._last_run is None:
                 return
             position = self._last_run.position
-        self._add(entry.line, entry.index, 1, len(entry.message.body), position)
+        self.withhold(entry.line, entry.index, 1, len(entry.message.body), position)
 
-    def _add(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
+    def withhold(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
+        """Withhold a line's messages from index `first` onward until `position` is committed."""
         run = self._last_run
         if run is None or run.position != position or run.line is not line:
             run = CommitRun(line, position)
@@ -131,8 +138,8 @@ class Watermark:
         because it does not know which messages are committed.
         """
         for line in self._queue.lines():
-            if line.ready.count > 0:
-                self._add(line, 0, line.ready.count, line.body_bytes(), position)
+            if line.ready.count > 0 or self._queue.stream is not None:
+                self.withhold(line, 0, line.ready.count, line.body_bytes(), position)
 
     def is_pending(self) -> bool:
         """Return whether there are uncommitted messages that can be expected to commit.

@@ -13,13 +13,14 @@ from pamqp.base import Frame
 from amqbroker.core.cluster_api import require_leader
 from amqbroker.core.homes import consumer_refusal
 from amqbroker.core.names import REPLY_QUEUE, generate_name, queue_resource
+from amqbroker.core.streams import refuse_on_stream
 from amqbroker.errors import access_refused, not_allowed, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queue_options import ARGUMENTS
 from amqbroker.queues.arguments import check_consumer_arguments, value_error
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.sessions import access, leader_changes, remote_sessions
+from amqbroker.sessions import access, leader_changes, remote_sessions, stream_consumers
 from amqbroker.sessions.ack_timeouts import (
     TIMEOUT_ARGUMENT,
     track_basic_get_timeout,
@@ -68,6 +69,8 @@ def consume(channel: Channel, frame: Frame) -> None:
     check_consumer_arguments(resource, queue.type, arguments)
     _check_timeout_argument(resource, arguments)
     _check_home(channel, queue, arguments)
+    if queue.stream is not None:
+        stream_consumers.check_consumer(channel, resource, method.no_ack, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (
         method.exclusive and (consumers.all or consumers.is_single_active)
@@ -84,6 +87,8 @@ def consume(channel: Channel, frame: Frame) -> None:
         channel.prefetch_default,
         arguments,
     )
+    if queue.stream is not None and not stream_consumers.position(queue.stream, consumer, method):
+        return
     # Let the existing consumers take earlier messages before the new consumer is added.
     queue.catch_up()
     channel.consumers[tag] = consumer
@@ -192,6 +197,7 @@ def get(channel: Channel, frame: Frame) -> None:
     access.check(client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(client, queue, vhost.name)
+    refuse_on_stream(queue, vhost.name, "basic.get")
     require_leader(queue)
     if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
         return

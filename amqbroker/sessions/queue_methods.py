@@ -26,6 +26,7 @@ from amqbroker.core.names import (
     strip_line_ends,
 )
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
+from amqbroker.core.streams import refuse_on_stream
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
@@ -256,6 +257,7 @@ def purge(channel: Channel, frame: Frame) -> None:
     access.check(channel.client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
+    refuse_on_stream(queue, vhost.name, "queue.purge")
     require_leader(queue)
     if defer_until_committed(channel, queue, frame):
         return

@@ -33,12 +33,14 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import key_of, key_placeholder
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.subscription import name_of
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_confirms import ChannelPublisher
-from amqbroker.sessions.transaction_buffer import ACK, FAIL, REQUEUE
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
-from amqbroker.wire.replies import Content, read_replies
+from amqbroker.wire.replies import Content, StreamStart, read_replies
 from amqbroker.wire.writer import append_ack, write_get_ok
 
 if TYPE_CHECKING:
@@ -133,6 +135,7 @@ class RemoteSession:
 
     __slots__ = (
         "_acks",
+        "_stream_start",
         "channels",
         "client",
         "cluster",
@@ -151,6 +154,7 @@ class RemoteSession:
         self.pending_channel_closes: dict[int, int] = {}
         # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
+        self._stream_start = StreamStart(0, 0)
         # Bytes received for which flow control credit has not been returned yet.
         self.uncredited_bytes: i64 = 0
         cluster.open_session(
@@ -233,6 +237,8 @@ class RemoteSession:
                     self.deliver(channel, remote, reply)
             elif isinstance(reply, Method):
                 self._handle_method(reply)
+            elif isinstance(reply, StreamStart):
+                self._stream_start = reply
         self.grant_credit()
 
     def grant_credit(self) -> None:
@@ -251,6 +257,8 @@ class RemoteSession:
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
         delivery_tag = consumer.write(content.message, content.redelivered)
+        if consumer.progress is not None:
+            consumer.progress.delivered(content.index)
         if not consumer.no_ack:
             _track_delivery(channel, consumer.queue, content, delivery_tag, consumer)
 
@@ -368,6 +376,9 @@ class RemoteSession:
                 channel.prefetch_default,
                 arguments,
             )
+            if command.queue.stream is not None:
+                start, is_named = self._stream_start, name_of(arguments) != ""
+                remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
         elif isinstance(frame, m.BasicCancelOk):
             remote.consumers.pop(frame.consumer_tag or "", None)
         elif isinstance(frame, m.BasicGetEmpty):
@@ -391,7 +402,7 @@ def supports_claims(queue: Queue) -> bool:
 
     If not, the queue's leader requeues those deliveries.
     """
-    return queue.placement is not None or queue.groups is not None
+    return (queue.placement is not None or queue.groups is not None) and queue.stream is None
 
 
 def term_of(queue: Queue | None) -> int:
@@ -646,6 +657,9 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
             continue
         number = int(channel.number)
         queue = entry.line.queue
+        progress = None if entry.consumer is None else entry.consumer.progress
+        if progress is not None and outcome in (ACK, REJECT):
+            progress.settled(entry.index)
         if supports_claims(queue) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome

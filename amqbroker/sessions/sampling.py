@@ -98,7 +98,7 @@ class SamplingPass:
         if queue.deleted or queue.vhost is None:
             return
         ready = queue.ready_count()
-        unacked = queue.unacked_count
+        unacked = queue.unacked_messages()
         values = queue.traffic.counters()
         values.append(int(ready))
         values.append(int(unacked))

@@ -261,13 +261,22 @@ class Backlog:
             self._restart_reading()
         return holes
 
-    def insert_unacked(self, writer: SegmentWriter, entries: list[Entry]) -> list[tuple[int, int]]:
+    def insert_unacked(
+        self,
+        writer: SegmentWriter,
+        entries: list[Entry],
+        first_offset: i64 = -1,
+        newest_ms: i64 = 0,
+    ) -> list[tuple[int, int]]:
         """Write unacknowledged entries to a new segment, and mark them as already read.
 
-        Return the index gaps that the caller must record as settled.
+        Only streams pass `first_offset` and `newest_ms` (see `Segment`). Return the index gaps that
+        the caller must record as settled.
         """
         self._open_segment = None
         segment = self._new_segment(entries[0].index)
+        segment.first_offset = first_offset
+        segment.newest_ms = newest_ms
         position = bisect_segments(self.segments, segment.first)
         self.segments.insert(position, segment)
         holes = holes_between(entries)

@@ -58,6 +58,8 @@ SEGMENT: Final = 11
 DELIVERIES: Final = 12
 # Record type for publish sequence numbers, written only by cluster nodes.
 NUMBERS: Final = 13
+# A SEGMENT record with two more fields, for the segment of a stream.
+STREAM_SEGMENT: Final = 14
 
 MESSAGE_FIXED_BYTES: Final = 37
 SAME_BYTES: Final = 27
@@ -65,6 +67,7 @@ NEXT_INDEX_BYTES: Final = 17
 SEGMENT_BYTES: Final = 89
 SEGMENT_SEED_OFFSET: Final = 17
 SEGMENT_SIZE_OFFSET: Final = 57
+STREAM_SEGMENT_BYTES: Final = 105
 RANGES_FIXED_BYTES: Final = 13
 RANGE_BYTES: Final = 16
 DEFINE_FIXED_BYTES: Final = 9
@@ -129,6 +132,9 @@ class SegmentRecord:
 
     `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
     latest, or 0 if some message never expires.
+
+    In a stream, `first_offset` is the offset of message `first`, and `newest_ms` the arrival time
+    of message `last`. In other queues, `first_offset` is -1.
     """
 
     __slots__ = (
@@ -138,7 +144,9 @@ class SegmentRecord:
         "expires_from",
         "expires_until",
         "first",
+        "first_offset",
         "last",
+        "newest_ms",
         "number",
         "queue_id",
         "seed",
@@ -158,6 +166,8 @@ class SegmentRecord:
         body_bytes: i64,
         expires_from: i64,
         expires_until: i64,
+        first_offset: i64 = -1,
+        newest_ms: i64 = 0,
     ) -> None:
         self.queue_id: i64 = queue_id
         self.number: i64 = number
@@ -170,6 +180,8 @@ class SegmentRecord:
         self.body_bytes: i64 = body_bytes
         self.expires_from: i64 = expires_from
         self.expires_until: i64 = expires_until
+        self.first_offset: i64 = first_offset
+        self.newest_ms: i64 = newest_ms
 
 
 def format_version(features: int) -> int:
@@ -357,7 +369,7 @@ class BlockWriter:
 
     def segment(self, record: SegmentRecord) -> None:
         """Add a record that describes the valid part of a segment."""
-        self._begin_record(SEGMENT)
+        self._begin_record(SEGMENT if record.first_offset < 0 else STREAM_SEGMENT)
         writer = self._records
         write_i64_be(writer, record.queue_id)
         write_i64_be(writer, record.number)
@@ -370,6 +382,9 @@ class BlockWriter:
         write_i64_be(writer, record.body_bytes)
         write_i64_be(writer, record.expires_from)
         write_i64_be(writer, record.expires_until)
+        if record.first_offset >= 0:
+            write_i64_be(writer, record.first_offset)
+            write_i64_be(writer, record.newest_ms)
 
     def _begin_record(self, kind: int) -> None:
         if len(self._records) + self._part_bytes >= self._block_bytes:
@@ -564,11 +579,12 @@ def _read_other_record(data: bytes, offset: i64, end: i64, visitor: RecordVisito
         _check_size(offset, NEXT_INDEX_BYTES, end)
         visitor.on_next_index(read_i64_be(data, offset + 1), read_i64_be(data, offset + 9))
         return offset + NEXT_INDEX_BYTES
-    if kind == SEGMENT:
-        _check_size(offset, SEGMENT_BYTES, end)
+    if kind in (SEGMENT, STREAM_SEGMENT):
+        size: i64 = SEGMENT_BYTES if kind == SEGMENT else STREAM_SEGMENT_BYTES
+        _check_size(offset, size, end)
         visitor.on_segment(_read_segment(data, offset))
         visitor.on_segment_offset(offset)
-        return offset + SEGMENT_BYTES
+        return offset + size
     if kind == NEXT_QUEUE:
         _check_size(offset, NEXT_QUEUE_BYTES, end)
         visitor.on_next_queue(read_i64_be(data, offset + 1))
@@ -583,7 +599,7 @@ def _read_other_record(data: bytes, offset: i64, end: i64, visitor: RecordVisito
 
 
 def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
-    return SegmentRecord(
+    record = SegmentRecord(
         read_i64_be(data, offset + 1),
         read_i64_be(data, offset + 9),
         data[offset + SEGMENT_SEED_OFFSET : offset + SEGMENT_SEED_OFFSET + SEED_BYTES],
@@ -596,6 +612,10 @@ def _read_segment(data: bytes, offset: i64) -> SegmentRecord:
         read_i64_be(data, offset + 73),
         read_i64_be(data, offset + 81),
     )
+    if data[offset] == STREAM_SEGMENT:
+        record.first_offset = read_i64_be(data, offset + 89)
+        record.newest_ms = read_i64_be(data, offset + 97)
+    return record
 
 
 @final

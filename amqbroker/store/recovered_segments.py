@@ -49,6 +49,8 @@ class RecoveredSegments:
         segment.body_bytes = record.body_bytes
         segment.expires_from = record.expires_from
         segment.expires_until = record.expires_until
+        segment.first_offset = record.first_offset
+        segment.newest_ms = record.newest_ms
         segment.settled.remove_after(record.last)
         self._by_number[record.number] = segment
         position = bisect_segments(self._sorted_segments, segment.first)

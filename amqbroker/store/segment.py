@@ -32,6 +32,8 @@ class Segment:
     - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
       latest, or 0 if some message never expires.
     - `tampered_offset` is the offset of a block that failed authentication, or -1.
+    - In a stream, `first_offset` is the offset of message `first`, and `newest_ms` the arrival time
+      of message `last`. In other queues, `first_offset` is -1.
 
     Read progress:
     - `unread` messages, with bodies totalling `unread_bytes`, are ready and only on disk.
@@ -56,12 +58,14 @@ class Segment:
         "expires_from",
         "expires_until",
         "first",
+        "first_offset",
         "is_damaged",
         "is_searching_for_block",
         "keyring",
         "last",
         "messages",
         "name",
+        "newest_ms",
         "next_read_index",
         "number",
         "offset",
@@ -99,6 +103,8 @@ class Segment:
         self.body_bytes: i64 = 0
         self.expires_from: i64 = 0
         self.expires_until: i64 = 0
+        self.first_offset: i64 = -1
+        self.newest_ms: i64 = 0
         self.durable_read_count: i64 = 0
         self.next_read_index: i64 = first
         self.offset: i64 = FILE_HEADER_BYTES
@@ -138,6 +144,8 @@ class Segment:
             self.body_bytes,
             self.expires_from,
             self.expires_until,
+            self.first_offset,
+            self.newest_ms,
         )
 
     def update_record(self, record: SegmentRecord) -> None:

@@ -14,6 +14,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.cluster_api import require_leader
 from amqbroker.core.names import generate_name
+from amqbroker.core.streams import refuse_on_stream
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
@@ -74,6 +75,7 @@ class Leases(ExternalHolder):
         """
         if queue.owner != 0:
             raise locked_error(queue.name, vhost.name)
+        refuse_on_stream(queue, vhost.name, "leasing")
         require_leader(queue)
         if queue.consumers.has_exclusive():
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")

@@ -19,6 +19,8 @@ BODY: Final = 3
 HEARTBEAT: Final = 8
 # Frame type used only between cluster nodes. It carries the queue position of the next message.
 POSITION: Final = 16
+# Frame type used only between cluster nodes. It precedes the consume-ok of a stream's consumer.
+STREAM_START: Final = 17
 END: Final = 0xCE
 
 # Size of the frame prefix: type, channel and payload size.

@@ -236,10 +236,10 @@ def find(header: bytes, flag: i64) -> i64:
     """Return the offset of a property, or -1 if it is absent."""
     if flags_of(header) & flag == 0:
         return -1
-    return _offset_of(header, flag)
+    return offset_of(header, flag)
 
 
-def _offset_of(header: bytes, wanted: i64) -> i64:
+def offset_of(header: bytes, wanted: i64) -> i64:
     """Return the offset at which a property starts, or would start if it were present."""
     preceding: i64 = flags_of(header) & -(wanted << 1)
     position: i64 = PROPERTIES_OFFSET
@@ -395,7 +395,7 @@ def without_property(header: bytes, flag: i64) -> bytes:
 def _with_property(header: bytes, flag: i64, value: bytes | None) -> bytes:
     """Return the header with one property set to the encoded `value`, or removed if it is None."""
     flags = flags_of(header)
-    start = _offset_of(header, flag)
+    start = offset_of(header, flag)
     end = _end_of(header, flag, start) if flags & flag != 0 else start
     out = BytesWriter()
     out.write(header[:FLAGS_OFFSET])

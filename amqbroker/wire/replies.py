@@ -57,8 +57,17 @@ class Content:
         self.message = Message(channel, address, 0, b"", b"", False)
 
 
+@final
+class StreamStart:
+    """The starting point of the stream consumer whose consume-ok follows."""
+
+    def __init__(self, offset: i64, since_ms: i64) -> None:
+        self.offset: i64 = offset
+        self.since_ms: i64 = since_ms
+
+
 def read_replies(data: bytes) -> list[object]:
-    """Parse complete frames into `Content` and `Method` objects, in order."""
+    """Parse complete frames into `Content`, `Method` and `StreamStart` objects, in order."""
     found: list[object] = []
     content: Content | None = None
     line_id: i64 = 0
@@ -85,6 +94,8 @@ def read_replies(data: bytes) -> list[object]:
         elif kind == frames.POSITION:
             line_id = read_i64_be(data, start)
             index = read_i64_be(data, start + 8)
+        elif kind == frames.STREAM_START:
+            found.append(StreamStart(read_i64_be(data, start), read_i64_be(data, start + 8)))
         position += 1
     return found
 

@@ -137,12 +137,21 @@ def write_return(
 
 def write_position(outbox: Outbox, channel: i64, line_id: i64, index: i64) -> None:
     """Write the queue position of the next message, so that the client's node can settle it."""
+    _write_pair(outbox, frames.POSITION, channel, line_id, index)
+
+
+def write_stream_start(outbox: Outbox, channel: i64, offset: i64, since_ms: i64) -> None:
+    """Write the offset and arrival time from which a new consumer reads a stream."""
+    _write_pair(outbox, frames.STREAM_START, channel, offset, since_ms)
+
+
+def _write_pair(outbox: Outbox, kind: i64, channel: i64, first: i64, second: i64) -> None:
     out = outbox.frame_buffer
-    out.append(frames.POSITION)
+    out.append(int(kind))
     write_i16_be(out, as_i16(channel))
     write_i32_be(out, 16)
-    write_i64_be(out, line_id)
-    write_i64_be(out, index)
+    write_i64_be(out, first)
+    write_i64_be(out, second)
     out.append(frames.END)
 
 

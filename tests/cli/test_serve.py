@@ -199,11 +199,11 @@ def test_definitions_are_checked_with_the_configuration(tmp_path: Path) -> None:
     assert [line.partition(": ")[0] for line in wrong.stderr.splitlines()] == ["amqbroker"] * 3
     assert f"{path}[0].arguments: x-max-length must be a whole number from 0" in wrong.stderr
     assert f"{path}[1].vhost: there is no virtual host 'w'" in wrong.stderr
-    stream = {**queue, "arguments": {"x-queue-type": "stream"}}
+    stream = {**queue, "arguments": {"x-queue-type": "log"}}
     definitions.write_text(json.dumps({"queues": [stream]}))
     noted = invoke("check-config", str(file))
     assert (noted.exit_code, noted.stdout) == (0, f"{file}: ok\n")
-    assert "queue 'q' in vhost 'v' has the unsupported type 'stream'" in noted.stderr
+    assert "queue 'q' in vhost 'v' has the unsupported type 'log'" in noted.stderr
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ They disconnect all clients, restart the broker, and verify that exactly the dur
 from __future__ import annotations
 
 from amqbroker.core.broker import Broker
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE, VOLATILE
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.page_in import any_paged_out
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replica import sole_owner
 from tests.semantics.transports import NodeBroker
 
 
@@ -16,11 +16,11 @@ def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
     assert not broker.journal.is_replacing
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
-    entries = [entry for entry in held if entry.file != ON_REMOTE_NODE]
+    entries = [entry for entry in held if entry.file not in (ON_REMOTE_NODE, IN_STREAM)]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"
     for line in broker.all_lines():
         copy = None if line.log is None else line.log.observer
-        is_copy = copy is not None and line.queue.role == REMOTE_LEADER
+        is_copy = sole_owner(line) is not None
         ready = line.ready.entries()
         entries += copy.entries.values() if is_copy else ready
         assert line.ready.count == len(ready) + line.ready.on_disk_count, line.queue.name

@@ -14,5 +14,5 @@ def test_all_are_enabled(house: Plain) -> None:
     assert {each["state"] for each in listed} == {"enabled"}
     for name in ("all", *(str(each["name"]) for each in listed)):
         check_feature_flag(name)
-    with pytest.raises(ManagementError, match="there is no feature flag 'stream_queue'"):
-        check_feature_flag("stream_queue")
+    with pytest.raises(ManagementError, match="there is no feature flag 'khepri_db'"):
+        check_feature_flag("khepri_db")

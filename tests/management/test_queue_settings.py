@@ -240,7 +240,10 @@ def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench
     [
         ({}, ": must be a list of objects"),
         ([{}, 5], "[1]: must be an object"),
-        ([{"x-queue-type": "stream"}], '[0]: x-queue-type must be classic or quorum, not "stream"'),
+        (
+            [{"x-queue-type": "log"}],
+            '[0]: x-queue-type must be classic, quorum or stream, not "log"',
+        ),
     ],
 )
 def test_an_import_checks_the_earlier_arguments(earlier, problem):

@@ -104,7 +104,7 @@ def test_accepted(arguments: Table) -> None:
         ("x-dead-letter-routing-key", "k", "routing_key_but_no_dlx_defined"),
         ("x-dead-letter-routing-key", 2**40, "{unacceptable_type,long}"),
         ("x-single-active-consumer", "true", "{unacceptable_type,longstr}"),
-        ("x-queue-type", "stream", "\"unsupported queue type 'stream'\""),
+        ("x-queue-type", "log", "\"unsupported queue type 'log'\""),
         ("x-queue-version", "2", '"expected integer, got longstr"'),
         ("x-queue-type", [], "{unacceptable_type,array}"),
     ],
@@ -187,7 +187,7 @@ def test_plain_words_for_administrators(arguments: Table, plain: str) -> None:
 
 def test_a_wrong_value_is_told_before_a_wrong_name() -> None:
     assert "'x-expires'" in _refusal({"x-max-age": "1D", "x-expires": 0})
-    assert "'x-queue-type'" in _refusal({"x-expires": 0, "x-queue-type": "stream"})
+    assert "'x-queue-type'" in _refusal({"x-expires": 0, "x-queue-type": "log"})
 
 
 @pytest.mark.parametrize("key", ["x-message-ttl", "x-expires", "x-max-length", "x-max-priority"])

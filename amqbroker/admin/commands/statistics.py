@@ -171,7 +171,7 @@ async def _count_objects(broker: Broker) -> Result:
             led += 1
             consumers += len(queue.consumers.all)
             ready += queue.ready_count()
-            unacked += queue.unacked_count
+            unacked += queue.unacked_messages()
             placement = queue.placement
             if placement is not None:
                 behind += len(placement.replicas) - len(placement.in_sync)

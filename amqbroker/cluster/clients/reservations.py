@@ -83,6 +83,7 @@ class Reservation(ExternalHolder):
                     consumer.prefetch,
                     consumer.arguments,
                 )
+                placeholder.progress = consumer.progress
                 queue.consumers.add(placeholder)
                 _transfer_active_role(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder

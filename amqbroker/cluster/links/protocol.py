@@ -92,7 +92,7 @@ COMMIT_CHECKED: Final = 22
 # Client state reported to a queue's new leader (claims.py).
 
 # Reports a client's consumer and unsettled messages. Fields: queue id, term, client id, channel,
-# consumer, repeated (line id, index).
+# consumer, its progress in a stream, repeated (line id, index).
 CLAIM: Final = 36
 # Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
 # line id, index, failure flag, term.
@@ -104,12 +104,14 @@ CLAIMS_COMPLETE: Final = 38
 # id, position, term.
 SETTLEMENTS_IGNORED: Final = 51
 
-# Updates to a queue's in-sync set, sent to the controller (replication/placement.py).
+# Updates to a queue's placement, sent to the controller (replication/placement.py).
 
 # Proposes a queue's in-sync set. Fields: queue id, placement version, repeated node ids.
 IN_SYNC: Final = 39
 # Reports that the sender has lost its replica of a queue. Field: queue id.
 REPLICA_LOST: Final = 40
+# Asks to reserve a stream's offsets below a limit. Fields: queue id, limit.
+RESERVE_OFFSETS: Final = 61
 
 # Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
 
@@ -137,6 +139,8 @@ WITHDRAWN: Final = 54
 # Announces that missing messages below an index will be sent in order. Fields: queue id, priority,
 # that index (0 if no messages are missing).
 CATCH_UP_LIMIT: Final = 48
+# Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py). Fields: queue id, record.
+STREAM_CHECKPOINT: Final = 60
 
 # Leadership handover, between the controller and a leader (handover.py).
 

@@ -32,7 +32,7 @@ from amqbroker.cluster.replication.catch_up import (
     send_withdrawn,
 )
 from amqbroker.cluster.replication.placement import Placements
-from amqbroker.cluster.replication.policies import is_async, required_in_sync
+from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
@@ -43,7 +43,7 @@ from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.watermark import update_watermark
+from amqbroker.queues.watermark import is_async, update_watermark
 from amqbroker.store.ranges import difference
 
 # The retry interval for unanswered requests.
@@ -243,6 +243,20 @@ class QueueLeader(Replicator):
         data = pack_integers(queue_id, line.id - queue_id, entry.index, entry.deliveries)
         for link in self._links:
             link.send(protocol.DELIVERY_COUNT, data)
+
+    def checkpoint_saved(self, record: bytes) -> None:
+        """Send the mirrors a stream's checkpoint."""
+        for link in self._links:
+            self._send_checkpoint(link, record)
+
+    def _send_checkpoint(self, link: Link, record: bytes) -> None:
+        packer = Packer()
+        packer.number(self.queue.id)
+        packer.blob(record)
+        link.send(protocol.STREAM_CHECKPOINT, packer.take())
+
+    def reserve_offsets(self, limit: i64) -> None:
+        self._led_queues.placements.reserve_offsets(self.queue, limit)
 
     def send_settlements(self) -> None:
         """Send the mirrors this turn's settlements, and any delayed settlements that are now
@@ -484,6 +498,8 @@ class QueueLeader(Replicator):
             return
         mirror = Mirror(node, link, self)
         self.mirrors[node] = mirror
+        if self.queue.stream is not None:
+            self._send_checkpoint(link, self.queue.stream.checkpoint.encode())
         send_withdrawn(mirror, self.queue, mirror_ranges)
         missing = self._compare_ranges(mirror, mirror_ranges)
         if missing:
@@ -533,8 +549,9 @@ class QueueLeader(Replicator):
 
         If the queue has a length limit, the drop is delayed until the mirror has stored the newer
         messages. Otherwise a mirror with a full disk could lose both the old and the new messages.
+        A stream's mirror must drop them first, because newer messages may reuse their offsets.
         """
-        if not self.queue.rules.has_length_limit():
+        if not self.queue.rules.has_length_limit() or self.queue.stream is not None:
             self._send_settled([mirror.link], line_id, ranges)
         else:
             mirror.surplus_ranges[int(line_id)] = ranges
@@ -593,6 +610,8 @@ class QueueLeader(Replicator):
         if queue.deduplication is not None:
             message = queue.deduplication.with_link_id(message)
             queue.deduplication.record(message, line.id - queue.id, line.next_index)
+        if queue.stream is not None:
+            return queue.stream.append(message)
         return replica.put(message, line.next_index, deadline_of(queue, message), 0)
 
 

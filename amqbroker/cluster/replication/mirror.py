@@ -249,10 +249,21 @@ class MirroredQueues:
         """Drop settled messages."""
         queue_id = unpacker.number()
         replica = self._followed_replica(node, queue_id, unpacker.number())
-        if replica is not None:
-            while unpacker.has_more():
-                first = unpacker.number()
-                replica.drop(first, unpacker.number())
+        if replica is None:
+            return
+        stream = replica.line.queue.stream
+        while unpacker.has_more():
+            first, last = unpacker.number(), unpacker.number()
+            if stream is None:
+                replica.drop(first, last)
+            else:
+                stream.remove(first, last)
+
+    def on_stream_checkpoint(self, node: str, unpacker: Unpacker) -> None:
+        """Store a stream's checkpoint."""
+        replica = self._followed_replica(node, unpacker.number(), 0)
+        if replica is not None and replica.line.queue.stream is not None:
+            replica.line.queue.stream.checkpoint.adopt(unpacker.blob())
 
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""

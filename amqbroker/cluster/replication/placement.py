@@ -31,7 +31,7 @@ from amqbroker.cluster.replication.replacements import Replacements, single_repl
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.delay_queues import create_shared_delay_queues
-from amqbroker.queues.placement import Placement
+from amqbroker.queues.placement import OffsetRange, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 
@@ -272,9 +272,33 @@ class Placements:
         elif placement is queue.placement and incarnation != 0:
             # No other replica is in sync, so make this node the leader even though it has lost
             # messages.
-            self.propose(
-                queue, placement.next_version([node], placement.replicas, node, incarnation)
-            )
+            forced = placement.next_version([node], placement.replicas, node, incarnation)
+            forced.offsets = placement.offsets.skipped()
+            self.propose(queue, forced)
+
+    def reserve_offsets(self, queue: Queue, limit: i64) -> None:
+        """Ask the controller to reserve a stream's offsets below `limit`. Called on its leader."""
+        if self._nodes.is_controller:
+            self._decide_offsets(queue.id, limit)
+            return
+        packer = Packer()
+        packer.number(queue.id)
+        packer.number(limit)
+        self._nodes.send(self._nodes.controller(), protocol.RESERVE_OFFSETS, packer)
+
+    def on_reserve_offsets(self, _node: str, unpacker: Unpacker) -> None:
+        """Handle a leader's request for more offsets."""
+        if self._nodes.is_controller:
+            queue_id = unpacker.number()
+            self._decide_offsets(queue_id, unpacker.number())
+
+    def _decide_offsets(self, queue_id: i64, limit: i64) -> None:
+        queue = self._broker.queues_by_id.get(queue_id)
+        placement = None if queue is None else self.latest_placement(queue)
+        if queue is not None and placement is not None and placement.offsets.limit < limit:
+            extended = placement.next_version(placement.in_sync, placement.replicas)
+            extended.offsets = OffsetRange(placement.offsets.first, limit)
+            self.propose(queue, extended)
 
     # Operator commands.
 
@@ -333,6 +357,7 @@ class Placements:
         else:
             replicas = [leader, *[node for node in placement.replicas if node != leader]]
             placement = placement.next_version([leader], replicas, leader, incarnation)
+        placement.offsets = placement.offsets.skipped()
         self.propose(queue, placement)
         return True
 

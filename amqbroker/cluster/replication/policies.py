@@ -1,7 +1,6 @@
 """Derives a queue's replication settings from its arguments and policies.
 
-These are the number and location of its replicas, its first leader, and whether confirms wait for
-mirrors.
+These are the number and location of its replicas, and its first leader.
 
 Quorum queues have three replicas unless `x-quorum-initial-group-size` says otherwise. Classic
 queues follow RabbitMQ's `ha-mode` and `ha-params`, or else the cluster default.
@@ -21,7 +20,7 @@ from typing import final
 from amqbroker.core.broker import Broker
 from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, partition_number
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.policies import ASYNC, MIN_IN_SYNC, REPLICATION, effective_definition
+from amqbroker.queues.policies import MIN_IN_SYNC, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import CLIENT_LOCAL, QUORUM_REPLICAS, RANDOM
 from amqbroker.store.checksum import crc32
@@ -51,10 +50,10 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
         # A delay queue holds messages for queues of every type, so it gets as many replicas as a
         # quorum queue.
         return ReplicaSpec(QUORUM_REPLICAS)
-    count = queue.type.replica_count(queue.arguments)
+    definition = effective_policy(queue)
+    count = queue.type.replica_count(queue.arguments, definition)
     if count is not None:
         return ReplicaSpec(count)
-    definition = effective_policy(queue)
     mode, params = definition.get("ha-mode"), definition.get("ha-params")
     if mode == "all":
         return ReplicaSpec(0)
@@ -79,11 +78,6 @@ def required_in_sync(queue: Queue) -> int:
     if not isinstance(required, int) or required < 1:
         required = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1
     return min(required, int(placement.peak_in_sync))
-
-
-def is_async(queue: Queue) -> bool:
-    """Return whether confirms are sent without waiting for mirrors."""
-    return effective_policy(queue).get(REPLICATION) == ASYNC
 
 
 def first_leader(

@@ -81,6 +81,8 @@ class Replacements:
         if not any(node in by_lost_node for node in (*placement.replicas, *placement.in_sync)):
             return None
         in_sync = [node for node in placement.in_sync if self._nodes.is_member(node)]
+        # A backup lacks the newest messages, so a stream must not continue where the backup ends.
+        offsets = placement.offsets if in_sync else placement.offsets.skipped()
         # If an in-sync replica survives, the replacement catches up like any other mirror.
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
         replicas = _unique([by_lost_node.get(node, node) for node in placement.replicas])
@@ -94,6 +96,7 @@ class Replacements:
             in_sync,
             replicas,
             placement.peak_in_sync,
+            offsets,
         )
 
 

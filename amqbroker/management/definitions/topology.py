@@ -186,6 +186,7 @@ class TopologyChecker:
                 if key.removeprefix("x-") in RETENTION_OPTIONS:
                     self._plan.losses.add(resource, f"{key} has no effect")
         try:
+            kind.check_arguments(resource, arguments)
             check_arguments(self._broker.cluster, resource, arguments)
         except AmqpError as error:
             reader.add_error("arguments", error.plain_explanation)

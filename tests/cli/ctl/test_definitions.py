@@ -39,14 +39,14 @@ def test_out_of_one_broker_and_into_another(running: Broker, tmp_path: Path) -> 
 
 
 def test_what_is_not_honoured_is_on_standard_error(running: Broker) -> None:
-    document = {"queues": [{"name": "s", "arguments": {"x-queue-type": "stream"}}]}
+    document = {"queues": [{"name": "s", "arguments": {"x-queue-type": "log"}}]}
     result = invoke(running, "import_definitions", "-p", "/", stdin=json.dumps(document))
     assert (result.exit_code, result.stdout) == (0, "imported: nothing new\n")
     assert result.stderr == (
-        "amqbroker: queues[0]: queue 's' in vhost '/' has the unsupported type 'stream'; "
+        "amqbroker: queues[0]: queue 's' in vhost '/' has the unsupported type 'log'; "
         "skipped with its bindings\n"
         "amqbroker: message retention will differ: queue 's' in vhost '/': skipped because "
-        "its type 'stream' is unsupported\n"
+        "its type 'log' is unsupported\n"
     )
     strict = invoke(
         running, "import_definitions", "--strict", "-p", "/", stdin=json.dumps(document)

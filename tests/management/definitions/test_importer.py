@@ -292,7 +292,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
         {
             "exchanges": [{"name": "late", "vhost": "/", "type": "x-recent-history"}],
             "queues": [
-                {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "stream"}},
+                {"name": "s", "vhost": "/", "arguments": {"x-queue-type": "log"}},
                 {"name": "q", "vhost": "/", "arguments": {"x-color": "red"}},
             ],
             "bindings": [
@@ -331,7 +331,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
         "policies[1]: shards-per-node of policy 'fed' is unknown and has no effect",
         "exchanges[0]: exchange 'late' in vhost '/' has the unsupported type 'x-recent-history'; "
         "skipped with its bindings",
-        "queues[0]: queue 's' in vhost '/' has the unsupported type 'stream'; skipped "
+        "queues[0]: queue 's' in vhost '/' has the unsupported type 'log'; skipped "
         "with its bindings",
         "queues[1]: argument x-color of queue 'q' in vhost '/' is stored but has no effect",
         "bindings[5]: there is no exchange 'hidden' in vhost '/'; skipped",
@@ -342,7 +342,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
     assert list(house.vhost().policies.by_name) == ["ha", "fed"]
     assert work.losses == [
         "message retention will differ: queue 's' in vhost '/': skipped because its type "
-        "'stream' is unsupported",
+        "'log' is unsupported",
         "message retention will differ: queue 'q' in vhost '/': its source exchange 'late' "
         "does not exist; its source exchange 'hidden' does not exist",
     ]

@@ -1,0 +1,14 @@
+"""Refuses the operations that streams do not support."""
+
+from __future__ import annotations
+
+from amqbroker.core.names import queue_resource
+from amqbroker.errors import not_implemented
+from amqbroker.queues.queue import Queue
+
+
+def refuse_on_stream(queue: Queue, vhost: str, operation: str) -> None:
+    """Raise 540 if the queue is a stream, because `operation` would take messages out of it."""
+    if queue.stream is not None:
+        resource = queue_resource(queue.name, vhost)
+        raise not_implemented(f"{operation} not supported by stream queues {resource}")

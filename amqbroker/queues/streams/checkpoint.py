@@ -1,0 +1,147 @@
+"""The durable state of a stream other than its messages: named offsets and the committed offset.
+
+Each node stores this state in one node-local record. The leader writes the record at most once a
+second, and sends it to the mirrors. It never passes through the controller. A record that is out of
+date makes consumers repeat messages, but never skip any.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.store.journal import Journal
+from amqbroker.store.local_records import local_key, write_local_record
+from amqbroker.wire.tables import decode_table, encode_table
+
+if TYPE_CHECKING:
+    from pamqp.common import FieldArray
+
+    from amqbroker.queues.queue import Queue
+
+# The limit on the names of one stream. Further names are refused, because forgetting an old name
+# would make its application skip messages.
+NAMES_MAX: Final = 256
+
+
+@final
+class Bookmark:
+    """The position that the broker remembers for a consumer name."""
+
+    __slots__ = ("created_position", "progress")
+
+    def __init__(self, progress: Progress) -> None:
+        # The progress of the last consumer that had the turn. It stays here when that consumer is
+        # cancelled, so that its remaining acknowledgements still count.
+        self.progress = progress
+        # The journal position at which the name is durable on all in-sync replicas.
+        self.created_position: i64 = 0
+
+
+@final
+class Checkpoint:
+    """The named offsets and the committed offset of one stream."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self._record_name = f"stream.{queue.id}"
+        self.bookmarks: dict[str, Bookmark] = {}
+        # All offsets below this one are final: they will never be given to another message. It
+        # lets the numbering continue after retention has removed every message.
+        self.committed_offset: i64 = 0
+        # (journal position, progress, offset) of the acknowledgements of transactions whose
+        # publishes may not be on disk yet.
+        self._transactional_acks: deque[tuple[int, Progress, int]] = deque()
+
+    def _journal(self) -> Journal:
+        log = self._queue.line.log
+        assert log is not None, self._queue.name
+        return log.journal
+
+    def load(self) -> None:
+        """Adopt the stored record, if there is one."""
+        record = self._stored_record()
+        if record is not None:
+            self._decode(record)
+
+    def save(self) -> None:
+        """Store and replicate the state if it has changed."""
+        self.apply_transactional_acks()
+        record = self.encode()
+        stored = self._stored_record()
+        if record != stored and (stored is not None or self.bookmarks or self.committed_offset > 0):
+            write_local_record(self._journal(), self._record_name, record)
+            if self._queue.replicator is not None:
+                self._queue.replicator.checkpoint_saved(record)
+
+    def commit(self) -> i64:
+        """Save the state, and return the position at which all in-sync replicas have it."""
+        self.save()
+        if self._queue.replicator is not None:
+            self._queue.replicator.await_mirrors()
+        return self._journal().barrier_position()
+
+    def adopt(self, record: bytes) -> None:
+        """Store the leader's record on a mirror.
+
+        The record is written even if it is unchanged, which forces the removals that came with it
+        to disk before the mirror reports them as stored.
+        """
+        self._decode(record)
+        write_local_record(self._journal(), self._record_name, self.encode())
+
+    def delete(self) -> None:
+        """Delete the record, because the stream is deleted."""
+        if self._stored_record() is not None:
+            write_local_record(self._journal(), self._record_name, None)
+
+    def settle(self, progress: Progress, offset: i64) -> None:
+        """Record a named consumer's acknowledgement.
+
+        In a transaction, it counts only once the transaction's publishes are on disk. A full disk
+        would otherwise accept the new offset without them.
+        """
+        journal = self._journal()
+        if journal.is_replacing:
+            self._transactional_acks.append(
+                (int(journal.barrier_position()), progress, int(offset))
+            )
+        else:
+            progress.settled(offset)
+
+    def apply_transactional_acks(self) -> bool:
+        """Apply the acknowledgements of durable transactions. Return whether any others remain."""
+        acks = self._transactional_acks
+        while acks and acks[0][0] <= self._journal().synced_position:
+            _, progress, offset = acks.popleft()
+            progress.settled(offset)
+        return bool(acks)
+
+    def encode(self) -> bytes:
+        """Encode the state as a record (docs/internals/formats/streams.md)."""
+        names: FieldArray = [
+            [name, int(bookmark.progress.resume_offset()), int(bookmark.progress.since_ms)]
+            for name, bookmark in self.bookmarks.items()
+        ]
+        return encode_table({"committed": int(self.committed_offset), "names": names})
+
+    def _decode(self, record: bytes) -> None:
+        table = decode_table(record, 0)
+        committed, names = table["committed"], table["names"]
+        assert isinstance(committed, int), committed
+        assert isinstance(names, list), names
+        # A new leader may know less than an earlier leader has told this node.
+        self.committed_offset = max(self.committed_offset, committed)
+        self.bookmarks = {}
+        for row in names:
+            assert isinstance(row, list), row
+            name, offset, since_ms = row
+            assert isinstance(offset, int), row
+            assert isinstance(since_ms, int), row
+            self.bookmarks[str(name)] = Bookmark(Progress(offset, since_ms, True))
+
+    def _stored_record(self) -> bytes | None:
+        return self._journal().definitions.get(local_key(self._record_name))

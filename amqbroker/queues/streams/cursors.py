@@ -1,0 +1,249 @@
+"""Delivers a stream's messages to its consumers, each from its own position.
+
+A delivery is an entry of its own, whose index is the offset and which does not keep the message.
+Settling it only gives the consumer credit, and advances the offset of a named consumer.
+
+As in RabbitMQ, a requeued message is not delivered again, unless the consumer has a name. Of the
+consumers with the same name, only one receives messages. When it leaves, the next one continues at
+the name's first unacknowledged offset.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker import log
+from amqbroker.message import IN_STREAM, RELEASED_MESSAGE, Message
+from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.streams.checkpoint import Bookmark, Checkpoint
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.reader import Reader
+from amqbroker.queues.streams.stamps import time_of
+from amqbroker.queues.streams.storage import Storage
+from amqbroker.queues.streams.subscription import Subscription
+
+# The maximum number of messages that a stream's cursors examine in one turn, including the messages
+# that filters skip.
+MESSAGES_PER_TURN: Final = 4096
+# The minimum interval between two warnings that retention has overtaken the same consumer.
+WARNING_INTERVAL_S: Final = 60.0
+
+
+@final
+class Cursor:
+    """The delivery state of one consumer."""
+
+    def __init__(self, storage: Storage, consumer: Consumer, progress: Progress) -> None:
+        self._storage = storage
+        self.consumer = consumer
+        self.progress = progress
+        self.subscription = Subscription(consumer.arguments)
+        self.reader = Reader(storage, progress.next_offset)
+        # False while a named consumer waits for its turn, and after the consumer has left.
+        self.is_active = not progress.is_named
+        # Messages below this offset have been delivered under the consumer's name before.
+        self._repeats_until: i64 = 0
+        # A heap of the offsets to deliver again, and the reader that fetches their messages.
+        self._requeued: list[int] = []
+        self._requeued_reader = Reader(storage, 0)
+        self._warned_at = -WARNING_INTERVAL_S
+
+    def take_turn(self, bookmark: Bookmark) -> None:
+        """Become the active consumer of a name, and continue where the name has got to.
+
+        After a failover, the consumer's own progress is usually ahead of the stored one.
+        """
+        progress, stored = self.progress, bookmark.progress
+        self._repeats_until = max(progress.next_offset, stored.next_offset)
+        progress.restart(max(progress.resume_offset(), stored.resume_offset()))
+        progress.since_ms = stored.since_ms
+        progress.is_active = self.is_active = True
+        bookmark.progress = progress
+        self.reader.seek(progress.next_offset)
+
+    def deliver(self, end: i64, count_max: i64) -> i64:
+        """Deliver messages with offsets below `end`. Return the number of messages examined."""
+        consumer, reader = self.consumer, self.reader
+        count: i64 = 0
+        while count < count_max and self.is_active and (reader.offset < end or self._requeued):
+            if not consumer.can_take():
+                consumer.queue.consumers.block(consumer)
+                break
+            if self._requeued:
+                if not self._redeliver():
+                    break
+            else:
+                message = reader.next_message(end)
+                if message is None:
+                    break
+                if self._wants(message):
+                    offset = reader.offset - 1
+                    self._send(message, offset, offset < self._repeats_until)
+            count += 1
+        self.progress.next_offset = reader.offset
+        return count
+
+    def requeue(self, offset: i64) -> None:
+        """Deliver a message again, if the consumer has a name."""
+        if self.progress.is_named:
+            heappush(self._requeued, int(offset))
+
+    def awaits_write(self) -> bool:
+        """Return whether the next message is in a segment that has not been written yet."""
+        return self.reader.awaits_write or self._requeued_reader.awaits_write
+
+    def take_overtaken_count(self) -> i64:
+        """Return and log the number of messages that retention has removed before the consumer got
+        them, since the last call.
+        """
+        count, self.reader.overtaken_count = self.reader.overtaken_count, 0
+        queue = self.consumer.queue
+        if count > 0 and queue.turn.now - self._warned_at >= WARNING_INTERVAL_S:
+            self._warned_at = queue.turn.now
+            queue.turn.log(
+                log.WARNING,
+                f"stream '{queue.name}': consumer '{self.subscription.name or self.consumer.tag}' "
+                f"missed {count} messages that retention had removed, and continues with the "
+                "oldest message. Raise the stream's limits, or speed up the consumer",
+                queue=queue.name,
+            )
+        return count
+
+    def close(self) -> None:
+        """Stop delivering, and release the buffered data."""
+        self.is_active = False
+        self.reader.close()
+        self._requeued_reader.close()
+
+    def _wants(self, message: Message) -> bool:
+        progress = self.progress
+        if progress.since_ms != 0:
+            if time_of(message) < progress.since_ms:
+                return False
+            # Arrival times never decrease, so the offset is now a sufficient position.
+            progress.since_ms = 0
+        return not self.subscription.has_filter or self.subscription.matches(message)
+
+    def _redeliver(self) -> bool:
+        """Deliver the oldest requeued message. Return False if it must first be read from disk."""
+        reader = self._requeued_reader
+        offset: i64 = self._requeued[0]
+        reader.seek(offset)
+        message = reader.next_message(offset + 1)
+        if reader.offset <= offset:
+            return False
+        heappop(self._requeued)
+        if not self._requeued:
+            reader.close()
+        if message is None:
+            self.reader.overtaken_count += 1
+            self.progress.settled(offset)
+        else:
+            self._send(message, offset, True)
+        return True
+
+    def _send(self, message: Message, offset: i64, redelivered: bool) -> None:
+        entry = QueueEntry(message, self._storage.line, offset)
+        entry.file = IN_STREAM
+        entry.redelivered = redelivered
+        entry.consumer = self.consumer
+        self.progress.delivered(offset)
+        self.consumer.send(entry)
+        entry.message = RELEASED_MESSAGE
+
+
+@final
+class Cursors:
+    """The cursors of all consumers of one stream."""
+
+    def __init__(self, storage: Storage, checkpoint: Checkpoint) -> None:
+        self._storage = storage
+        self._checkpoint = checkpoint
+        # In the order in which the consumers joined.
+        self._by_consumer: dict[Consumer, Cursor] = {}
+        # The position in that order at which the next delivery pass starts.
+        self._rotation: i64 = 0
+        # Whether a name may have consumers of which none is active.
+        self._must_assign_turns = False
+        # The number of messages that retention has removed before a consumer got them.
+        self.overtaken_count: i64 = 0
+
+    def add(self, consumer: Consumer, progress: Progress) -> None:
+        """Add a consumer. A named one gets its turn in the next delivery pass at the earliest."""
+        self._by_consumer[consumer] = Cursor(self._storage, consumer, progress)
+        self._must_assign_turns = self._must_assign_turns or progress.is_named
+
+    def remove(self, consumer: Consumer) -> None:
+        """Remove a consumer, if it has a cursor."""
+        cursor = self._by_consumer.pop(consumer, None)
+        if cursor is not None:
+            cursor.close()
+            self._must_assign_turns = self._must_assign_turns or cursor.progress.is_named
+
+    def clear(self) -> None:
+        """Remove all consumers."""
+        for cursor in self._by_consumer.values():
+            cursor.close()
+        self._by_consumer = {}
+
+    def count_named(self, name: str) -> int:
+        """Return the number of consumers with this name."""
+        return len([each for each in self._by_consumer.values() if each.subscription.name == name])
+
+    def is_active(self, consumer: Consumer) -> bool:
+        """Return whether a consumer receives messages, as opposed to waiting for its turn."""
+        cursor = self._by_consumer.get(consumer)
+        return cursor is not None and cursor.is_active
+
+    def requeue(self, entry: QueueEntry) -> None:
+        """Handle a requeued delivery."""
+        cursor = None if entry.consumer is None else self._by_consumer.get(entry.consumer)
+        if cursor is not None:
+            cursor.requeue(entry.index)
+
+    def await_write(self) -> bool:
+        """Return whether any cursor is waiting for a segment to be written."""
+        return any(cursor.awaits_write() for cursor in self._by_consumer.values())
+
+    def deliver(self, end: i64) -> i64:
+        """Serve the consumers in rotation, with messages below offset `end`. Return the number of
+        messages examined, which reaches MESSAGES_PER_TURN if work remains.
+        """
+        if self._must_assign_turns:
+            self._assign_turns()
+        cursors = list(self._by_consumer.values())
+        count: i64 = 0
+        remaining: i64 = len(cursors)
+        while remaining > 0 and count < MESSAGES_PER_TURN:
+            remaining -= 1
+            self._rotation %= len(cursors)
+            cursor = cursors[self._rotation]
+            self._rotation += 1
+            if cursor.is_active and not cursor.consumer.blocked:
+                count += cursor.deliver(end, MESSAGES_PER_TURN - count)
+                self.overtaken_count += cursor.take_overtaken_count()
+        return count
+
+    def _assign_turns(self) -> None:
+        """Give every name an active consumer: the one that was active before a failover, or else
+        the oldest.
+        """
+        self._must_assign_turns = False
+        self._checkpoint.apply_transactional_acks()
+        chosen: dict[str, Cursor] = {}
+        for cursor in self._by_consumer.values():
+            if cursor.progress.is_named:
+                rival = chosen.get(cursor.subscription.name)
+                if rival is None or _precedence(cursor) > _precedence(rival):
+                    chosen[cursor.subscription.name] = cursor
+        for name, cursor in chosen.items():
+            if not cursor.is_active:
+                cursor.take_turn(self._checkpoint.bookmarks[name])
+
+
+def _precedence(cursor: Cursor) -> int:
+    return 2 if cursor.is_active else 1 if cursor.progress.is_active else 0

@@ -1,0 +1,59 @@
+"""A consumer's position in a stream.
+
+The leader tracks it in order to deliver. If the consumer is connected to another node, that node
+tracks it too, from the deliveries and acknowledgements that it relays, and reports it to the next
+leader after a failover.
+"""
+
+from __future__ import annotations
+
+from typing import final
+
+from mypy_extensions import i64
+
+
+@final
+class Progress:
+    """The offsets that a consumer has received and settled.
+
+    Messages that arrived before `since_ms` are not wanted. This condition is part of the position
+    because the offset that corresponds to a time is only known once a segment has been read.
+    """
+
+    __slots__ = ("_unsettled", "is_active", "is_named", "next_offset", "since_ms")
+
+    def __init__(self, offset: i64, since_ms: i64, is_named: bool) -> None:
+        self.next_offset: i64 = offset
+        self.since_ms: i64 = since_ms
+        self.is_named = is_named
+        # Whether the consumer has the turn among the consumers with its name.
+        self.is_active = False
+        # The delivered offsets that are neither acknowledged nor rejected, for a named consumer.
+        self._unsettled: dict[int, None] = {}
+
+    def delivered(self, offset: i64) -> None:
+        """Record a delivery, which may be a redelivery."""
+        self.next_offset = max(self.next_offset, offset + 1)
+        if self.is_named:
+            self.is_active = True
+            self._unsettled[offset] = None
+
+    def settled(self, offset: i64) -> None:
+        """Record that a named consumer has acknowledged or rejected a message."""
+        self._unsettled.pop(offset, None)
+
+    def resume_offset(self) -> i64:
+        """Return the offset at which to continue after an interruption.
+
+        This is the first unsettled offset of a named consumer, and the next offset of any other.
+        """
+        return min(self._unsettled) if self._unsettled else self.next_offset
+
+    def restart(self, offset: i64) -> None:
+        """Forget all deliveries, and continue at `offset`."""
+        self.next_offset = offset
+        self._unsettled = {}
+
+    def snapshot(self) -> Progress:
+        """Return a new position at the offset where this one would resume."""
+        return Progress(self.resume_offset(), self.since_ms, self.is_named)

@@ -1,0 +1,83 @@
+"""The queue type `stream`.
+
+Source: RabbitMQ's `rabbit_stream_queue`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from amqbroker.errors import precondition_failed
+from amqbroker.exchanges.base import Table
+from amqbroker.queue_options import POLICY_KEYS, STREAM, arguments_for, policy_keys_for
+from amqbroker.queues.arguments import value_error
+from amqbroker.queues.policies import STREAMS
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.streams import subscription
+from amqbroker.queues.streams.stream import Stream
+from amqbroker.queues.turn import Turn
+from amqbroker.queues.types import QUORUM_REPLICAS, QUORUM_TYPE, QueueType
+
+REPLICAS_ARGUMENT: Final = "x-initial-cluster-size"
+SEGMENT_SIZE_ARGUMENT: Final = "x-stream-max-segment-size-bytes"
+SEGMENT_SIZE_MAX: Final = 3_000_000_000
+FILTER_SIZE_KEY: Final = "stream-filter-size-bytes"
+
+
+@final
+class _StreamType(QueueType):
+    def create_queue(
+        self,
+        turn: Turn,
+        queue_id: int,
+        name: str,
+        durable: bool,
+        auto_delete: bool,
+        owner: int,
+        arguments: Table,
+    ) -> Queue:
+        queue = Queue(turn, queue_id, name, durable, auto_delete, owner, arguments)
+        queue.stream = Stream(queue)
+        return queue
+
+    def check_arguments(self, resource: str, arguments: Table) -> None:
+        if arguments.get(REPLICAS_ARGUMENT) == 0:
+            raise precondition_failed(
+                f"invalid arg '{REPLICAS_ARGUMENT}' for {resource}: {{value_zero,0}}",
+                f"{resource}: {REPLICAS_ARGUMENT} must be at least 1",
+            )
+        segment_size = arguments.get(SEGMENT_SIZE_ARGUMENT)
+        if isinstance(segment_size, int) and segment_size > SEGMENT_SIZE_MAX:
+            raise precondition_failed(f"Exceeded max value for {SEGMENT_SIZE_ARGUMENT}")
+        # Other queue types ignore this argument, so queue_options.py lists only the policy key.
+        key = f"x-{FILTER_SIZE_KEY}"
+        if key in arguments and value_error(POLICY_KEYS[FILTER_SIZE_KEY].values, arguments[key]):
+            raise precondition_failed(f"Invalid value for {key}")
+
+    def replica_count(self, arguments: Table, definition: Table) -> int | None:
+        for size in (definition.get("initial-cluster-size"), arguments.get(REPLICAS_ARGUMENT)):
+            if isinstance(size, int) and size > 0:
+                return size
+        return QUORUM_REPLICAS
+
+    def leader_strategy(self, arguments: Table, definition: Table) -> str:
+        return QUORUM_TYPE.leader_strategy(arguments, definition)
+
+
+STREAM_TYPE: Final[QueueType] = _StreamType(
+    STREAM,
+    policy_target=STREAMS,
+    arguments=arguments_for(STREAM),
+    policy_keys=policy_keys_for(STREAM),
+    consumer_arguments=(
+        subscription.FILTER_ARGUMENT,
+        subscription.MATCH_UNFILTERED_ARGUMENT,
+        subscription.OFFSET_ARGUMENT,
+        subscription.NAME_ARGUMENT,
+    ),
+    is_permanent=True,
+    stores_transient=True,
+    delivers_after_commit=True,
+    retains_messages=True,
+    has_members=True,
+)

@@ -1,0 +1,248 @@
+"""Reads a stream's messages in offset order.
+
+The newest messages come from memory. Older ones are read from segments, one piece at a time, and
+the piece counts towards the node's message memory. Segments have no index: a reader starts at the
+beginning of the file and skips the blocks before its offset, which is fast because a stream's
+segments are only a few MiB long.
+
+Messages that cannot be read are logged and skipped. The file stays, for other readers and for
+inspection. An encrypted block that fails authentication is never skipped: the reader waits there.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker import log
+from amqbroker.message import Message
+from amqbroker.queues.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.paging import retry_if_tampered
+from amqbroker.queues.streams.stamps import offset_of
+from amqbroker.queues.streams.storage import Storage, offset_in
+from amqbroker.store.backlog import SegmentSlice
+from amqbroker.store.records import FILE_HEADER_BYTES
+from amqbroker.store.segment import Segment
+from amqbroker.store.segments import SegmentReader
+
+if TYPE_CHECKING:
+    from amqbroker.queues.turn import Turn
+
+
+@final
+class Reader(ReadHandler):
+    """A position in a stream. A completed disk read wakes the stream's queue."""
+
+    def __init__(self, storage: Storage, offset: i64) -> None:
+        self._storage = storage
+        # The lowest offset that the next message may have.
+        self.offset: i64 = offset
+        # The number of messages that retention removed before this reader reached them.
+        self.overtaken_count: i64 = 0
+        # Whether the next message is in a segment that has not been written yet.
+        self.awaits_write = False
+        # The index at which the next message is expected.
+        self._index: i64 = -1
+        # The segment being read, and the last index to take from it.
+        self._segment: Segment | None = None
+        self._last_index: i64 = 0
+        # The state that carries over from one piece of the segment to the next.
+        self._file_offset: i64 = 0
+        self._needed_bytes: i64 = 0
+        self._is_searching_for_block = False
+        self._problem = ""
+        self._read_bytes: i64 = SMALL_READ_BYTES
+        # The read in flight, or the read that returned the current piece.
+        self._request: ReadRequest | None = None
+        self._piece: SegmentReader | None = None
+        self._piece_bytes: i64 = 0
+
+    def next_message(self, end: i64) -> Message | None:
+        """Return the next message with an offset below `end`, and advance past it.
+
+        If the result is None and `offset` is still below `end`, the reader is waiting for the disk.
+        """
+        while self.offset < end:
+            piece, segment = self._piece, self._segment
+            if segment is None:
+                entry = self._storage.replica().entries.get(self._index)
+                if entry is not None and offset_of(entry.message) == self.offset:
+                    self._index += 1
+                    self.offset += 1
+                    return entry.message
+                self._locate(end)
+            elif segment.count == 0:
+                # Retention has removed the segment.
+                self.close()
+            elif piece is not None:
+                message = self._next_in_piece(segment, piece, end)
+                if message is not None:
+                    return message
+            else:
+                if self._request is None:
+                    self._request_piece(segment)
+                break
+        return None
+
+    def seek(self, offset: i64) -> None:
+        """Continue at another offset."""
+        distance = offset - self.offset
+        if distance < 0 or (
+            self._segment is not None and self._index + distance > self._last_index
+        ):
+            self.close()
+        self._index += distance
+        self.offset = offset
+
+    def close(self) -> None:
+        """Release the buffered data. The reader can be used again afterwards."""
+        self._release_piece()
+        self._segment = None
+        self.awaits_write = False
+
+    def _locate(self, end: i64) -> None:
+        found = self._storage.locate(self.offset)
+        offset = end if found is None else found.offset
+        if offset > self.offset and not 0 <= self._storage.first_offset() < self.offset:
+            self.overtaken_count += offset - self.offset
+        self.offset = offset
+        if found is not None:
+            self._index = found.index
+            self._segment = found.segment
+            self._last_index = found.last_index
+            self._file_offset = FILE_HEADER_BYTES
+            self._needed_bytes = 0
+            self._is_searching_for_block = False
+
+    # Decoding a piece.
+
+    def _next_in_piece(self, segment: Segment, piece: SegmentReader, end: i64) -> Message | None:
+        """Return the next message in the current piece, or None after leaving the piece."""
+        message = piece.next_record()
+        while message is None or piece.index < self._index:
+            if message is None and not self._next_block(piece):
+                self._finish_piece(segment, piece)
+                return None
+            message = piece.next_record()
+        if piece.index > self._index:
+            self._note_problems(piece)
+            self._skip_unreadable(segment, min(piece.index, self._last_index + 1))
+            if self.offset >= end or self._index > self._last_index:
+                self.close()
+                return None
+        self._index += 1
+        self.offset += 1
+        if self._index > self._last_index:
+            self.close()
+        return message
+
+    def _next_block(self, piece: SegmentReader) -> bool:
+        """Advance to the next block that is not wholly before the reader's position."""
+        while piece.next_block():
+            if piece.last >= self._index:
+                return True
+        return False
+
+    def _finish_piece(self, segment: Segment, piece: SegmentReader) -> None:
+        """Prepare the next read, or give up the segment if the rest of it is unreadable."""
+        request = self._request
+        assert request is not None, segment.name
+        if retry_if_tampered(request.line.queue.turn, request, segment, piece):
+            self._release_piece()
+            self._request = request
+            return
+        self._note_problems(piece)
+        is_truncated = self._piece_bytes < request.length
+        is_stuck = piece.offset == request.offset and piece.needed_bytes <= self._piece_bytes
+        if is_truncated:
+            self._problem = f"offset {request.offset + self._piece_bytes}: the file ends early"
+        if is_truncated or is_stuck or piece.offset >= segment.size:
+            self._abandon(segment)
+            return
+        self._file_offset = piece.offset
+        self._needed_bytes = piece.needed_bytes
+        self._is_searching_for_block = piece.is_searching_for_block
+        self._release_piece()
+
+    def _release_piece(self) -> None:
+        self._storage.line.memory.bytes -= self._piece_bytes
+        self._piece_bytes = 0
+        self._piece = None
+        self._request = None
+
+    # Damage.
+
+    def _note_problems(self, piece: SegmentReader) -> None:
+        if piece.problems:
+            file_offset, description = piece.problems[-1]
+            self._problem = f"offset {file_offset}: {description}"
+
+    def _abandon(self, segment: Segment) -> None:
+        self._skip_unreadable(segment, self._last_index + 1)
+        self.close()
+
+    def _skip_unreadable(self, segment: Segment, index: i64) -> None:
+        """Advance to `index`, and log the messages before it as unreadable."""
+        queue = self._storage.line.queue
+        offset = offset_in(segment, index)
+        queue.turn.log(
+            log.ERROR,
+            f"stream '{queue.name}': {segment.name}, {self._problem or 'the file is damaged'}. A "
+            f"reader skips the messages at offsets {self.offset} to {offset - 1}. Check the disk",
+            queue=queue.name,
+        )
+        if not segment.is_damaged:
+            segment.is_damaged = True
+            queue.turn.messages_lost += offset - self.offset
+        self._problem = ""
+        self._index = index
+        self.offset = offset
+
+    # Disk reads.
+
+    def _request_piece(self, segment: Segment) -> None:
+        line = self._storage.line
+        memory = line.memory
+        length = max(min(self._read_bytes, memory.read_length()), self._needed_bytes)
+        length = min(length, segment.readable_bytes - self._file_offset)
+        self.awaits_write = length <= 0
+        if self.awaits_write:
+            return
+        self._read_bytes = min(self._read_bytes * 2, READ_BYTES)
+        length = memory.outbox.read_length(segment.name, self._file_offset, length)
+        request = ReadRequest(line, SegmentSlice(segment.name, self._file_offset, length, 0))
+        request.reader = self
+        self._request = request
+        memory.reads.append(request)
+
+    def should_retry(self, request: ReadRequest) -> bool:
+        segment = self._segment
+        if request is not self._request or segment is None or segment.count == 0:
+            return False
+        if request.attempts == 1:
+            queue = request.line.queue
+            queue.turn.log(
+                log.WARNING,
+                f"stream '{queue.name}' cannot read {request.name} at offset {request.offset}. "
+                "The reader waits while the broker retries for a minute. Check the disk",
+                queue=queue.name,
+            )
+        return True
+
+    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+        segment = self._segment
+        if request is not self._request or segment is None:
+            return
+        if segment.count == 0:
+            self.close()
+        elif data is None:
+            self._problem = f"offset {request.offset}: {reason}"
+            self._abandon(segment)
+        else:
+            self._piece = segment.reader(
+                data, request.offset, segment.size, self._is_searching_for_block
+            )
+            self._piece_bytes = len(data)
+            turn.memory.bytes += self._piece_bytes
+        request.line.queue.wake()

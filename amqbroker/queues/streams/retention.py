@@ -1,0 +1,70 @@
+"""Removes the oldest messages of a stream that exceeds its size or age limit.
+
+Messages in the journal are removed one by one, and a segment as a whole: for its size if the rest
+of the stream still reaches the limit, and for its age if its newest message is too old. Uncommitted
+messages are never removed, and do not count towards the size.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.streams.stamps import offset_of, time_of
+from amqbroker.queues.streams.storage import Storage, live_bytes, offset_in
+
+# The maximum number of segments removed in one pass, which takes a few milliseconds.
+SEGMENTS_PER_PASS: Final = 1024
+NEVER: Final = 1 << 62
+
+
+def has_limits(rules: Rules) -> bool:
+    """Return whether retention ever removes messages under these rules."""
+    return rules.max_length_bytes != NO_LIMIT or rules.max_age_ms != NO_LIMIT
+
+
+def remove_oldest(storage: Storage, end: i64, uncommitted_bytes: i64) -> i64:
+    """Remove the messages below offset `end` that exceed the stream's limits.
+
+    Return the time, in Unix milliseconds, at which another pass is due even if nothing is
+    published, or NEVER.
+    """
+    queue = storage.line.queue
+    rules = queue.rules
+    now_ms = queue.turn.wall_ms()
+    lifetime_ms: i64 = NEVER // 2 if rules.max_age_ms == NO_LIMIT else rules.max_age_ms
+    excess: i64 = 0
+    if rules.max_length_bytes != NO_LIMIT:
+        excess = storage.body_bytes() - uncommitted_bytes - rules.max_length_bytes
+    entries, segments = storage.entries(), storage.segments()
+    indexes = sorted(entries)
+    entry_count: i64 = 0
+    segment_count: i64 = 0
+    removed_index: i64 = -1
+    due_ms: i64 = NEVER
+    # Merge the journal and the segments in index order, and stop at the first part that stays.
+    while entry_count < len(indexes) or segment_count < len(segments):
+        index: i64 = indexes[entry_count] if entry_count < len(indexes) else NEVER
+        if segment_count < len(segments) and segments[segment_count].first < index:
+            segment = segments[segment_count]
+            index, size, time_ms = segment.last, live_bytes(segment), segment.newest_ms
+            offset = offset_in(segment, index)
+            segment_count += 1
+        else:
+            message = entries[index].message
+            offset, size, time_ms = offset_of(message), len(message.body), time_of(message)
+            entry_count += 1
+        is_excess = excess > 0 and size <= excess
+        if offset >= end or not (is_excess or time_ms + lifetime_ms <= now_ms):
+            due_ms = NEVER if rules.max_age_ms == NO_LIMIT else time_ms + lifetime_ms
+            break
+        excess -= size
+        removed_index = max(removed_index, index)
+        if segment_count == SEGMENTS_PER_PASS:
+            due_ms = now_ms
+            break
+    if removed_index >= 0:
+        storage.replica().drop(0, removed_index)
+    return due_ms

@@ -1,0 +1,219 @@
+"""Finds a stream's messages by offset or by time, without reading any file.
+
+The newest messages are in the journal and in memory, where their stamps can be read. For a segment,
+the journal records the first offset and the time of the newest message.
+
+A segment can contain messages that are no longer in the stream, because every node divides the
+messages into segments differently. These are its settled ranges. A message that a mirror dropped
+and then received again is in the journal, although its index lies within a segment.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.line import Line
+from amqbroker.queues.replica import Replica, attach
+from amqbroker.queues.streams.stamps import offset_of, time_of
+from amqbroker.store.ranges import difference
+from amqbroker.store.segment import Segment
+
+NO_OFFSET: Final = -1
+
+
+@final
+class Location:
+    """The place of a stored message.
+
+    `segment` is None for a message in the journal. Otherwise the segment also holds the following
+    messages of the stream, up to `last_index`.
+    """
+
+    __slots__ = ("index", "last_index", "offset", "segment")
+
+    def __init__(self, offset: i64, index: i64, segment: Segment | None, last_index: i64) -> None:
+        self.offset: i64 = offset
+        self.index: i64 = index
+        self.segment = segment
+        self.last_index: i64 = last_index
+
+
+@final
+class Storage:
+    """The messages that this node stores for one stream, including uncommitted ones."""
+
+    __slots__ = ("line",)
+
+    def __init__(self, line: Line) -> None:
+        self.line = line
+
+    def replica(self) -> Replica:
+        """Return the replica that holds the messages. The stream must not be deleted."""
+        log = self.line.log
+        observer = None if log is None else log.observer
+        if isinstance(observer, Replica):
+            return observer
+        return attach(self.line, self.line.queue.replicator)
+
+    def segments(self) -> list[Segment]:
+        """Return the segments, oldest first."""
+        log = self.line.log
+        if log is None:
+            return []
+        log.apply_pending_settlements()
+        return log.backlog.segments
+
+    def entries(self) -> dict[int, QueueEntry]:
+        """Return the entries in the journal by index, in no particular order."""
+        return {} if self.line.log is None else self.replica().entries
+
+    def count(self) -> i64:
+        """Return the number of messages."""
+        count: i64 = len(self.entries())
+        for segment in self.segments():
+            count += segment.live()
+        return count
+
+    def count_from(self, offset: i64) -> i64:
+        """Return the number of messages whose offset is at least `offset`."""
+        indexes = sorted(self.entries())
+        count = len(indexes) - self._bisect_journal(indexes, offset, False)
+        for segment in self.segments():
+            if segment.first_offset >= offset:
+                count += segment.live()
+            elif offset_in(segment, segment.last) >= offset:
+                for first, last in _live_ranges(segment, offset):
+                    count += last - first + 1
+        return count
+
+    def body_bytes(self) -> i64:
+        """Return the total body size. It is an estimate for a partly settled segment."""
+        size: i64 = 0
+        for entry in self.entries().values():
+            size += len(entry.message.body)
+        for segment in self.segments():
+            size += live_bytes(segment)
+        return size
+
+    def first_offset(self) -> i64:
+        """Return the offset of the oldest message, or NO_OFFSET if there is none."""
+        oldest = self.locate(0)
+        return NO_OFFSET if oldest is None else oldest.offset
+
+    def last_offset(self) -> i64:
+        """Return the offset of the newest message, or NO_OFFSET if there is none."""
+        entries, segments = self.entries(), self.segments()
+        offset: i64 = offset_of(entries[max(entries)].message) if entries else NO_OFFSET
+        if segments:
+            last = _live_ranges(segments[-1], 0)[-1][1]
+            offset = max(offset, offset_in(segments[-1], last))
+        return offset
+
+    def newest_ms(self) -> i64:
+        """Return the latest arrival time, or 0 if there is no message."""
+        entries, segments = self.entries(), self.segments()
+        time_ms: i64 = time_of(entries[max(entries)].message) if entries else 0
+        return max(time_ms, segments[-1].newest_ms) if segments else time_ms
+
+    def locate(self, offset: i64) -> Location | None:
+        """Return the location of the first message whose offset is at least `offset`, if any."""
+        in_segment = self._locate_in_segments(offset)
+        if in_segment is not None and in_segment.offset == offset:
+            return in_segment
+        in_journal = self._locate_in_journal(offset)
+        if in_journal is None or (in_segment is not None and in_segment.offset < in_journal.offset):
+            return in_segment
+        return in_journal
+
+    def offset_before(self, time_ms: i64) -> i64:
+        """Return an offset at or shortly before the first message that arrived since `time_ms`, or
+        NO_OFFSET if there is no such message.
+
+        If the message is in a segment, the result is the first offset of that segment.
+        """
+        entries = self.entries()
+        indexes = sorted(entries)
+        position = self._bisect_journal(indexes, time_ms, True)
+        offset: i64 = NO_OFFSET
+        if position < len(indexes):
+            offset = offset_of(entries[indexes[position]].message)
+        segments = self.segments()
+        position = _bisect_segments(segments, time_ms, True)
+        if position < len(segments) and not 0 <= offset < segments[position].first_offset:
+            return segments[position].first_offset
+        return offset
+
+    def _locate_in_segments(self, offset: i64) -> Location | None:
+        segments = self.segments()
+        # Start at the last segment that begins at or before the offset.
+        position = max(_bisect_segments(segments, offset + 1, False) - 1, 0)
+        while position < len(segments):
+            segment = segments[position]
+            ranges = _live_ranges(segment, offset)
+            if ranges:
+                first, last = ranges[0]
+                return Location(offset_in(segment, first), first, segment, last)
+            position += 1
+        return None
+
+    def _locate_in_journal(self, offset: i64) -> Location | None:
+        entries = self.entries()
+        indexes = sorted(entries)
+        position = self._bisect_journal(indexes, offset, False)
+        if position == len(indexes):
+            return None
+        index = indexes[position]
+        return Location(offset_of(entries[index].message), index, None, index)
+
+    def _bisect_journal(self, indexes: list[int], value: i64, by_time: bool) -> i64:
+        """Return the position in `indexes` of the first message whose offset, or arrival time, is
+        at least `value`.
+        """
+        entries = self.entries()
+        low: i64 = 0
+        high: i64 = len(indexes)
+        while low < high:
+            middle = (low + high) // 2
+            message = entries[indexes[middle]].message
+            if (time_of(message) if by_time else offset_of(message)) < value:
+                low = middle + 1
+            else:
+                high = middle
+        return low
+
+
+def offset_in(segment: Segment, index: i64) -> i64:
+    """Return the offset of the message that a segment stores under `index`."""
+    return segment.first_offset + index - segment.first
+
+
+def live_bytes(segment: Segment) -> i64:
+    """Estimate the total body size of the segment's messages that are still in the stream."""
+    return segment.body_bytes * segment.live() // segment.count
+
+
+def _live_ranges(segment: Segment, offset: i64) -> list[tuple[int, int]]:
+    """Return the index ranges of the segment's unsettled messages from `offset` onward."""
+    if offset > offset_in(segment, segment.last):
+        return []
+    first = segment.first + max(offset - segment.first_offset, 0)
+    return difference([(int(first), int(segment.last))], segment.settled.items())
+
+
+def _bisect_segments(segments: list[Segment], value: i64, by_time: bool) -> i64:
+    """Return the position of the first segment whose first offset, or newest arrival time, is at
+    least `value`.
+    """
+    low: i64 = 0
+    high: i64 = len(segments)
+    while low < high:
+        middle = (low + high) // 2
+        segment = segments[middle]
+        if (segment.newest_ms if by_time else segment.first_offset) < value:
+            low = middle + 1
+        else:
+            high = middle
+    return low

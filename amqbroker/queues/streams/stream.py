@@ -1,0 +1,443 @@
+"""The `Stream` component of a queue: appends messages, and decides which ones consumers may see.
+
+Consumers see a message only once it is committed (queues/watermark.py). An uncommitted message can
+vanish in a crash or a failover, and the next message then gets its offset. Because no client has
+seen that offset, offsets can be consecutive without ever naming two messages.
+
+A forced recovery can lose committed messages. For that case, a leader delivers only offsets that
+the cluster has reserved in the stream's placement, and a forced leader continues after them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker import log
+from amqbroker.message import Message
+from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
+from amqbroker.queues.streams import retention
+from amqbroker.queues.streams.checkpoint import NAMES_MAX, Bookmark, Checkpoint
+from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
+from amqbroker.queues.streams.peek import Peek
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.reader import Reader
+from amqbroker.queues.streams.reissue import Reissue
+from amqbroker.queues.streams.stamps import stamp
+from amqbroker.queues.streams.storage import NO_OFFSET, Storage
+from amqbroker.queues.streams.subscription import (
+    FIRST,
+    LAST,
+    NAME_BYTES_MAX,
+    OFFSET_MAX,
+    Subscription,
+    is_valid_name,
+)
+from amqbroker.queues.watermark import Watermark
+from amqbroker.store.features import STREAMS
+from amqbroker.store.journal import Journal
+from amqbroker.timers import Timer, TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
+
+# The longest sleep of a stream whose messages can expire, in case the wall clock is set forward.
+SLEEP_MAX_S: Final = 60.0
+
+
+def mark_directory(turn: Turn, journal: Journal) -> None:
+    """Keep older releases from opening the data directory, which is about to hold a stream."""
+    if journal.require_feature(STREAMS):
+        turn.log(
+            log.INFO,
+            "the data directory now has a stream, so releases before 0.4 can no longer open it",
+        )
+
+
+class StreamError(Exception):
+    """Raised when a change to a stream's named offsets is refused."""
+
+
+@final
+class NamedOffset:
+    """A consumer name with its first unacknowledged offset.
+
+    `lag` is the number of committed messages from that offset onward, regardless of any filter.
+    `consumers` includes those that wait for their turn.
+    """
+
+    def __init__(self, name: str, offset: int, lag: int, consumers: int) -> None:
+        self.name = name
+        self.offset = offset
+        self.lag = lag
+        self.consumers = consumers
+
+
+@final
+class Stream(TimerTarget):
+    """The messages and consumer positions of one stream."""
+
+    def __init__(self, queue: Queue) -> None:
+        self._queue = queue
+        self.storage = Storage(queue.line)
+        self.checkpoint = Checkpoint(queue)
+        self.cursors = Cursors(self.storage, self.checkpoint)
+        # The offset of the next message, and the earliest arrival time that it may have. Both are
+        # maintained only on the leader.
+        self._next_offset: i64 = 0
+        self._newest_ms: i64 = 0
+        self._reissue: Reissue | None = None
+        self._peeks: list[Peek] = []
+        self._timer: Timer | None = None
+        self._has_warned_of_no_limits = False
+
+    def watermark(self) -> Watermark:
+        """Return the queue's watermark, which a stream always has once its log is open."""
+        watermark = self._queue.watermark
+        assert watermark is not None, self._queue.name
+        return watermark
+
+    # Life cycle.
+
+    def open(self) -> None:
+        """Load the checkpoint. The queue has opened its log, but not yet stored its definition."""
+        queue_log = self.storage.line.log
+        assert queue_log is not None, self._queue.name
+        mark_directory(self._queue.turn, queue_log.journal)
+        self.checkpoint.load()
+        self._continue_numbering()
+
+    def recover(self, entries: list[QueueEntry], may_have_lost_messages: bool) -> None:
+        """Adopt the entries recovered from the journal."""
+        replica = self.storage.replica()
+        replica.entries = {int(entry.index): entry for entry in entries}
+        replica.step_down([])
+        self._continue_numbering()
+        if may_have_lost_messages:
+            self._next_offset += OFFSETS_PER_RESERVATION
+            self.checkpoint.committed_offset = self._next_offset
+            self.checkpoint.save()
+            self._log(
+                f"may have lost its newest messages in the damaged journal. To avoid reusing their "
+                f"offsets, this node continues at offset {self._next_offset}"
+            )
+
+    def begin_term(self) -> None:
+        """Start leading the stream, before the first message of the term is appended."""
+        self._continue_numbering()
+        first_new = self._first_new_offset()
+        doubtful = self.storage.locate(self.checkpoint.committed_offset)
+        if doubtful is not None and doubtful.offset < first_new:
+            self._reissue = Reissue(self, doubtful, first_new)
+
+    def step_down(self) -> None:
+        """Stop serving, because another node leads the stream or is about to."""
+        self._save_checkpoint()
+        self._stop()
+        # Detach the bookmarks from the consumers, which continue on the next leader.
+        self.checkpoint.load()
+
+    def close(self) -> None:
+        """Release the messages and the checkpoint, because the stream is deleted."""
+        self._stop()
+        line = self.storage.line
+        if line.log is not None:
+            self.checkpoint.delete()
+            for entry in self.storage.entries().values():
+                line.memory.release(entry.message)
+
+    def flush(self) -> None:
+        """Save the newest named offsets before a shutdown."""
+        if self._queue.role != REMOTE_LEADER:
+            self._save_checkpoint()
+
+    def _stop(self) -> None:
+        self.cursors.clear()
+        if self._reissue is not None:
+            self._reissue.reader.close()
+            self._reissue = None
+        peeks, self._peeks = self._peeks, []
+        for peek in peeks:
+            peek.finish()
+        self._cancel_timer()
+
+    def _continue_numbering(self) -> None:
+        self._next_offset = max(
+            self.storage.last_offset() + 1,
+            max(self.checkpoint.committed_offset, self._first_new_offset()),
+        )
+        self._newest_ms = self.storage.newest_ms()
+
+    def _first_new_offset(self) -> i64:
+        """Return the first offset after the latest forced recovery, or 0 if there was none."""
+        placement = self._queue.placement
+        return 0 if placement is None else placement.offsets.first
+
+    # Messages.
+
+    def append(self, message: Message) -> i64:
+        """Store a message under the next offset. Return the journal position at which it is
+        durable.
+        """
+        queue = self._queue
+        line = queue.line
+        index = line.next_index
+        self._newest_ms = max(self._newest_ms, queue.turn.wall_clock.arrival_ms(queue.turn.now))
+        stamped = stamp(message, self._next_offset, self._newest_ms, queue.rules.has_link_ids)
+        self._next_offset += 1
+        position = self.storage.replica().put(stamped, index, 0, 0)
+        self.watermark().withhold(line, index, 1, len(message.body), position)
+        queue.traffic.published += 1
+        return position
+
+    def remove(self, first_index: i64, last_index: i64) -> None:
+        """Remove a range of messages whose offsets may now belong to other messages.
+
+        The removal is atomic with the writes around it, so that no crash leaves two messages with
+        one offset.
+        """
+        replica = self.storage.replica()
+        replica.drop(first_index, last_index)
+        if replica.line.log is not None:
+            replica.line.log.journal.make_atomic()
+
+    def end_offset(self) -> i64:
+        """Return the offset that follows the committed messages. Only the leader knows it."""
+        if self._reissue is not None:
+            return self.checkpoint.committed_offset
+        return self._next_offset - self.watermark().count
+
+    def _visible_end(self) -> i64:
+        """Return the offset below which messages may be shown to clients."""
+        queue = self._queue
+        end = self.end_offset()
+        if queue.line.first_uncommitted_index == 0:
+            # This is a new leader, whose mirrors may lack the messages that it has inherited.
+            end = min(end, self.checkpoint.committed_offset)
+        return end if queue.placement is None else min(end, queue.placement.offsets.limit)
+
+    # Consumers.
+
+    def reserve_name(self, subscription: Subscription) -> i64:
+        """Remember the starting point of a consumer whose name is new.
+
+        Return the journal position that must be durable before the consumer starts, so that a crash
+        cannot make it start later. Raise StreamError if the stream has too many names.
+        """
+        if not subscription.name:
+            return 0
+        bookmark = self.checkpoint.bookmarks.get(subscription.name)
+        if bookmark is None:
+            return self._set_bookmark(subscription.name, self.starting_point(subscription))
+        return bookmark.created_position
+
+    def starting_point(self, subscription: Subscription) -> Progress:
+        """Return the position of a new consumer. A known name overrides `x-stream-offset`."""
+        self.checkpoint.apply_transactional_acks()
+        bookmark = self.checkpoint.bookmarks.get(subscription.name)
+        if bookmark is not None:
+            return bookmark.progress.snapshot()
+        start, end = subscription.start, self.end_offset()
+        now_ms = self._queue.turn.wall_ms()
+        since_ms = subscription.start_time_ms(now_ms)
+        offset: i64 = NO_OFFSET
+        if since_ms > now_ms:
+            since_ms = 0
+        elif since_ms > 0:
+            offset = self.storage.offset_before(since_ms)
+        elif start == LAST:
+            offset = min(self.storage.last_offset(), end - 1)
+        elif start == FIRST or isinstance(start, int):
+            offset = 0
+        first = self.storage.first_offset()
+        offset = end if NO_OFFSET in (offset, first) else min(max(offset, first), end)
+        if isinstance(start, int):
+            offset = max(offset, i64(min(max(start, 0), OFFSET_MAX)))
+        return Progress(offset, since_ms, subscription.name != "")
+
+    def add_consumer(self, consumer: Consumer) -> None:
+        """Start serving a consumer from its `progress`, or else from where its arguments say."""
+        subscription = Subscription(consumer.arguments)
+        progress = consumer.progress or self.starting_point(subscription)
+        consumer.progress = progress
+        if subscription.name and subscription.name not in self.checkpoint.bookmarks:
+            self.checkpoint.bookmarks[subscription.name] = Bookmark(progress.snapshot())
+        self.cursors.add(consumer, progress)
+
+    def settle(self, entry: QueueEntry) -> None:
+        """Handle an acknowledged or rejected delivery."""
+        progress = None if entry.consumer is None else entry.consumer.progress
+        if progress is not None and progress.is_named and not self._queue.deleted:
+            self.checkpoint.settle(progress, entry.index)
+            self._schedule_upkeep()
+
+    def requeue(self, entries: list[QueueEntry]) -> None:
+        """Handle requeued deliveries."""
+        for entry in entries:
+            self.cursors.requeue(entry)
+        self._queue.wake()
+
+    def deliver(self) -> bool:
+        """Run a delivery pass, and return whether work remains for the next turn."""
+        queue = self._queue
+        if queue.deleted or queue.role == REMOTE_LEADER:
+            return False
+        queue.is_delivering = True
+        if self._reissue is not None and self._reissue.advance():
+            self._reissue = None
+        end = self._visible_end()
+        if self._peeks:
+            peeks, self._peeks = self._peeks, []
+            self._peeks.extend([peek for peek in peeks if not peek.advance(end)])
+        count: i64 = 0 if queue.consumers.is_paused else self.cursors.deliver(end)
+        if count > 0:
+            queue.turn.delivery_sequence += 1
+            queue.last_served_sequence = queue.turn.delivery_sequence
+        queue.turn.work += 1 + count
+        queue.is_delivering = False
+        self._schedule_upkeep()
+        return count >= MESSAGES_PER_TURN
+
+    # Operators. These methods must be called on the leader. A journal position that they return is
+    # the one at which the change is durable on all in-sync replicas.
+
+    def first_offset(self) -> int | None:
+        """Return the offset of the oldest committed message, or None if there is none."""
+        offset = self.storage.first_offset()
+        return int(offset) if 0 <= offset < self.end_offset() else None
+
+    def last_offset(self) -> int | None:
+        """Return the offset of the newest committed message, or None if there is none."""
+        if self.first_offset() is None:
+            return None
+        return int(min(self.storage.last_offset(), self.end_offset() - 1))
+
+    def named_offsets(self) -> list[NamedOffset]:
+        """Return all consumer names, sorted."""
+        self.checkpoint.apply_transactional_acks()
+        uncommitted = self.watermark().count
+        rows: list[NamedOffset] = []
+        for name in sorted(self.checkpoint.bookmarks):
+            offset = self.checkpoint.bookmarks[name].progress.resume_offset()
+            lag = max(self.storage.count_from(offset) - uncommitted, 0)
+            rows.append(NamedOffset(name, offset, lag, self.cursors.count_named(name)))
+        return rows
+
+    def set_named_offset(self, name: str, offset: int) -> int:
+        """Make a name continue at `offset`, and return the journal position to wait for.
+
+        Raise StreamError if the name is invalid, in use or one too many, or if the stream has not
+        reached the offset.
+        """
+        if not is_valid_name(name):
+            raise StreamError(f"a consumer name must have 1 to {NAME_BYTES_MAX} bytes")
+        end = int(self.end_offset())
+        if not 0 <= offset <= end:
+            raise StreamError(f"the offset must be between 0 and {end}, not {offset}")
+        self._require_unused(name)
+        return int(self._set_bookmark(name, Progress(offset, 0, True)))
+
+    def delete_named_offset(self, name: str) -> int:
+        """Forget a name, and return the journal position to wait for.
+
+        Raise KeyError if the name is unknown, and StreamError if it is in use.
+        """
+        self._require_unused(name)
+        del self.checkpoint.bookmarks[name]
+        return int(self.checkpoint.commit())
+
+    def peek(
+        self, offset: int, count_max: int, bytes_max: int, on_done: Callable[[list[Message]], None]
+    ) -> None:
+        """Read committed messages from `offset` onward, and pass them to `on_done` in this turn or
+        a later one. The list ends early if this node stops leading the stream.
+        """
+        reader = Reader(self.storage, min(max(offset, 0), OFFSET_MAX))
+        self._peeks.append(Peek(reader, count_max, bytes_max, on_done))
+        self._queue.wake()
+
+    def _require_unused(self, name: str) -> None:
+        if self.cursors.count_named(name) > 0:
+            raise StreamError(f"the name '{name}' is in use: stop its consumers first")
+
+    def _set_bookmark(self, name: str, progress: Progress) -> i64:
+        bookmarks = self.checkpoint.bookmarks
+        if name not in bookmarks and len(bookmarks) >= NAMES_MAX:
+            raise StreamError(
+                f"the stream has {NAMES_MAX} consumer names already: delete one that is unused"
+            )
+        bookmark = bookmarks[name] = Bookmark(progress)
+        bookmark.created_position = self.checkpoint.commit()
+        return bookmark.created_position
+
+    # Upkeep: retention, the checkpoint and reservations. An idle stream has none.
+
+    def _schedule_upkeep(self, delay_s: float = 0.0) -> None:
+        """Schedule upkeep for the first whole second after a delay, unless it is due earlier.
+
+        Using whole seconds lets the checkpoints of all streams share one disk write.
+        """
+        turn = self._queue.turn
+        deadline = float(int(turn.now + delay_s) + 1)
+        if self._timer is None or self._timer.deadline > deadline:
+            self._cancel_timer()
+            self._timer = turn.timers.set(deadline, self, 0)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._queue.turn.timers.cancel(self._timer)
+            self._timer = None
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._timer = None
+        queue = self._queue
+        if queue.role == REMOTE_LEADER:
+            return
+        # The checkpoint comes first, because it carries on the numbering if retention removes all
+        # messages.
+        self._save_checkpoint()
+        self._apply_retention()
+        if self._renew_reservation() or self.checkpoint.apply_transactional_acks():
+            self._schedule_upkeep()
+        if self._peeks or self._reissue is not None or self.cursors.await_write():
+            # No event announces that a segment can be read from memory because the disk is full.
+            queue.wake()
+
+    def _save_checkpoint(self) -> None:
+        checkpoint = self.checkpoint
+        checkpoint.committed_offset = max(checkpoint.committed_offset, self._visible_end())
+        checkpoint.save()
+
+    def _apply_retention(self) -> None:
+        queue = self._queue
+        if retention.has_limits(queue.rules):
+            end, uncommitted_bytes = self._visible_end(), self.watermark().body_bytes
+            due_ms = retention.remove_oldest(self.storage, end, uncommitted_bytes)
+            if due_ms != retention.NEVER:
+                delay_s = max(due_ms - queue.turn.wall_ms(), 0) / 1000
+                self._schedule_upkeep(min(delay_s, SLEEP_MAX_S))
+        elif self.storage.segments() and not self._has_warned_of_no_limits:
+            self._has_warned_of_no_limits = True
+            self._log(
+                "has no retention limit, and will grow until the disk is full. Set max-age or "
+                "max-length-bytes in a policy"
+            )
+
+    def _renew_reservation(self) -> bool:
+        """Request more offsets if half of the reserved ones are used. Return whether it did."""
+        placement, replicator = self._queue.placement, self._queue.replicator
+        if placement is None or replicator is None:
+            return False
+        if self._next_offset + OFFSETS_PER_RESERVATION // 2 < placement.offsets.limit:
+            return False
+        replicator.reserve_offsets(self._next_offset + OFFSETS_PER_RESERVATION)
+        return True
+
+    def _log(self, text: str) -> None:
+        queue = self._queue
+        queue.turn.log(log.WARNING, f"stream '{queue.name}' {text}", queue=queue.name)

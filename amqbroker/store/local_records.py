@@ -1,0 +1,34 @@
+"""Node-local records: definitions that belong to one node, and are never sent to the others."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from mypy_extensions import i64
+
+from amqbroker.store.journal import Journal
+
+# The first byte of a node-local record's key. core/definitions.py lists the other kinds of keys.
+LOCAL_KIND: Final = b"n"
+
+
+def local_key(name: str) -> bytes:
+    """Return the journal key of the node-local record with this name."""
+    encoded = name.encode()
+    return LOCAL_KIND + bytes([len(encoded)]) + encoded
+
+
+def write_local_record(
+    journal: Journal, name: str, value: bytes | None, *, can_wait: bool = False
+) -> i64:
+    """Write a record, or delete it if `value` is None, and return the position to wait for.
+
+    With `can_wait`, the record does not cause a disk write of its own.
+    """
+    key = local_key(name)
+    was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
+    was_delaying, journal.delays_definitions = journal.delays_definitions, can_wait
+    position = journal.undefine(key) if value is None else journal.define(key, value)
+    journal.delays_definitions = was_delaying
+    journal.replicates_definitions = was_replicating
+    return position
