@@ -1,4 +1,4 @@
-"""Fuzz the AMQP parser and a complete node.
+"""Fuzz the AMQP parser, a complete node, and a link that talks to a hostile server.
 
 A seed and a stream number determine a stream, and each failure reports both. The exit status is 1
 if any stream failed.
@@ -14,6 +14,7 @@ import time
 import traceback
 from typing import Final
 
+from fuzz.links import fuzz_link
 from fuzz.streams import Stream, make_stream
 from fuzz.targets import fuzz_node, fuzz_parser
 
@@ -23,6 +24,9 @@ FAILURES_SHOWN: Final = 10
 ALL: Final = "all"
 PARSER: Final = "parser"
 NODE: Final = "node"
+LINK: Final = "link"
+# With the target `all`, one in this many stream numbers also runs the link target, which is slower.
+LINK_INTERVAL: Final = 10
 
 
 def stream_of(seed: int, number: int) -> Stream:
@@ -34,15 +38,17 @@ def run_one(seed: int, number: int, target: str = ALL) -> str:
     """Feed one stream to one target or all; the report of a failure, or nothing."""
     stream = stream_of(seed, number)
     try:
-        if target != NODE:
+        if target in (ALL, PARSER):
             fuzz_parser(stream)
-        if target != PARSER:
+        if target in (ALL, NODE):
             fuzz_node(stream)
+        if target == LINK or (target == ALL and number % LINK_INTERVAL == 0):
+            fuzz_link(random.Random(seed << 40 | number))
     except Exception:
         return (
             f"{traceback.format_exc()}"
             f"start: {stream.start.hex()}\ntail: {stream.tail.hex()}\n"
-            f"replay: python -m fuzz --seed {seed} --first {number} --streams 1\n"
+            f"replay: python -m fuzz --seed {seed} --first {number} --streams 1 --target {target}\n"
         )
     return ""
 
@@ -82,9 +88,9 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=1, help="number of processes")
     parser.add_argument(
         "--target",
-        choices=(ALL, PARSER, NODE),
+        choices=(ALL, PARSER, NODE, LINK),
         default=ALL,
-        help="fuzz the parser, a complete node, or both",
+        help="fuzz the parser, a complete node, a link, or all of them",
     )
     options = parser.parse_args()
     failed = run(options.seed, options.first, options.streams, options.jobs, options.target)

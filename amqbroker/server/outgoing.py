@@ -106,7 +106,7 @@ class LinkSocket(asyncio.BufferedProtocol):
 
     async def _open(self, addresses: list[str], context: ssl.SSLContext | None) -> None:
         uri = self._connection.uri
-        server_name = uri.tls and (uri.tls.server_name or uri.host)
+        server_name = None if uri.tls is None else uri.tls.server_name or uri.host
         for address in addresses:
             try:
                 await self._runner.loop.create_connection(
@@ -184,7 +184,7 @@ def _read_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:
         if uri.password_file:
             with Path(uri.password_file).open("rb") as file:
                 password = file.read(PASSWORD_BYTES_MAX).decode().rstrip("\r\n")
-        return password, uri.tls and make_link_context(uri.tls)
+        return password, None if uri.tls is None else make_link_context(uri.tls)
     except TlsError as error:
         raise _ConnectError("; ".join(text for _, text in error.problems)) from None
     except UnicodeDecodeError:

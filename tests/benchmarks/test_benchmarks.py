@@ -56,6 +56,11 @@ def test_a_workload_end_to_end() -> None:
     assert measured["broker_rss_kib"] > 0
 
 
+def test_a_shovel() -> None:
+    results = run("shovel.py", "--messages", "100", "--runs", "1", "--route", "push")
+    assert [result["per_second"] > 0 for result in results] == [True] * 3
+
+
 def test_the_http_api_with_many_queues() -> None:
     found = run("management.py", "--queues", "20", "--runs", "1")
     assert found["paths"]["/api/queues"]["mib"] > 0

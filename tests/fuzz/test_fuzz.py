@@ -28,6 +28,11 @@ def test_a_few_streams_find_nothing() -> None:
     assert [report for report in reports if report] == []
 
 
+def test_links_survive_a_hostile_server() -> None:
+    reports = [command.run_one(5, number, command.LINK) for number in range(40)]
+    assert [report for report in reports if report] == []
+
+
 def test_streams_reach_deliveries_returns_and_errors(monkeypatch: pytest.MonkeyPatch) -> None:
     methods: dict[int, int] = {}
     restarts: list[bytes] = []

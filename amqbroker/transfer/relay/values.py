@@ -115,7 +115,7 @@ class Fields:
         uris = []
         for number, text in enumerate(texts, 1):
             try:
-                uris.append(parse_uri(text))
+                uris.append(parse_uri(str(text)))
             except InvalidUriError as error:
                 where = f"item {number} of {key}" if isinstance(value, list) else key
                 raise InvalidLinkError(f"{where} is not a valid URI: {error}") from None
