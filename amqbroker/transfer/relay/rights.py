@@ -118,6 +118,9 @@ class _Unrestricted(Grants):
 class LinkAuthenticator(Authenticator):
     """The back end through which other nodes find the links' user. Nobody can log in with it."""
 
+    def accepts_logins(self) -> bool:
+        return False
+
     def handles(self, credentials: Credentials) -> bool:
         return False
 
