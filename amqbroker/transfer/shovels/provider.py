@@ -26,6 +26,7 @@ from amqbroker.transfer.relay.spec import (
     Peer,
     Subscription,
 )
+from amqbroker.transfer.relay.stream_position import STREAM_OFFSET, StreamPosition
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.transfer.shovels.rewriter import ShovelRewriter
 from amqbroker.transfer.shovels.settings import (
@@ -105,6 +106,8 @@ class ShovelDriver(LinkDriver):
         self._broker = broker
         self._id = link_id
         self._settings = settings
+        if (start := settings.consumer_arguments.get(STREAM_OFFSET)) is not None:
+            self.stream_position = StreamPosition(start, settings.resume_offset)
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         end = self._settings.destination

@@ -5,7 +5,7 @@ Source: RabbitMQ's `rabbit_shovel_parameters`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.transfer.relay.spec import (
@@ -14,6 +14,7 @@ from amqbroker.transfer.relay.spec import (
     EndSpec,
     InvalidLinkError,
 )
+from amqbroker.transfer.relay.stream_position import STREAM_OFFSET
 from amqbroker.transfer.relay.values import Fields
 from amqbroker.wire import properties
 
@@ -33,6 +34,7 @@ KEYS: Final = (
     *("ack-mode", "reconnect-delay", "internal", "internal_owner"),
     *("src-uri", "src-protocol", "src-queue", "src-queue-args", "src-predeclared"),
     *("src-exchange", "src-exchange-key", "src-consumer-args", "src-consumer-name"),
+    "src-resume-offset",
     *("dest-uri", "dest-protocol", "dest-queue", "dest-queue-args", "dest-predeclared"),
     *("dest-exchange", "dest-exchange-key", "dest-add-timestamp-header", "dest-keep-address"),
     *UNPREFIXED_KEYS,
@@ -68,6 +70,9 @@ class ShovelSettings:
     adds_forward_headers: bool
     adds_timestamp_header: bool
     publish_properties: FieldTable
+    # The stream offset at which the shovel starts. It is left out of comparisons, so that progress
+    # can be saved in the parameter without restarting the shovel.
+    resume_offset: int | None = field(compare=False)
 
     def addresses(self) -> dict[str, str]:
         """Return the queues, exchanges and routing keys that are set, by parameter key."""
@@ -109,6 +114,7 @@ def read_settings(name: str, value: object) -> ShovelSettings:
         adds_forward_headers=fields.flag(_spelling(fields, "dest-add-forward-headers")),
         adds_timestamp_header=fields.flag("dest-add-timestamp-header"),
         publish_properties=_read_publish_properties(fields),
+        resume_offset=_read_resume_offset(fields),
     )
 
 
@@ -149,6 +155,14 @@ def _read_delete_after(fields: Fields) -> int | str:
     if type(value) is int and 0 <= value < 1 << 62:
         return value
     raise fields.invalid(key, f'a number greater than or equal to 0, "{NEVER}" or "{QUEUE_LENGTH}"')
+
+
+def _read_resume_offset(fields: Fields) -> int | None:
+    if "src-resume-offset" not in fields:
+        return None
+    if STREAM_OFFSET not in fields.table("src-consumer-args"):
+        raise InvalidLinkError(f"src-resume-offset needs {STREAM_OFFSET} in 'src-consumer-args'")
+    return fields.integer("src-resume-offset", 0, high=1 << 62)
 
 
 def _read_publish_properties(fields: Fields) -> FieldTable:
