@@ -252,6 +252,14 @@ def check_config(file: str) -> None:
 
     config = load_config(file, {})
     load_keyring_or_exit(config, Path(config.data_dir or default_data_dir()))
+    if config.auth.oauth.issuer:
+        from amqbroker.server.listeners import StartConfigError
+        from amqbroker.server.oauth.service import create_provider
+
+        try:
+            create_provider(config.auth.oauth)
+        except StartConfigError as error:
+            fail(EXIT_USAGE, str(error))
     if config.definitions.file:
         from amqbroker.server.definitions_file import check_file
 

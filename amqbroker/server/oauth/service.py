@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from amqbroker.server.oauth.provider import Provider
 
 
-def _create_provider(settings: OAuth) -> Provider:
+def create_provider(settings: OAuth) -> Provider:
     """Return the configured provider without contacting it. Raises StartConfigError."""
     try:
         require_extra("oauth", "auth.oauth")
@@ -37,7 +37,7 @@ def enable_tokens(broker: Broker) -> Provider:
     Raises StartConfigError.
     """
     settings = broker.config.auth.oauth
-    provider = _create_provider(settings)
+    provider = create_provider(settings)
     from amqbroker.server.oauth.backend import TokenAuthenticator
 
     broker.authenticators.add(OAUTH, TokenAuthenticator(settings, provider, broker.wall_ms))

@@ -1,9 +1,12 @@
 """Starting a broker that accepts tokens."""
 
+import json
 import sys
 
 import pytest
+from click.testing import CliRunner
 
+from amqbroker.cli.serve import check_config
 from amqbroker.server.listeners import StartConfigError
 from amqbroker.testing import broker
 from tests.api.client import Api
@@ -17,6 +20,15 @@ def test_a_missing_extra_names_the_install_command(trusted, monkeypatch):
         broker(auth={"oauth": trusted.settings()}),
     ):
         pass
+
+
+def test_check_config_reports_a_missing_extra(trusted, monkeypatch, tmp_path):
+    monkeypatch.setitem(sys.modules, "jwt", None)
+    file = tmp_path / "amqbroker.yaml"
+    file.write_text(json.dumps({"auth": {"oauth": trusted.settings()}}))
+    result = CliRunner().invoke(check_config, [str(file)])
+    assert result.exit_code != 0
+    assert "amqbroker[oauth]" in result.output
 
 
 def test_an_unreadable_ca_file_stops_the_start(trusted, tmp_path):
