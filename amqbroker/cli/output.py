@@ -91,8 +91,13 @@ def print_info(text: str) -> None:
 
     With JSON output, the message is wrapped in an object.
     """
-    if not click.get_current_context().meta.get(_QUIET_KEY):
+    if not is_quiet():
         click.echo(json.dumps({"message": printable(text)}) if wants_json() else text)
+
+
+def is_quiet() -> bool:
+    """Return whether --quiet was given."""
+    return bool(click.get_current_context().meta.get(_QUIET_KEY))
 
 
 def wants_json() -> bool:

@@ -26,6 +26,7 @@ from amqbroker.cli.ctl.health import HEALTH_COMMANDS
 from amqbroker.cli.ctl.links import LINK_COMMANDS
 from amqbroker.cli.ctl.lists import LIST_COMMANDS, list_feature_flags
 from amqbroker.cli.ctl.messages import MESSAGE_COMMANDS
+from amqbroker.cli.ctl.migrate import migrate
 from amqbroker.cli.ctl.moves import MOVE_COMMANDS
 from amqbroker.cli.ctl.node import NODE_COMMANDS
 from amqbroker.cli.ctl.queues import QUEUE_COMMANDS
@@ -138,6 +139,7 @@ for _command in (
     *ACCESS_COMMANDS,
     *LINK_COMMANDS,
     *DEFINITION_COMMANDS,
+    migrate,
     *CLUSTER_COMMANDS,
     *NODE_COMMANDS,
 ):

@@ -90,6 +90,7 @@ SECTIONS: Final = {
     "Definitions and backups": (
         "export_definitions",
         "import_definitions",
+        "migrate",
         "backup",
     ),
     "Status and health checks": (

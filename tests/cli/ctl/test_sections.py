@@ -16,7 +16,16 @@ ROOT = Path(__file__).parents[3]
 # Commands that RabbitMQ's tools lack.
 OWN = (
     *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_blocked_groups"),
-    *("list_moves", "move_messages", "pause_queue", "peek", "publish", "reload", "renew_cluster"),
+    *(
+        "list_moves",
+        "migrate",
+        "move_messages",
+        "pause_queue",
+        "peek",
+        "publish",
+        "reload",
+        "renew_cluster",
+    ),
     *("resume_queue", "retry_now", "take_over"),
 )
 

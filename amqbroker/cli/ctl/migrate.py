@@ -1,0 +1,94 @@
+"""The `ctl migrate` command. cli/migration/ implements it, and is imported only when it runs."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import SplitResult, unquote
+
+import click
+
+from amqbroker.cli.client import broker_options
+from amqbroker.cli.common import standard_input
+from amqbroker.cli.output import output_options
+
+PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
+
+
+@click.command()
+@broker_options
+@output_options
+@click.option("-p", "--vhost", default="", help="Migrate only this virtual host and its users.")
+@click.option("--dry-run", is_flag=True, help="Print the plan and its warnings; change nothing.")
+@click.option("--follow", is_flag=True, help="Keep moving new messages until Ctrl-C.")
+@click.option("--force", is_flag=True, help="Also move queues that could expire or overflow here.")
+@click.option(
+    "--amqp",
+    metavar="URI",
+    help="RabbitMQ's AMQP address (default: the host of URL and the port that RabbitMQ reports).",
+)
+@click.option(
+    "--cacert",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
+    help="Trust the CA certificates in this file instead of the system's.",
+)
+@click.option(
+    "--parallel",
+    metavar="COUNT",
+    type=click.IntRange(1, 1000),
+    default=8,
+    help="Number of queues to move at a time (default: 8).",
+)
+@click.option(
+    "--settle",
+    "settle_s",
+    metavar="SECONDS",
+    type=click.IntRange(min=0),
+    default=10,
+    help="Finish once RabbitMQ has reported no messages for this long (default: 10).",
+)
+@click.option(
+    "--give-up",
+    "give_up_s",
+    metavar="SECONDS",
+    type=click.IntRange(min=1),
+    default=120,
+    help="Fail once no message has moved for this long (default: 120).",
+)
+@click.argument("url")
+def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **options: Any) -> None:
+    """Move definitions and messages from a running RabbitMQ.
+
+    URL is RabbitMQ's HTTP API with the name of an administrator, such as
+    https://admin@rabbit:15671. The password is read from RABBITMQ_PASSWORD, a prompt or standard
+    input.
+
+    Messages keep their exchange and routing key, and leave RabbitMQ only once they are stored here.
+    After an interruption, run the command again to resume. It prints the counts of each queue at
+    the end, and exits with 70 if messages are left in RabbitMQ.
+    """
+    from amqbroker.cli.migration.run import Migration, Options
+    from amqbroker.cli.migration.source import Source, split_url
+
+    api_url = split_url(url, ("http", "https"), "URL")
+    amqp_url = None if amqp is None else split_url(amqp, ("amqp", "amqps"), "--amqp")
+    if not api_url.username:
+        raise click.UsageError("URL must name an administrator, as in https://admin@rabbit:15671")
+    source = Source(api_url, _read_password(api_url), cacert)
+    migration = Migration(source, amqp_url, Options(**options))
+    if dry_run:
+        migration.show_plan()
+    else:
+        migration.run()
+
+
+def _read_password(url: SplitResult) -> str:
+    if url.password is not None:
+        return unquote(url.password)
+    if PASSWORD_VARIABLE in os.environ:
+        return os.environ[PASSWORD_VARIABLE]
+    stdin = standard_input(f"set {PASSWORD_VARIABLE}")
+    if stdin.isatty():
+        return str(click.prompt("RabbitMQ password", hide_input=True, err=True))
+    return stdin.readline().rstrip("\r\n")

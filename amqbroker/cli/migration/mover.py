@@ -1,0 +1,189 @@
+"""Moves the messages of many queues with a limited number of shovels.
+
+Every queue with ready messages needs a shovel. While other queues are waiting, a shovel that has
+caught up makes way for the queue that has waited longest. Queues are visited repeatedly, because
+consumers requeue messages and dead-lettering moves them between the queues of the source.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, final
+
+from amqbroker.cli.client import EXIT_USAGE, BrokerError
+from amqbroker.cli.common import format_count
+from amqbroker.cli.migration.source import Item, QueueKey, SourceQueue
+from amqbroker.cli.migration.target import Target, shovel_name
+
+# A running shovel has caught up if it has had nothing to forward for this long.
+IDLE_S: Final = 2.0
+
+
+@dataclass
+class QueueProgress:
+    """The state of one queue during one run of the command."""
+
+    key: QueueKey
+    source: SourceQueue
+    # The reason why the queue is not moved, or "".
+    obstacle: str = ""
+    moved: int = 0
+    has_shovel: bool = False
+    # The reason why the shovel is not forwarding, or "".
+    error: str = ""
+    # Whether the current shovel has had nothing to forward for IDLE_S.
+    is_idle: bool = False
+    # Whether a shovel has been idle, and no shovel has had work since. This is the only sign that a
+    # stream has been copied, because its length does not change.
+    is_at_end: bool = False
+    # The time at which a shovel last started or had work.
+    busy_at: float = 0.0
+    # The shovel's counters at the last poll. `forwarded` is None until this run sets up a shovel.
+    forwarded: int | None = None
+    pending: int = 0
+    # For a stream, the first offset that has not been copied.
+    offset: int | None = None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the source had nothing more to move at the last poll."""
+        if self.source.is_stream:
+            return self.is_at_end
+        return self.source.messages == 0 and self.pending == 0
+
+    @property
+    def needs_shovel(self) -> bool:
+        return not self.obstacle and not self.has_shovel and self.source.ready != 0
+
+    @property
+    def has_caught_up(self) -> bool:
+        return self.is_idle or (self.source.ready == 0 and self.pending == 0)
+
+    def problem(self) -> str:
+        """Return the reason why messages remain in the source, or "" if none remain."""
+        source = self.source
+        if self.is_complete:
+            return ""
+        if self.obstacle or self.error:
+            return self.obstacle or self.error
+        if source.messages is None and not source.is_stream:
+            return "the source does not report its length"
+        if source.messages and source.ready == 0:
+            return f"{format_count(source.messages, 'message')} unacknowledged at the source"
+        return "not finished"
+
+    def observe(self, status: Item, now: float) -> None:
+        """Account for the status of the queue's shovel."""
+        forwarded, previous = status["forwarded"], self.forwarded or 0
+        # The counter starts again when the shovel does, after a crash or a failover.
+        count = forwarded - previous if forwarded >= previous else forwarded
+        self.moved += count
+        self.forwarded, self.pending = forwarded, status["pending"]
+        is_running = status["state"] == "running"
+        is_healthy = is_running or status["state"] == "starting"
+        self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
+        if count or self.pending or self.error:
+            self.busy_at, self.is_idle, self.is_at_end = now, False, False
+        elif not is_running:
+            self.busy_at = now
+        elif now - self.busy_at >= IDLE_S:
+            self.is_idle = self.is_at_end = True
+
+
+@final
+class Mover:
+    """The shovels of a migration. `vhost` restricts it to one virtual host."""
+
+    def __init__(self, target: Target, shovels_max: int, vhost: str = "") -> None:
+        self.queues: dict[QueueKey, QueueProgress] = {}
+        self._target = target
+        self._shovels_max = shovels_max
+        self._vhost = vhost
+        self._has_checked_source = False
+
+    def add(self, key: QueueKey, source: SourceQueue, obstacle: str, is_empty_here: bool) -> None:
+        """Include a queue in the migration."""
+        queue = self.queues[key] = QueueProgress(key, source, obstacle)
+        if source.is_stream:
+            # An empty stream may have been deleted and imported again since its offset was saved.
+            queue.offset = 0 if is_empty_here else self._target.stream_offset(key)
+
+    def update_counts(self, source_queues: Mapping[QueueKey, SourceQueue]) -> None:
+        """Take over the current state of the source. A deleted queue counts as empty."""
+        for key, queue in self.queues.items():
+            queue.source = source_queues.get(key, SourceQueue())
+
+    def moved(self) -> int:
+        """Return the number of messages that this run has moved."""
+        return sum(queue.moved for queue in self.queues.values())
+
+    def remaining(self) -> int:
+        """Return the number of messages that are still to be moved, not counting streams."""
+        return sum(queue.source.messages or 0 for queue in self._movable())
+
+    def is_complete(self) -> bool:
+        """Return whether all queues that can be moved were empty at the last poll."""
+        return all(queue.is_complete for queue in self._movable())
+
+    def poll(self, now: float) -> None:
+        """Read the status of the shovels, and replace those that have caught up."""
+        self._observe(now)
+        waiting = [queue for queue in self.queues.values() if queue.needs_shovel]
+        waiting.sort(key=lambda queue: queue.busy_at)
+        active = [queue for queue in self.queues.values() if queue.has_shovel]
+        replaceable = [queue for queue in active if queue.has_caught_up]
+        free_count = self._shovels_max - len(active)
+        for queue in waiting:
+            if free_count > 0:
+                free_count -= 1
+            elif replaceable:
+                self._stop(replaceable.pop())
+            else:
+                break
+            self._start(queue, now, forwarded=0)
+
+    def finish(self, now: float) -> None:
+        """Record the last progress of the shovels, and delete them."""
+        try:
+            self._observe(now)
+        finally:
+            for queue in self.queues.values():
+                if queue.has_shovel:
+                    self._stop(queue)
+
+    def _movable(self) -> list[QueueProgress]:
+        return [queue for queue in self.queues.values() if not queue.obstacle]
+
+    def _observe(self, now: float) -> None:
+        shovels = self._target.shovels()
+        is_connected = any(status["state"] == "running" for status in shovels.values())
+        for queue in self._movable():
+            status = shovels.pop((queue.key.vhost, shovel_name(queue.key)), None)
+            queue.has_shovel = status is not None
+            if status is None:
+                continue
+            if queue.forwarded is None:
+                # The shovel is from an interrupted run, whose URI may have been wrong.
+                self._start(queue, now, status["forwarded"])
+            queue.observe(status, now)
+            if queue.offset is not None and (status["offset"] or 0) > queue.offset:
+                self._target.save_stream_offset(queue.key, status["offset"])
+                queue.offset = status["offset"]
+        for vhost, name in shovels:
+            if self._vhost in ("", vhost):
+                self._target.delete_shovel(vhost, name)
+        if is_connected and not self._has_checked_source:
+            self._has_checked_source = True
+            if self._target.is_own_source():
+                text = "the source's AMQP address leads to this broker: correct it with --amqp"
+                raise BrokerError("bad-argument", EXIT_USAGE, text)
+
+    def _start(self, queue: QueueProgress, now: float, forwarded: int) -> None:
+        self._target.start_shovel(queue.key, queue.offset)
+        queue.has_shovel, queue.forwarded, queue.busy_at = True, forwarded, now
+        queue.is_idle = False
+
+    def _stop(self, queue: QueueProgress) -> None:
+        self._target.delete_shovel(queue.key.vhost, shovel_name(queue.key))
+        queue.has_shovel, queue.pending = False, 0

@@ -1,0 +1,145 @@
+"""`ctl migrate` between two amqbrokers. interop/migration migrates a real RabbitMQ."""
+
+import json
+
+import pika
+import pytest
+
+from amqbroker.cli.migration import mover, run
+from amqbroker.testing import broker
+from tests.cli.commands import invoke
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch):
+    monkeypatch.setattr(run, "POLL_S", 0.02)
+    monkeypatch.setattr(mover, "IDLE_S", 0.5)
+
+
+@pytest.fixture
+def source(tmp_path):
+    with broker(data_dir=str(tmp_path / "old"), management={"listeners": ["127.0.0.1:0"]}) as old:
+        yield old
+
+
+@pytest.fixture
+def channel(source):
+    with pika.BlockingConnection(pika.URLParameters(source.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        yield channel
+
+
+def fill(channel, queue, count=3, **options):
+    """Declare a queue and send it messages through an exchange."""
+    channel.queue_declare(queue, durable=True, **options)
+    channel.queue_bind(queue, "amq.direct", f"to.{queue[:9]}")
+    for number in range(count):
+        channel.basic_publish("amq.direct", f"to.{queue[:9]}", str(number))
+
+
+def migrate(running, source, *options):
+    """Run the command, and return its result and its rows by queue name."""
+    result = invoke(running, "migrate", source.management_url, "--json", "--settle=0", *options)
+    assert "guest:guest" not in result.output
+    return result, {row["name"]: row for row in json.loads(result.stdout or "[]")}
+
+
+def parameters(running):
+    return [row["name"] for row in json.loads(invoke(running, "list_parameters", "--json").stdout)]
+
+
+def on_poll(monkeypatch, action):
+    """Call `action` whenever the command would pause between two polls."""
+    monkeypatch.setattr(run, "sleep", lambda _seconds: action())
+
+
+def test_definitions_and_messages_arrive_with_their_addresses(running, source, channel):
+    names = ["a", "b", "c" * 255]
+    for name in names:
+        fill(channel, name)
+    invoke(source, "add_user", "ann", "s3cret")
+    result, rows = migrate(running, source, "--parallel=2")
+    assert result.exit_code == 0, result.output
+    for name in names:
+        assert [rows[name][key] for key in ("moved", "left", "messages")] == [3, 0, 3]
+    arrived = [(each.exchange, each.routing_key, each.body) for each in running.messages("a")]
+    assert arrived == [("amq.direct", "to.a", body) for body in (b"0", b"1", b"2")]
+    assert "ann" in invoke(running, "list_users").stdout
+    assert parameters(running) == []
+
+
+def test_a_dry_run_changes_nothing(running, source, channel):
+    fill(channel, "q", arguments={"x-message-ttl": 600_000})
+    fill(channel, "temporary", auto_delete=True)
+    result, rows = migrate(running, source, "--dry-run")
+    assert (result.exit_code, rows["q"]["action"], rows["q"]["messages"]) == (0, "move", 3)
+    assert rows["temporary"]["action"].startswith("skip: it is auto-delete")
+    assert "the message TTL starts again in queue 'q'" in result.stderr
+    assert (running.queues(), source.queues()) == ({}, {"q": 3, "temporary": 3})
+
+
+def test_messages_that_are_left_fail_the_command_until_it_is_repeated(running, source, channel):
+    fill(channel, "held")
+    fill(channel, "expiring", arguments={"x-expires": 600_000})
+    held = channel.basic_get("held")[0]
+    result, rows = migrate(running, source, "--give-up=1")
+    assert result.exit_code == 70
+    assert rows["held"]["problem"] == "1 message unacknowledged at the source"
+    assert "messages are left in 2 queues" in result.stderr
+    channel.basic_nack(held.delivery_tag)
+    channel.queue_declare("held", passive=True)
+    assert migrate(running, source, "--force")[0].exit_code == 0
+    assert running.queues() == {"held": 3, "expiring": 3}
+
+
+def test_follow_moves_new_queues_until_it_is_interrupted(running, source, channel, monkeypatch):
+    def act():
+        if not source.queues():
+            fill(channel, "late")
+        elif source.queues() == {"late": 0} and running.queues() == {"late": 3}:
+            raise KeyboardInterrupt
+
+    on_poll(monkeypatch, act)
+    result, rows = migrate(running, source, "--follow")
+    assert (result.exit_code, rows["late"]["messages"], parameters(running)) == (0, 3, [])
+
+
+def test_shovels_of_a_killed_run_are_repaired_or_deleted(running, source, channel):
+    fill(channel, "q")
+    uri = source.url.replace(":guest@", ":wrong@")
+    for name in ("q", "gone"):
+        value = {"src-uri": uri, "src-queue": name, "dest-uri": "amqp://", "dest-queue": "other"}
+        invoke(running, "set_parameter", "shovel", f"migrate: {name}", json.dumps(value))
+    assert migrate(running, source)[0].exit_code == 0
+    assert (running.queues()["q"], parameters(running)) == (3, [])
+
+
+def test_links_of_the_source_arrive_paused(running, source):
+    value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    invoke(source, "set_parameter", "shovel", "theirs", json.dumps(value))
+    assert migrate(running, source)[0].exit_code == 0
+    [shovel] = json.loads(invoke(running, "shovel_status", "--json").stdout)
+    assert (shovel["name"], shovel["state"]) == ("theirs", "paused")
+
+
+def test_a_wrong_amqp_address_is_reported_and_loses_nothing(running, source, channel):
+    fill(channel, "q")
+    result, _ = migrate(running, source, "--amqp", running.url)
+    assert result.exit_code == 64
+    assert "leads to this broker" in result.stderr
+    wrong_password = source.url.replace(":guest@", ":s3cret@")
+    result, rows = migrate(running, source, "--amqp", wrong_password, "--give-up=1")
+    assert result.exit_code == 70
+    assert "ACCESS_REFUSED" in rows["q"]["problem"]
+    assert "s3cret" not in result.output
+    assert (source.queues(), parameters(running)) == ({"q": 3}, [])
+
+
+def test_the_password_is_read_from_the_environment_or_standard_input(running, source, monkeypatch):
+    command = ("migrate", "--dry-run", f"http://guest@127.0.0.1:{source.http_port}")
+    assert invoke(running, *command, stdin="wrong\n").exit_code == 65
+    assert invoke(running, *command, stdin="guest\n").exit_code == 0
+    monkeypatch.setenv("RABBITMQ_PASSWORD", "guest")
+    assert invoke(running, *command).exit_code == 0
+    assert "has no virtual host 'none'" in invoke(running, *command, "-p", "none").stderr

@@ -1,0 +1,104 @@
+"""The client for RabbitMQ's HTTP API, against servers that respond well and badly."""
+
+import socket
+import ssl
+import threading
+from contextlib import contextmanager, suppress
+from urllib.parse import quote, urlsplit
+
+import pytest
+import trustme
+
+from amqbroker.cli.client import BrokerError
+from amqbroker.cli.migration.source import Source, split_url
+
+OK = b"HTTP/1.0 200 OK\r\n\r\n"
+PLAIN_LISTENER = OK + b'{"listeners": [{"protocol": "amqp", "port": 1}]}'
+TLS_LISTENER = OK + b'{"listeners": [{"protocol": "amqp/ssl", "port": 2}]}'
+
+
+@contextmanager
+def server(response, tls=None):
+    """Answer one request with the given bytes, and yield the server's URL."""
+
+    def serve():
+        with suppress(OSError), listener.accept()[0] as plain:
+            connection = tls.wrap_socket(plain, server_side=True) if tls else plain
+            with connection:
+                connection.recv(65536)
+                connection.sendall(response)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(20)
+        thread = threading.Thread(target=serve)
+        thread.start()
+        yield urlsplit(f"http{'s' if tls else ''}://a%40b@127.0.0.1:{listener.getsockname()[1]}")
+        thread.join()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        "rabbit:15672",
+        "ftp://a@h",
+        "http://a:s3cret@",
+        "http://a:s3cret@h:x",
+        "http://a:1/s3cret@h",
+    ],
+)
+def test_a_malformed_url_is_not_quoted(text):
+    with pytest.raises(BrokerError, match="URL must have the form") as raised:
+        split_url(text, ("http", "https"), "URL")
+    assert "s3cret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        (b"", "cannot reach the HTTP API"),
+        (b"AMQP\x00\x00\x09\x01", "not valid HTTP"),
+        (b"HTTP/1.0 302 Found\r\nLocation: /login\r\n\r\n", "has the status 302"),
+        (b"HTTP/1.0 401 No\r\n\r\n", "refused user 'a@b'"),
+        (OK + b"<html>", "not in RabbitMQ's format"),
+        (OK + b"[7]", "not in RabbitMQ's format"),
+    ],
+)
+def test_a_bad_response_is_explained(response, message):
+    with server(response) as url, pytest.raises(BrokerError) as raised:
+        Source(url, "s3cret").queues()
+    assert message in raised.value.text
+
+
+def test_a_queue_that_is_down_is_not_empty():
+    with server(OK + b'[{"vhost": "/", "name": "q", "state": "down", "messages": 0}]') as url:
+        [queue] = Source(url, "").queues().values()
+    assert queue.messages is None
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("amqp://h", "amqp://admin:p%2F@h"),
+        ("amqp://other@h:1?heartbeat=5", "amqp://other:p%2F@h:1?heartbeat=5"),
+        ("amqp://other:own@h", "amqp://other:own@h"),
+        ("amqp://other@h?password_file=/f", "amqp://other@h?password_file=/f"),
+    ],
+)
+def test_the_amqp_uri_borrows_missing_credentials(given, expected):
+    source = Source(urlsplit("http://admin@127.0.0.1"), "p/")
+    assert source.amqp_url(urlsplit(given)).geturl() == expected
+
+
+def test_https_verifies_the_server_and_implies_amqps(tmp_path):
+    authority, ca_file = trustme.CA(), tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(ca_file)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    with server(TLS_LISTENER, tls) as url, pytest.raises(BrokerError, match="CERTIFICATE_VERIFY"):
+        Source(url, "p").amqp_url(None)
+    with server(PLAIN_LISTENER, tls) as url, pytest.raises(BrokerError, match="no amqp/ssl"):
+        Source(url, "p", ca_file).amqp_url(None)
+    with server(TLS_LISTENER, tls) as url:
+        uri = Source(url, "p", ca_file).amqp_url(None).geturl()
+    assert uri == f"amqps://a%40b:p@127.0.0.1:2?cacertfile={quote(str(ca_file))}"
