@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, final
 
 import jwt
+from jwt.utils import base64url_decode
 
 from amqbroker.auth.tokens import TOKEN_BYTES_MAX, TokenError, UnknownKeyError
 
@@ -60,15 +61,24 @@ class SigningKeys:
         return claims
 
     def _signed_payload(self, token: bytes) -> bytes:
-        header = jwt.get_unverified_header(token)
-        key_id = header.get("kid")
+        """Verify the signature, and only then decode the payload.
+
+        `jwt.decode` would parse the whole token once for each key. That takes milliseconds for a
+        large token, which anybody can send.
+        """
+        encoded_header, payload, signature = token.split(b".")
+        header = json.loads(base64url_decode(encoded_header))
+        # `crit` lists extensions that a verifier must understand, and none are supported.
+        if not isinstance(header, dict) or "crit" in header:
+            raise ValueError("unsupported header")
+        key_id, algorithm = header.get("kid"), header.get("alg")
         keys = [key for key in self._keys if key_id in (None, key.id)]
+        signed, signature = token.rpartition(b".")[0], base64url_decode(signature)
         for key in keys:
-            try:
-                payload: bytes = jwt.PyJWS().decode(token, key.public_key, key.algorithms)
-            except (jwt.InvalidAlgorithmError, jwt.InvalidSignatureError):
-                continue
-            return payload
+            if algorithm in key.algorithms:
+                verifier = jwt.get_algorithm_by_name(str(algorithm))
+                if verifier.verify(signed, key.public_key, signature):
+                    return base64url_decode(payload)
         if keys and key_id is not None:
             raise TokenError("the token's signature or algorithm does not match its key")
         raise UnknownKeyError("the token is not signed with a known key of the provider")
