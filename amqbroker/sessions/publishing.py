@@ -139,6 +139,10 @@ def _find_route(channel: Channel, address: bytes) -> Route:
         resource = exchange_resource(route.exchange.name, channel.vhost.name)
         raise access_refused(f"cannot publish to internal {resource}")
     access.check_topic(channel.client, access.WRITE, route.exchange, route.routing_key)
+    return _cache_route(channel, route)
+
+
+def _cache_route(channel: Channel, route: Route) -> Route:
     channel.last_address = route.address
     channel.last_route = route
     channel.last_routing_version = channel.vhost.routing_version
@@ -156,10 +160,7 @@ def _route_to_target_queue(channel: Channel, address: bytes) -> Route:
     queues = [] if queue is None else [queue]
     exchange = vhost.exchanges[DEFAULT_EXCHANGE]
     route = Route(address, exchange, client.target_queue, queues, False, False)
-    channel.last_address = address
-    channel.last_route = route
-    channel.last_routing_version = vhost.routing_version
-    return route
+    return _cache_route(channel, route)
 
 
 def _last_exchange(channel: Channel, address: bytes) -> Exchange | None:

@@ -3,7 +3,8 @@
 A connection that is over its publish limit is still read, because some clients drop a connection
 whose socket accepts nothing for a second (py-amqp sets TCP_USER_TIMEOUT). Its input is buffered
 here, up to `limits.publish_buffer_bytes_max`, and executed in order. All buffers together may use
-an eighth of the memory watermark. Reading stops when either limit is reached.
+an eighth of the memory watermark. Reading stops when either limit is reached. A connection that
+waits for a permission check (authorization.py) is buffered in the same way.
 
 Buffered input outlives the socket. When a client disconnects, its consumers and exclusive queues
 are removed immediately, and deliveries that the buffered input does not settle are requeued. The

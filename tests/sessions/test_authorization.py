@@ -3,6 +3,8 @@
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
+from amqbroker.auth.decisions import DENIAL_CACHE_S, AuthorizationPending
+from amqbroker.auth.sasl import Credentials
 from amqbroker.management.policies import set_policy
 from amqbroker.management.vhosts import set_vhost_limits
 from tests.auth.service import CACHE_S, ManualService
@@ -10,6 +12,7 @@ from tests.cluster.nodes import MemoryCluster
 from tests.security.test_every_method import CASES, Attempt, send
 from tests.semantics.messages import Message
 from tests.semantics.peer import Peer
+from tests.transfer.relay.sites import Sites
 
 
 def begin_open(node, heartbeat=0):
@@ -157,6 +160,44 @@ def test_a_cached_route_expires_with_its_decision(house, service, ann, ch):
     ann.expect_channel_close(403)
     late.expect_channel_close(403)
     assert ch.get_bodies("q") == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("target_queue", ["", "q"])
+def test_changing_routing_keys_does_not_extend_a_decision(house, service, ann, target_queue):
+    house.core_client(ann.peer).target_queue = target_queue
+    ann.publish(key="a")
+    service.allow()
+    house.advance(CACHE_S - 1)
+    ann.publish(key="b")
+    house.advance(1)
+    ann.publish(key="b")
+    service.deny()
+    ann.expect_channel_close(403)
+
+
+def test_a_shovel_stops_when_its_author_loses_a_permission():
+    sites = Sites()
+    node = sites.sites["here"]
+    service = ManualService(node)
+    ann = node.node.broker.authenticators.cached_user(Credentials("ann", b"ann-pw"))
+    with pytest.raises(AuthorizationPending):
+        sites.push(ann.qualified_name(), dest_uri="amqp://")
+    service.allow()
+    sites.push(ann.qualified_name(), dest_uri="amqp://")
+    service.allow_all()
+    sites.send(sites.here, [b"1"])
+    service.allow_all()
+    assert sites.here.get_bodies("out") == [b"1"]
+    sites.advance(CACHE_S + 1)
+    sites.send(sites.here, [b"2"])
+    assert service.deny()["permission"] == "write"
+    sites.advance(0.1)
+    assert (sites.status.state, sites.here.get_bodies("out")) == ("terminated", [])
+    sites.advance(DENIAL_CACHE_S)
+    service.allow_all()
+    sites.advance(1.0)
+    service.allow_all()
+    assert sites.here.get_bodies("out") == [b"2"]
 
 
 def test_a_client_that_always_waits_cannot_keep_an_old_decision(house, service, ann):
