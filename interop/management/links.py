@@ -23,6 +23,8 @@ def shovel(page: Page, api: Api) -> None:
     page.see("URI", "dialog .error")
     page.fill(Destination_URI="amqp://")
     page.press("Save")
+    page.see("Shovel mover saved.")
+    page.refresh()
     page.see("Running", SHOVELS)
     publish(api, "from", "moved")
     page.refresh()

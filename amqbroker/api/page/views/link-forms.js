@@ -15,8 +15,10 @@ const text = (name, label, options) => ({ name, label, half: true, errors: new R
 
 const numeric = (name, label, placeholder) => text(name, label, { type: "number", min: 0, step: "any", placeholder });
 
+const URI_EXAMPLE = "amqps://user:password@host/vhost";
+
 const uris = (name, label, hint) =>
-  text(name, label, { half: false, required: true, class: "mono", placeholder: "amqps://user:password@host/vhost", hint });
+  text(name, label, { half: false, required: true, class: "mono", placeholder: URI_EXAMPLE, hint });
 
 const flowFields = (prefetchKey) => [
   numeric(prefetchKey, "Messages in flight", "1000"),
@@ -42,7 +44,7 @@ export const SHOVEL = {
     uris("dest-uri", "Destination URI"),
     text("dest-queue", "Destination queue"),
     text("dest-exchange", "Or destination exchange", { placeholder: "Keep the message's exchange" }),
-    text("dest-exchange-key", "Destination routing key", { half: false, placeholder: "Keep the message's routing key" }),
+    text("dest-exchange-key", "Destination routing key", { half: false, placeholder: "Keep the message's key" }),
     ...flowFields("src-prefetch-count"),
   ],
 };
@@ -62,12 +64,16 @@ export const UPSTREAM = {
   ],
 };
 
-const toInput = (value = "") => (Array.isArray(value) ? value.join(" ") : typeof value === "string" ? value : display(value));
+function toInput(value = "") {
+  if (Array.isArray(value)) return value.join(" ");
+  return typeof value === "string" ? value : display(value);
+}
 
 function fromInput({ name, type }, input) {
   if (type === "number") return parseNumber(input);
+  if (!name.endsWith("uri")) return input;
   const words = input.trim().split(/\s+/);
-  return !name.endsWith("uri") ? input : words.length > 1 ? words : words[0];
+  return words.length > 1 ? words : words[0];
 }
 
 // Apply only the fields that the user has changed, so that other values keep their exact form.
@@ -84,7 +90,8 @@ function edited(fields, original, inputs) {
 
 // Describe the dialog that edits `existing`, which has a `vhost` and a `name`, or that adds a link.
 export async function linkDialog({ component, noun, blank, fields }, existing) {
-  const original = existing ? (await getVerbatim(parameterPath(component, existing.vhost, existing.name))).value : blank;
+  const stored = existing && (await getVerbatim(parameterPath(component, existing.vhost, existing.name)));
+  const original = stored ? stored.value : blank;
   return {
     title: existing ? `Edit ${noun} ${existing.name}` : `Add ${noun}`,
     label: "Save",

@@ -43,26 +43,27 @@ const reason = (text) => text && h("small", { class: "link-reason" }, capitalize
 
 function brokerOf(uri) {
   const [isLocal, vhost] = /^amqps?:\/\/(?:\/(.*))?$/s.exec(uri) ?? [];
-  if (!isLocal) return uri;
-  return vhost ? `This cluster, virtual host ${decodeName(vhost)}` : "This cluster";
+  if (!isLocal) return uri.replace(/^amqps?:\/\//, "");
+  return vhost ? `Local, virtual host ${decodeName(vhost)}` : "Local";
 }
 
 // One end of a link: a queue or an exchange, above the broker that has it.
 function end(uri, queue, exchange) {
   if (!uri) return muted("–");
   const other = exchange === undefined ? muted("Original exchange") : [exchange || "(default)", " ", badge("exchange")];
-  return [queue ?? other, h("small", {}, brokerOf(uri))];
+  return [queue ?? other, h("small", { title: uri }, brokerOf(uri))];
 }
 
-const STATUS_COLUMNS = [
-  {
-    title: "State",
-    cell: (row) => [
-      status(...(STATES[row.state] ?? [row.state])),
-      row.state === "blocked" && row.waiting_s >= 1 && muted(` for ${duration(row.waiting_s)}`),
-      reason(row.reason),
-    ],
-  },
+const STATE_COLUMN = {
+  title: "State",
+  cell: (row) => [
+    status(...(STATES[row.state] ?? [row.state])),
+    row.state === "blocked" && row.waiting_s >= 1 && muted(` for ${duration(row.waiting_s)}`),
+    reason(row.reason),
+  ],
+};
+
+const PROGRESS_COLUMNS = [
   {
     title: "Rate",
     numeric: true,
@@ -108,12 +109,16 @@ const parameterButtons = (kind, row, isPaused) => [
   button("Delete", () => confirmDelete(kind, row), { variant: "small danger" }),
 ];
 
-const editColumn = (cell) => ({ ...actionsColumn((row) => h("div", { class: "link-actions" }, cell(row))), visible: mayEdit });
+const editColumn = (cell) => ({
+  ...actionsColumn((row) => h("div", { class: "link-actions" }, cell(row))),
+  visible: mayEdit,
+});
 
 const addButton = (kind) => mayEdit() && dialogButton(`Add ${kind.noun}`, () => linkDialog(kind), { icon: "add" });
 
 const SHOVEL_COLUMNS = [
   { title: "Name", className: "link-end", cell: (row) => h("b", {}, row.name) },
+  STATE_COLUMN,
   VHOST_COLUMN,
   {
     title: "From",
@@ -125,7 +130,7 @@ const SHOVEL_COLUMNS = [
     className: "link-end",
     cell: ({ destination_uri: uri, details }) => end(uri, details.dest_queue, details.dest_exchange),
   },
-  ...STATUS_COLUMNS,
+  ...PROGRESS_COLUMNS,
   editColumn((row) => [
     row.state !== "paused" && restartButton(`shovels/vhost/${path(row.vhost, row.name)}`),
     parameterButtons(SHOVEL, row, row.state === "paused"),
@@ -141,6 +146,7 @@ const FEDERATION_COLUMNS = [
       h("small", {}, capitalize(details.type)),
     ],
   },
+  STATE_COLUMN,
   VHOST_COLUMN,
   { title: "Upstream", className: "link-end", cell: (row) => row.details.upstream },
   {
@@ -148,7 +154,7 @@ const FEDERATION_COLUMNS = [
     className: "link-end",
     cell: ({ source_uri: uri, details }) => end(uri, details.upstream_queue, details.upstream_exchange),
   },
-  ...STATUS_COLUMNS,
+  ...PROGRESS_COLUMNS,
   editColumn((row) =>
     row.state === "paused"
       ? pauseButton(row.component, row.vhost, row.parameter, true)
@@ -164,9 +170,9 @@ function upstreamState({ paused, error, links }) {
 
 const UPSTREAM_COLUMNS = [
   { title: "Name", className: "link-end", cell: (row) => h("b", {}, row.name) },
+  { title: "State", cell: upstreamState },
   VHOST_COLUMN,
   { title: "URIs", className: "link-end", cell: (row) => row.uris.map((uri) => h("div", {}, uri)) },
-  { title: "State", cell: upstreamState },
   { title: "Links", numeric: true, cell: (row) => count(row.links) },
   editColumn((row) => parameterButtons(UPSTREAM, row, row.paused)),
 ];
@@ -215,7 +221,11 @@ export async function links() {
       rows.length > 0 && totals(rows),
       card("Shovels", table("Shovels", SHOVEL_COLUMNS, shovels, { empty: EMPTY.shovels }), addButton(SHOVEL)),
       federationCard(federation),
-      card("Upstreams", table("Upstreams", UPSTREAM_COLUMNS, upstreams, { empty: EMPTY.upstreams }), addButton(UPSTREAM)),
+      card(
+        "Upstreams",
+        table("Upstreams", UPSTREAM_COLUMNS, upstreams, { empty: EMPTY.upstreams }),
+        addButton(UPSTREAM),
+      ),
     ],
   };
 }
