@@ -13,11 +13,12 @@ from amqbroker.testing import broker, cluster
 from tests.api.client import Api
 from tests.auth.service import http_service, usual_response
 
-MANAGEMENT = {"listeners": ["127.0.0.1:0"]}
+MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
 MESSAGE = {"payload": "m", "payload_encoding": "string", "properties": {}, "routing_key": "q"}
 GET = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 SHOVEL = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "dead"}
+UPSTREAM = "parameters/federation-upstream/v/u"
 # Each request that a user other than an administrator can make to change a virtual host.
 CHANGES = [
     ("PUT", "exchanges/v/new", {"type": "fanout", "arguments": {"alternate-exchange": "x"}}, 201),
@@ -39,7 +40,15 @@ CHANGES = [
     ("PUT", "policies/v/new", {"pattern": "^$", "definition": {"max-length": 1}}, 201),
     ("DELETE", "policies/v/p", None, 204),
     ("PUT", "parameters/shovel/v/new", {"value": SHOVEL}, 201),
-    ("DELETE", "parameters/shovel/v/unknown", None, 404),
+    ("DELETE", UPSTREAM, None, 204),
+    ("PUT", f"{UPSTREAM}/pause", {}, 204),
+    ("PUT", f"{UPSTREAM}/resume", {}, 204),
+    # A running link would change the virtual host by itself, so these name none.
+    ("PUT", "shovels/v/unknown/pause", {}, 404),
+    ("PUT", "shovels/v/unknown/resume", {}, 404),
+    ("DELETE", "shovels/vhost/v/unknown", None, 404),
+    ("DELETE", "shovels/vhost/v/unknown/restart", None, 404),
+    ("DELETE", "federation-links/vhost/v/unknown/node/restart", None, 404),
     ("GET", "aliveness-test/v", None, 200),
 ]
 
@@ -77,6 +86,8 @@ def api(running):
     api.put("queues/v/q", {"durable": True, "arguments": DEAD_LETTERS})
     api.put("queues/v/dead", {"durable": True})
     api.put("policies/v/p", {"pattern": "^$", "definition": {"max-length": 1}})
+    api.put(UPSTREAM, {"value": {"uri": "amqp:///%2F"}})
+    api.put(f"{UPSTREAM}/pause", {})
     api.ask("POST", "bindings/v/e/x/q/q", {"routing_key": "q"})
     api.ask("POST", "exchanges/v/x/publish", MESSAGE)
     yield api

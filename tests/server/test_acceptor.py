@@ -111,7 +111,9 @@ def test_an_unfinished_header_times_out(caplog):
 
 
 def test_listings_have_the_clients_address_also_after_the_listeners_resume():
-    with broker(listeners=LISTENERS, management={"listeners": ["127.0.0.1:0"]}) as started:
+    with broker(
+        listeners=LISTENERS, management={"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
+    ) as started:
         thread = started._require_thread()
         for command in ("suspend_listeners", "resume_listeners"):
             thread.run(lambda name=command: thread.environment.commands.run(name, {}))
