@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients management ansible puppet beside links logins
+SUITES := clients encryption management ansible puppet beside links logins
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
@@ -56,6 +56,7 @@ help:
 	@echo "                 ansible     Ansible's RabbitMQ modules"
 	@echo "                 puppet      Puppet's RabbitMQ module"
 	@echo '                 beside      the same scenarios on RabbitMQ and amqbroker, compared'
+	@echo '                 encryption  a rolling conversion; crashes, model and simulation with keys'
 	@echo '                 links       shovels and federation, between amqbroker and RabbitMQ'
 	@echo '                 logins      external logins, with a real identity provider and a browser'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
@@ -146,6 +147,12 @@ logins: $(DEV)/.ready $(REFERENCE)/.ready
 	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)
 
+encryption: $(DEV)/.ready
+	$(DEV)/bin/python -m pytest -q interop/encryption $(ARGS)
+	$(DEV)/bin/python -m tests.durability --encrypted --rounds 6 --seed 1
+	TEST_ENCRYPTION=1 $(DEV)/bin/python -m tests.model --runs 10
+	TEST_ENCRYPTION=1 $(DEV)/bin/python -m tests.sim --seeds 1
+
 management: $(DEV)/.ready
 	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python $(QUIET) -m interop.management $(ARGS)
@@ -208,7 +215,7 @@ $(RUN)/.started: $(SOURCES)
 	@echo "$$(date +%T) Installing the broker and its dependencies in $(RUN)"
 	@$(call environment,$(RUN))
 	@$(RUN)/bin/$(PIP) install 'setuptools>=77'
-	@AMQBROKER_PURE=$${AMQBROKER_PURE:-first} PIP_NO_COMPILE=1 $(RUN)/bin/$(PIP) install --no-build-isolation '.[fast]'
+	@AMQBROKER_PURE=$${AMQBROKER_PURE:-first} PIP_NO_COMPILE=1 $(RUN)/bin/$(PIP) install --no-build-isolation '.[fast,encryption,oauth,proxy]'
 	@touch $@
 	@echo "$$(date +%T) Installed: $(CURDIR)/$(RUN)/bin/amqbroker"
 

@@ -3,6 +3,7 @@
     python benchmarks/end_to_end.py                                     all workloads
     python benchmarks/end_to_end.py --workloads W1,W7 --runs 5
     python benchmarks/end_to_end.py --beside rabbitmq=127.0.0.1:5673    compare with another broker
+    python benchmarks/end_to_end.py --workloads W3,W7 --encrypted       the cost of encryption
 
 Each workload starts the installed broker on a free port and drives it with amqload, which is built
 on demand and checks for lost, duplicated and reordered messages. Rows show medians.
@@ -17,8 +18,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import secrets
 import sys
 import tempfile
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -55,6 +58,11 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
         metavar="NAME=HOST:PORT",
         help="a running broker to compare with, in alternating runs (repeatable)",
     )
+    parser.add_argument(
+        "--encrypted",
+        action="store_true",
+        help="compare with a broker that encrypts its data directory, in alternating runs",
+    )
     parser.add_argument("--user", default="guest", help="login for all brokers (%(default)s)")
     parser.add_argument("--pass", dest="password", default="guest")
     parser.add_argument("--vhost", default="/")
@@ -64,15 +72,26 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
+def encrypted_broker(installed: Installed, home: Path) -> Broker:
+    """Start a broker with a new encryption key."""
+    home.mkdir()
+    config = home / "amqbroker.yaml"
+    config.write_text(f"encryption: {{keys: {secrets.token_hex(32)}}}")
+    return Broker(installed, home, arguments=("--config", str(config)))
+
+
 def measure(
     options: argparse.Namespace, installed: Installed, folder: Path, workload: str
 ) -> dict[str, list[Result]]:
     """The runs of one workload, by broker."""
     home = folder / workload
     home.mkdir()
-    with Broker(installed, home) as broker:
-        own = Endpoint(f"amqbroker={broker.address}")
-        options.endpoints = [own, *options.beside]
+    with ExitStack() as stack:
+        broker = stack.enter_context(Broker(installed, home))
+        options.endpoints = [Endpoint(f"amqbroker={broker.address}"), *options.beside]
+        if options.encrypted:
+            broker = stack.enter_context(encrypted_broker(installed, home / "encrypted"))
+            options.endpoints.append(Endpoint(f"encrypted={broker.address}"))
         print(f"{workload}: {WORKLOADS[workload][0]}", file=sys.stderr, flush=True)
         rounds = run_workloads.measure(options, workload)
     return {

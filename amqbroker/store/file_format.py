@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.store.features import ENCRYPTION
-from amqbroker.store.keyring import Keyring
-from amqbroker.store.records import file_header
+from amqbroker.store.keyring import FileCipher, Keyring
+from amqbroker.store.records import file_header, journal_name
 
 
 @final
@@ -26,6 +26,10 @@ class FileFormat:
 
     def with_current_key(self) -> FileFormat:
         return FileFormat(self.seed, self.features, self.keyring)
+
+    def journal_cipher(self, number: int) -> FileCipher | None:
+        """Return the cipher for a journal file, or None if the directory is not encrypted."""
+        return None if self.keyring is None else FileCipher(self.keyring, journal_name(number))
 
     def header(self, magic: bytes, number: int) -> bytes:
         """Encode the header of a journal file or snapshot."""

@@ -41,7 +41,7 @@ from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.compaction_policy import CompactionPolicy
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
-from amqbroker.store.keyring import Keyring, file_cipher
+from amqbroker.store.keyring import Keyring
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -53,7 +53,6 @@ from amqbroker.store.records import (
     BlockWriter,
     SegmentRecord,
     header_crc,
-    journal_name,
 )
 from amqbroker.store.recovery import QueueState, Recovered
 from amqbroker.store.segment_outbox import SegmentOutbox
@@ -377,7 +376,7 @@ class Journal:
             header = self.format.header(JOURNAL_MAGIC, number)
             crc = header_crc(header)
         writer = self._writer
-        writer.begin(crc, file_cipher(self.format.keyring, journal_name(number)))
+        writer.begin(crc, self.format.journal_cipher(number))
         outbox = self.segments
         in_flight = InFlightBatch(
             is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes

@@ -24,11 +24,11 @@ class Processes:
         # The inter-node port of each node.
         self.ports = {}
 
-    def start(self, name, *, wait=True, folder=None, management=(), **settings):
+    def start(self, name, *, wait=True, folder=None, management=(), sections=None, **settings):
         """Start or restart a node.
 
-        `settings` override the `cluster` configuration section, and `management` lists the HTTP
-        API's addresses.
+        `settings` override the `cluster` configuration section, `sections` adds other sections, and
+        `management` lists the HTTP API's addresses.
         """
         port = self.ports.setdefault(name, free_port())
         cluster = {
@@ -40,7 +40,9 @@ class Processes:
         }
         place = self.folder / (folder or name)
         api = {"listeners": list(management), "metrics_listeners": []}
-        node = BrokerProcess(place, wait=False, cluster=cluster | settings, management=api)
+        node = BrokerProcess(
+            place, wait=False, cluster=cluster | settings, management=api, **(sections or {})
+        )
         if name in self.nodes:
             self.nodes[name].end()
         self.nodes[name] = node

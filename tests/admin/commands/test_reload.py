@@ -247,6 +247,10 @@ OTHERS: Settings = {
     "store.settle_delay_ms": 9,
     "store.journal_pending_bytes_max": 1_000_000,
     "store.small_writes": "thread",
+    "encryption.keys": "",
+    "encryption.key_file": "",
+    "encryption.key_command": "",
+    "links.allowed": ["127.0.0.0/8"],
     "memory.high_watermark": 0.5,
     "memory.queue_bytes_max": 2_000_000,
     "dead_letters.published_history": "ignored",
@@ -285,6 +289,8 @@ FILES = (
     *("cluster.tls.certificate", "cluster.tls.key", "cluster.tls.ca_certificates"),
     *("cluster.zookeeper.tls.certificate", "cluster.zookeeper.tls.key"),
     "cluster.zookeeper.tls.ca_certificates",
+    # A reload cannot turn encryption on. tests/server/test_key_rotation.py changes the keys.
+    *("encryption.keys", "encryption.key_file", "encryption.key_command"),
 )
 
 

@@ -1,0 +1,98 @@
+"""A segment block that fails authentication stops its queue, and nothing is lost or skipped."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
+from amqbroker.store.keyring import TAMPERED_BLOCK
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared, in_sync, small_memory
+from tests.core.house import House, core
+from tests.queues.test_page_in import COUNT, numbers, rejected
+from tests.queues.test_paging import fill, segment_of
+from tests.queues.test_paging_model import SmallHouse
+from tests.semantics.transports import NodeBroker
+from tests.store import keys
+
+# Longer than the retries after which an unreadable segment counts as lost.
+LONG_S = (READ_ATTEMPTS_MAX + 5) * READ_RETRY_DELAY_S
+
+
+@pytest.fixture(autouse=True)
+def encrypted_disks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "ALWAYS_ENCRYPTED", True)
+
+
+def tamper(node: NodeBroker, name: str, block: int) -> Callable[[], None]:
+    """Modify a block of a segment, and return a function that restores the file."""
+    segments = node._disk.segments
+    original = segments[name]
+    segments[name] = bytearray(keys.tampered(bytes(original), block))
+    return lambda: segments.update({name: original})
+
+
+@pytest.mark.parametrize("read_bytes", [1, 1 << 20], ids=["own-read", "shared-read"])
+def test_a_tampered_segment_stops_only_its_queue(read_bytes: int) -> None:
+    house = SmallHouse()
+    channel = house.channel()
+    fill(channel, b"1", b"2", b"3", b"4")
+    fill(channel, b"other", queue="other")
+    core(house.node).memory.read_bytes = read_bytes
+    core(house.node).memory.bytes_max = 1 << 30
+    restore = tamper(house, segment_of(house), 1)
+    assert channel.get_bodies("q") == [b"1"]
+    assert channel.get_bodies("other") == [b"other"]
+    house.advance(LONG_S)
+    assert house.queue("q").ready_count() == 3
+    assert len([line for line in house.log_lines if TAMPERED_BLOCK in line]) == 1
+    restore()
+    house.advance(READ_RETRY_DELAY_S)
+    assert channel.get_bodies("q") == [b"2", b"3", b"4"]
+
+
+def test_a_purge_restarts_a_queue_with_a_tampered_segment() -> None:
+    house = SmallHouse()
+    channel = house.channel()
+    fill(channel, b"1", b"2")
+    tamper(house, segment_of(house), 0)
+    assert channel.get("q") is None
+    assert channel.purge("q") == 2
+    fill(channel, b"3")
+    house.advance(LONG_S)
+    assert channel.get_bodies("q") == [b"3"]
+
+
+def test_dead_letters_wait_for_a_tampered_segment() -> None:
+    house = House()
+    channel = house.channel()
+    tags = rejected(house, channel)
+    restore = tamper(house, segment_of(house), 1)
+    channel.nack(tags[-1], multiple=True, requeue=False)
+    house.advance(LONG_S)
+    assert house.queue("dead").ready_count() < COUNT
+    restore()
+    house.advance(READ_RETRY_DELAY_S)
+    assert numbers(channel) == list(range(COUNT))
+
+
+def test_a_mirror_is_not_in_sync_without_the_messages_of_a_tampered_segment() -> None:
+    cluster = MemoryCluster()
+    small_memory(cluster)
+    channel = declared(cluster, "b")
+    cluster.nodes["c"].stop()
+    cluster.advance(5.0)
+    channel.confirm()
+    for number in range(30):
+        channel.publish(b"%10000d" % number, key="q")
+    channel.expect_confirms(30)
+    leader = cluster.nodes["b"]
+    restore = tamper(leader, max(leader._disk.segments), -1)
+    cluster.nodes["c"].start()
+    cluster.advance(5.0)
+    assert in_sync(cluster) == "ab"
+    restore()
+    cluster.advance(5.0)
+    assert in_sync(cluster) == "abc"
