@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import ssl
 import struct
 import time
 
@@ -55,11 +56,13 @@ def publish(
 class Client:
     """One connection with channel 1 open, over a blocking socket."""
 
-    def __init__(self, port: int, host: str = "127.0.0.1") -> None:
+    def __init__(self, port: int, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> None:
         # The sequence number of the last confirm that `await_confirms` has read.
         self.confirmed = 0
         self._socket = socket.create_connection((host, port), timeout=TIMEOUT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=host)
         self._socket.sendall(PROTOCOL_HEADER)
         self._receive()
         for channel, value, _ in OPEN_STEPS:
@@ -75,6 +78,13 @@ class Client:
     def send(self, frames: bytes) -> None:
         """Send frames without reading replies. Use `skip` to discard any."""
         self._socket.sendall(frames)
+
+    def read_some(self) -> bytes:
+        """Return the next bytes that arrive, without parsing them."""
+        data = self._socket.recv(1_048_576)
+        if not data:
+            raise SystemExit("the broker closed a connection")
+        return data
 
     def skip(self, quiet_s: float) -> None:
         """Discard incoming data until the socket has been idle for `quiet_s` seconds."""
