@@ -83,9 +83,8 @@ def rabbitmq_host(prefix: Path) -> Iterator[Host]:
             else:
                 server.api.put("parameters/shovel/%2F/s", {"value": value})
 
-        version = server.api.ask("GET", "overview").document["rabbitmq_version"]
         pid = re.findall(r"\d+", server.process.call("list_to_integer(os:getpid())"))[-1]
-        yield Host(f"RabbitMQ {version}", int(pid), set_shovel)
+        yield Host(f"RabbitMQ ({prefix.name})", int(pid), set_shovel)
 
 
 def resident_mib(pid: int) -> float:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.config import Listener, parse_listener
-from amqbroker.config.addresses import listeners_overlap
+from amqbroker.config.addresses import is_allowed_address, listeners_overlap, parse_allowed_network
 
 
 @pytest.mark.parametrize(
@@ -51,3 +51,25 @@ def test_which_addresses_meet(one: str, other: str, meet: bool) -> None:
     assert listeners[0] is not None
     assert listeners[1] is not None
     assert listeners_overlap(*listeners) is listeners_overlap(*reversed(listeners)) is meet
+
+
+@pytest.mark.parametrize(
+    ("allowed", "host", "is_allowed"),
+    [
+        ("10.0.0.0/8", "10.1.2.3", True),
+        ("10.0.0.0/8:5672", "::ffff:10.1.2.3", True),
+        ("10.0.0.0/8:5671", "10.1.2.3", False),
+        ("10.0.0.1", "10.0.0.2", False),
+        ("fd00::/8", "fd00::1", True),
+        ("[fd00::1]:5672", "fd00::1", True),
+        ("0.0.0.0/0", "::1", False),
+    ],
+)
+def test_allowed_networks(allowed: str, host: str, is_allowed: bool) -> None:
+    assert is_allowed_address([allowed], host, 5672) is is_allowed
+
+
+@pytest.mark.parametrize("text", ["", "example.com", "10.0.0.1/8", "10.0.0.1:0", "10.0.0.1:x"])
+def test_invalid_allowed_networks(text: str) -> None:
+    with pytest.raises(ValueError, match=r"network|host bits|port"):
+        parse_allowed_network(text)

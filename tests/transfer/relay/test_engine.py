@@ -1,11 +1,14 @@
 """Each link runs on exactly one node, and follows its definition and its queue's leader."""
 
+import pytest
 from pamqp.commands import Basic
 
 from amqbroker.core import definitions
 from amqbroker.management import policies, vhosts
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.parameters import import_parameter, set_paused
 from tests.cluster.nodes import MemoryCluster
+from tests.core.test_older_nodes import run_version
 from tests.transfer.relay.sites import FAR, Sites, numbers, shovel_value
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
@@ -74,6 +77,16 @@ def test_a_link_follows_the_leader_through_a_failover_and_duplicates_nothing():
     sites.advance(6)
     assert runners(cluster) == [cluster.administered.vhosts["/"].queues["in"].leader]
     assert sites.far.get_bodies("out") == [*numbers(3), b"last"]
+
+
+def test_links_wait_until_every_node_can_run_them():
+    cluster = MemoryCluster()
+    sites = Sites(here=cluster)
+    run_version(cluster, "b", "0.3.0")
+    sites.push()
+    assert (sites.status.state, sites.wires) == ("paused", [])
+    with pytest.raises(ManagementError, match=r"shovel 's' cannot run: .*0\.3\.0"):
+        set_paused(cluster.administered, "/", "shovel", "s", False)
 
 
 def test_an_isolated_node_closes_its_links():

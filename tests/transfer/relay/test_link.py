@@ -195,3 +195,25 @@ def test_the_backlog_is_measured(sites):
     sites.send(sites.here, numbers(6))
     sites.advance(2)
     assert (sites.status.forwarded, sites.status.pending, sites.status.backlog) == (2, 1, 3)
+
+
+def test_a_consumer_timeout_does_not_apply_to_a_waiting_link(sites):
+    arguments = {**NO_SECOND_ATTEMPT, "x-consumer-timeout": 1000}
+    sites.here.declare_queue("in", durable=True, arguments=arguments)
+    sites.far.declare_queue("out", arguments=FULL)
+    sites.push()
+    sites.send(sites.here, numbers(3))
+    sites.advance(2)
+    sites.far.purge("out")
+    sites.advance(2)
+    assert sites.far.get_bodies("out") == [b"2"]
+
+
+def test_a_source_that_drops_a_full_link_is_asked_for_fewer_messages(sites):
+    sites.here.declare_queue("out", arguments={**FULL, "x-max-length": 0})
+    sites.pull()
+    for _ in range(5):
+        sites.send(sites.far, [bytes(WINDOW_BYTES_MAX // 4)])
+    sites.cut()
+    sites.advance(1.1)
+    assert (sites.status.pending, sites.wires[0].connection.must_pause()) == (2, False)
