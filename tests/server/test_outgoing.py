@@ -88,7 +88,7 @@ def test_messages_pass_through_tcp_and_tls(broker, authority, tmp_path):
         ("amqp://{login}:{silent}?connection_timeout=1", " within 0.001 s"),
     ],
 )
-def test_reasons(broker, authority, uri, reason):
+def test_connection_failures_are_explained(broker, authority, uri, reason):
     with socket.socket() as closed, socket.create_server(("127.0.0.1", 0)) as silent:
         closed.bind(("127.0.0.1", 0))
         ports = {"closed": closed.getsockname()[1], "silent": silent.getsockname()[1]}

@@ -20,7 +20,9 @@ from functools import partial
 from typing import Final, final
 
 from amqbroker import log
+from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.link_ids import CONSUMER_ARGUMENT
+from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
 from amqbroker.transfer.relay.scripts import Script, check_queue
@@ -253,9 +255,17 @@ class Link:
             arguments.update(self.driver.stream_position.subscribe(self._broker.wall_ms()))
         if self._has_link_ids:
             arguments[CONSUMER_ARGUMENT] = True
+        if self._source_is_amqbroker():
+            # Waiting for the destination must not cost a delivery attempt. Heartbeats detect a
+            # link that has died.
+            arguments.setdefault(TIMEOUT_ARGUMENT, TIME_MS_MAX)
         yield m.BasicConsume(
             queue=subscription.queue, consumer_tag=subscription.consumer_tag, arguments=arguments
         )
+
+    def _source_is_amqbroker(self) -> bool:
+        source = self._source.connection
+        return source is not None and source.peer.has_capability(LINK_IDS_CAPABILITY)
 
     def _cancel(self, subscription: Subscription) -> Script[None]:
         yield m.BasicCancel(subscription.consumer_tag)

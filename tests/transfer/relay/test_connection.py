@@ -43,7 +43,7 @@ def connection_that_received(data, options=""):
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_garbage(data, reason):
+def test_garbage_fails_the_connection(data, reason):
     connection = connection_that_received(data)
     assert connection.is_closed
     assert reason in connection.error
@@ -58,7 +58,7 @@ def test_garbage(data, reason):
         (OPENED, "it did not reply to queue.declare within 30 s"),
     ],
 )
-def test_silence(data, reason):
+def test_silence_fails_the_connection(data, reason):
     connection = connection_that_received(data, "?heartbeat=0")
     if connection.is_idle:
         connection.run(check_queue("q"))
