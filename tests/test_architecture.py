@@ -158,16 +158,17 @@ TESTED_BY = {
     "queues/idle_timeout.py": "core/test_broker.py",
     "queues/pruner.py": "queues/test_limits.py",
     "queues/state_names.py": "queues/test_states.py",
-    **{
-        f"queues/streams/{name}.py": "semantics/test_streams.py"
-        for name in (
-            *("checkpoint", "cursors", "peek", "progress", "queue_type", "reader", "reissue"),
-            *("retention", "stamps", "storage", "stream", "subscription"),
-        )
-    },
+    "queues/streams/cursors.py": "semantics/test_streams.py",
+    "queues/streams/peek.py": "queues/streams/test_reader.py",
+    "queues/streams/progress.py": "cluster/test_streams.py",
+    "queues/streams/queue_type.py": "semantics/test_streams.py",
+    "queues/streams/reissue.py": "cluster/test_streams.py",
+    "queues/streams/stamps.py": "semantics/test_streams.py",
+    "queues/streams/storage.py": "queues/streams/test_reader.py",
+    "queues/streams/subscription.py": "semantics/test_streams.py",
     "core/streams.py": "semantics/test_streams.py",
     "sessions/stream_consumers.py": "semantics/test_streams.py",
-    "store/local_records.py": "semantics/test_streams.py",
+    "store/local_records.py": "queues/streams/test_checkpoint.py",
     "queues/watermark.py": "cluster/test_watermark.py",
     "sessions/commit_wait.py": "cluster/test_watermark.py",
     "admin/commands/diagnostics.py": "api/test_attention.py",

@@ -17,7 +17,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.memory import SPILL_WRITES_MAX
+from amqbroker.queues.memory import SPILL_WRITES_MAX, Memory
 from amqbroker.queues.replica import Replica, sole_owner
 from amqbroker.queues.unacked import Holder
 
@@ -39,7 +39,7 @@ def reduce_memory(broker: Broker) -> None:
     lines = broker.all_lines()
     excess = memory.spill_longest_tails(lines)
     if excess > 0 and can_write:
-        excess -= _page_out_replicas(lines, min(excess, memory.disk_budget))
+        excess -= _page_out_replicas(memory, lines, excess)
     if excess > 0:
         excess -= _evict_stored_messages(broker, can_write)
     if excess > 0:
@@ -47,13 +47,19 @@ def reduce_memory(broker: Broker) -> None:
     memory.end_paging_round()
 
 
-def _page_out_replicas(lines: list[Line], excess: i64) -> i64:
+def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
     """Page out the streams and mirrors that use the most memory. Return the bytes freed."""
-    replicas = [replica for line in lines if (replica := sole_owner(line)) is not None]
+    replicas: list[Replica] = []
+    for line in lines:
+        replica = sole_owner(line)
+        if replica is not None:
+            replicas.append(replica)
+    # Avoid tiny segments, unless the replicas that stay could together fill half of the memory.
+    bytes_min = min(memory.head_eviction_min_bytes, memory.bytes_max // (2 * len(replicas) + 1))
     replicas.sort(key=_journal_bytes_of, reverse=True)
     freed: i64 = 0
     for replica in replicas[:SPILL_WRITES_MAX]:
-        if freed >= excess:
+        if freed >= min(excess, memory.disk_budget) or replica.journal_bytes < bytes_min:
             break
         freed += replica.journal_bytes
         replica.move_to_segments(0)

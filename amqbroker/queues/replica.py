@@ -271,7 +271,8 @@ class Replica(LogObserver):
             if line.queue.stream is None:
                 holes = log.backlog.insert_unacked(memory.writer, run)
             else:
-                run = stamps.consecutive_prefix(run)
+                # Keep the newest messages in memory for the consumers that follow the stream's end.
+                run = stamps.consecutive_prefix(_oldest(run, self.journal_bytes - keep_bytes))
                 first_offset = stamps.offset_of(run[0].message)
                 newest_ms = stamps.time_of(run[-1].message)
                 holes = log.backlog.insert_unacked(memory.writer, run, first_offset, newest_ms)
@@ -417,6 +418,15 @@ class Replica(LogObserver):
             line.settle(entry)
         log.backlog.close()
         log.observer = None
+
+
+def _oldest(entries: list[Entry], size: i64) -> list[Entry]:
+    """Return the leading entries that together take at least `size` bytes, or all entries."""
+    for count, entry in enumerate(entries, 1):
+        size -= entry.message.cost + ENTRY_OVERHEAD_BYTES
+        if size <= 0:
+            return entries[:count]
+    return entries
 
 
 def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:

@@ -140,6 +140,8 @@ class Watermark:
         for line in self._queue.lines():
             if line.ready.count > 0 or self._queue.stream is not None:
                 self.withhold(line, 0, line.ready.count, line.body_bytes(), position)
+                # A stream may already be withholding newer messages for the same position.
+                line.first_uncommitted_index = 0
 
     def is_pending(self) -> bool:
         """Return whether there are uncommitted messages that can be expected to commit.

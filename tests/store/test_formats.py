@@ -105,6 +105,16 @@ PART = SegmentRecord(1, 2, SEED, 3, 4, 5, 6, 7, 8, 9, 10)
                 **{"count": 6, "size": 7, "bodies": 8, "expires from": 9, "expires until": 10},
             },
         ),
+        (
+            JOURNAL,
+            "STREAM_SEGMENT",
+            record("segment", SegmentRecord(1, 2, SEED, 3, 4, 5, 6, 7, 8, 0, 0, 11, 12)),
+            {
+                **{"queue": 1, "segment": 2, "seed": SEED, "first": 3, "last": 4, "from": 5},
+                **{"count": 6, "size": 7, "bodies": 8, "expires from": 0, "expires until": 0},
+                **{"first offset": 11, "newest": 12},
+            },
+        ),
         (SNAPSHOT, "NEXT_QUEUE", record("next_queue", 5), {"queue": 5}),
         (SNAPSHOT, "NEXT_INDEX", record("next_index", 5, 6), {"queue": 5, "index": 6}),
         (

@@ -321,6 +321,9 @@ class QueueLeader(Replicator):
             if node not in placement.replicas:
                 del self.mirrors[node]
         self.refresh()
+        if self.queue.stream is not None:
+            # The stream may have been waiting for more offsets.
+            self.queue.wake()
 
     def refresh(self) -> None:
         """Recompute the set of mirrors that must store a message before it is confirmed. Called

@@ -13,14 +13,12 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.streams.progress import Progress
-from amqbroker.store.journal import Journal
+from amqbroker.queues.streams.storage import Storage
 from amqbroker.store.local_records import local_key, write_local_record
 from amqbroker.wire.tables import decode_table, encode_table
 
 if TYPE_CHECKING:
     from pamqp.common import FieldArray
-
-    from amqbroker.queues.queue import Queue
 
 # The limit on the names of one stream. Further names are refused, because forgetting an old name
 # would make its application skip messages.
@@ -45,9 +43,10 @@ class Bookmark:
 class Checkpoint:
     """The named offsets and the committed offset of one stream."""
 
-    def __init__(self, queue: Queue) -> None:
-        self._queue = queue
-        self._record_name = f"stream.{queue.id}"
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+        self._queue = storage.line.queue
+        self._record_name = f"stream.{self._queue.id}"
         self.bookmarks: dict[str, Bookmark] = {}
         # All offsets below this one are final: they will never be given to another message. It
         # lets the numbering continue after retention has removed every message.
@@ -55,11 +54,6 @@ class Checkpoint:
         # (journal position, progress, offset) of the acknowledgements of transactions whose
         # publishes may not be on disk yet.
         self._transactional_acks: deque[tuple[int, Progress, int]] = deque()
-
-    def _journal(self) -> Journal:
-        log = self._queue.line.log
-        assert log is not None, self._queue.name
-        return log.journal
 
     def load(self) -> None:
         """Adopt the stored record, if there is one."""
@@ -73,7 +67,7 @@ class Checkpoint:
         record = self.encode()
         stored = self._stored_record()
         if record != stored and (stored is not None or self.bookmarks or self.committed_offset > 0):
-            write_local_record(self._journal(), self._record_name, record)
+            write_local_record(self._storage.journal(), self._record_name, record)
             if self._queue.replicator is not None:
                 self._queue.replicator.checkpoint_saved(record)
 
@@ -82,7 +76,7 @@ class Checkpoint:
         self.save()
         if self._queue.replicator is not None:
             self._queue.replicator.await_mirrors()
-        return self._journal().barrier_position()
+        return self._storage.journal().barrier_position()
 
     def adopt(self, record: bytes) -> None:
         """Store the leader's record on a mirror.
@@ -91,12 +85,12 @@ class Checkpoint:
         to disk before the mirror reports them as stored.
         """
         self._decode(record)
-        write_local_record(self._journal(), self._record_name, self.encode())
+        write_local_record(self._storage.journal(), self._record_name, self.encode())
 
     def delete(self) -> None:
         """Delete the record, because the stream is deleted."""
         if self._stored_record() is not None:
-            write_local_record(self._journal(), self._record_name, None)
+            write_local_record(self._storage.journal(), self._record_name, None)
 
     def settle(self, progress: Progress, offset: i64) -> None:
         """Record a named consumer's acknowledgement.
@@ -104,7 +98,7 @@ class Checkpoint:
         In a transaction, it counts only once the transaction's publishes are on disk. A full disk
         would otherwise accept the new offset without them.
         """
-        journal = self._journal()
+        journal = self._storage.journal()
         if journal.is_replacing:
             self._transactional_acks.append(
                 (int(journal.barrier_position()), progress, int(offset))
@@ -115,7 +109,7 @@ class Checkpoint:
     def apply_transactional_acks(self) -> bool:
         """Apply the acknowledgements of durable transactions. Return whether any others remain."""
         acks = self._transactional_acks
-        while acks and acks[0][0] <= self._journal().synced_position:
+        while acks and acks[0][0] <= self._storage.journal().synced_position:
             _, progress, offset = acks.popleft()
             progress.settled(offset)
         return bool(acks)
@@ -144,4 +138,4 @@ class Checkpoint:
             self.bookmarks[str(name)] = Bookmark(Progress(offset, since_ms, True))
 
     def _stored_record(self) -> bytes | None:
-        return self._journal().definitions.get(local_key(self._record_name))
+        return self._storage.journal().definitions.get(local_key(self._record_name))

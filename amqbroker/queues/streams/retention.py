@@ -66,5 +66,5 @@ def remove_oldest(storage: Storage, end: i64, uncommitted_bytes: i64) -> i64:
             due_ms = now_ms
             break
     if removed_index >= 0:
-        storage.replica().drop(0, removed_index)
+        storage.remove(0, removed_index)
     return due_ms

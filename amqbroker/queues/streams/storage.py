@@ -18,6 +18,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.replica import Replica, attach
 from amqbroker.queues.streams.stamps import offset_of, time_of
+from amqbroker.store.journal import Journal
 from amqbroker.store.ranges import difference
 from amqbroker.store.segment import Segment
 
@@ -50,6 +51,11 @@ class Storage:
     def __init__(self, line: Line) -> None:
         self.line = line
 
+    def journal(self) -> Journal:
+        """Return the node's journal. The stream must not be deleted."""
+        assert self.line.log is not None, self.line.id
+        return self.line.log.journal
+
     def replica(self) -> Replica:
         """Return the replica that holds the messages. The stream must not be deleted."""
         log = self.line.log
@@ -69,6 +75,12 @@ class Storage:
     def entries(self) -> dict[int, QueueEntry]:
         """Return the entries in the journal by index, in no particular order."""
         return {} if self.line.log is None else self.replica().entries
+
+    def remove(self, first_index: i64, last_index: i64) -> None:
+        """Remove the messages in an index range. Readers notice at once."""
+        self.replica().drop(first_index, last_index)
+        if self.line.log is not None:
+            self.line.log.apply_pending_settlements()
 
     def count(self) -> i64:
         """Return the number of messages."""

@@ -85,7 +85,7 @@ class Stream(TimerTarget):
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self.storage = Storage(queue.line)
-        self.checkpoint = Checkpoint(queue)
+        self.checkpoint = Checkpoint(self.storage)
         self.cursors = Cursors(self.storage, self.checkpoint)
         # The offset of the next message, and the earliest arrival time that it may have. Both are
         # maintained only on the leader.
@@ -106,9 +106,7 @@ class Stream(TimerTarget):
 
     def open(self) -> None:
         """Load the checkpoint. The queue has opened its log, but not yet stored its definition."""
-        queue_log = self.storage.line.log
-        assert queue_log is not None, self._queue.name
-        mark_directory(self._queue.turn, queue_log.journal)
+        mark_directory(self._queue.turn, self.storage.journal())
         self.checkpoint.load()
         self._continue_numbering()
 
@@ -123,12 +121,14 @@ class Stream(TimerTarget):
             self.checkpoint.committed_offset = self._next_offset
             self.checkpoint.save()
             self._log(
-                f"may have lost its newest messages in the damaged journal. To avoid reusing their "
+                "may have lost its newest messages in the damaged journal. To avoid reusing their "
                 f"offsets, this node continues at offset {self._next_offset}"
             )
 
     def begin_term(self) -> None:
         """Start leading the stream, before the first message of the term is appended."""
+        # An earlier takeover may have been abandoned.
+        self._stop()
         self._continue_numbering()
         first_new = self._first_new_offset()
         doubtful = self.storage.locate(self.checkpoint.committed_offset)
@@ -196,15 +196,13 @@ class Stream(TimerTarget):
         return position
 
     def remove(self, first_index: i64, last_index: i64) -> None:
-        """Remove a range of messages whose offsets may now belong to other messages.
+        """Remove a range of messages, whose offsets may now belong to other messages.
 
         The removal is atomic with the writes around it, so that no crash leaves two messages with
         one offset.
         """
-        replica = self.storage.replica()
-        replica.drop(first_index, last_index)
-        if replica.line.log is not None:
-            replica.line.log.journal.make_atomic()
+        self.storage.remove(first_index, last_index)
+        self.storage.journal().make_atomic()
 
     def end_offset(self) -> i64:
         """Return the offset that follows the committed messages. Only the leader knows it."""

@@ -1,0 +1,308 @@
+"""Streams keep their offsets, names and consumers through failovers and forced recoveries."""
+
+import pytest
+from pamqp.commands import Basic, Queue, Tx
+
+from amqbroker.management.policies import set_policy
+from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
+from amqbroker.store.features import STREAMS
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import broker, channel, queue
+from tests.core.at_end import check_accounts
+from tests.core.house import items
+from tests.core.test_older_nodes import run_version
+from tests.queues.streams.clients import BILLING, Reader, declare, publish
+
+FAILOVER_S = 4.0
+
+
+@pytest.fixture
+def cluster():
+    """Three nodes with the stream `s`. `b` leads it, and `a` is the next leader."""
+    cluster = MemoryCluster()
+    declare(channel(cluster, "b"))
+    cluster.advance(0.5)
+    yield cluster
+    for node in cluster.up():
+        for connection_id in list(node._connections):
+            node.lose(connection_id)
+    cluster.advance(0.2)
+    for node in cluster.up():
+        check_accounts(node.node.broker)
+
+
+def stream(cluster, node):
+    return queue(cluster, node, "s").stream
+
+
+def kill(cluster, *nodes):
+    for node in nodes:
+        cluster.nodes[node].stop()
+    cluster.late = set()
+    cluster.advance(FAILOVER_S)
+
+
+def hand_over(cluster, node):
+    cluster.administered.cluster.handovers.move(queue(cluster, "a", "s"), node)
+    cluster.advance(1.0)
+    assert queue(cluster, "a", "s").leader == node
+
+
+def contents(cluster, node):
+    """Return the (offset, number) pairs that a new consumer on `node` receives."""
+    reader = Reader(channel(cluster, node))
+    cluster.advance(0.2)
+    return list(zip(reader.offsets(), reader.numbers(), strict=True))
+
+
+def numbered(numbers, first_offset=0):
+    return list(enumerate(numbers, first_offset))
+
+
+def test_every_node_marks_its_data_directory(cluster):
+    for node in "abc":
+        cluster.nodes[node].stop()
+        assert cluster.nodes[node]._disk.open()[1].features == STREAMS
+
+
+def test_streams_and_older_nodes_exclude_each_other():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.3.0")
+    ch = channel(cluster, "a")
+    declaration = Queue.Declare(queue="s", durable=True, arguments={"x-queue-type": "stream"})
+    assert "'node-b' runs the older version 0.3.0" in ch.fails(declaration, 406).reply_text
+    run_version(cluster, "b", "0.4.0")
+    declare(ch)
+    run_version(cluster, "b", "0.3.0")
+    assert "queue 's' in vhost '/'" in cluster.nodes["b"].node.cluster.refusal_reason
+
+
+@pytest.mark.parametrize("queue_type", ["quorum", "stream"])
+def test_a_mirror_is_paged_out_under_memory_pressure(cluster, queue_type):
+    memory = broker(cluster, "c").memory
+    memory.bytes_max = 100_000
+    ch = declare(channel(cluster, "b"), {"x-queue-type": queue_type}, name="q")
+    for number in range(3):
+        publish(ch, [number], 80_000, name="q")
+    assert memory.bytes <= memory.bytes_max
+
+
+def test_a_message_is_delivered_once_all_replicas_have_it_even_if_a_policy_says_async(cluster):
+    set_policy(cluster.administered, "/", "p", "^s$", {"replication": "async"}, 0, "all")
+    reader = Reader(channel(cluster, "b"))
+    cluster.advance(0.2)
+    cluster.slow_disks = {"c"}
+    publish(channel(cluster, "b"), [0])
+    cluster.advance(0.5)
+    assert reader.numbers() == []
+    cluster.slow_disks = set()
+    assert reader.numbers() == [0]
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_consumers_continue_through_a_failover_with_consecutive_offsets(cluster, node):
+    # Each node divides the messages into segments differently.
+    for name, size in zip("abc", (3000, 4000, 5000), strict=True):
+        broker(cluster, name).memory.replica_journal_bytes_max = size
+    publisher = channel(cluster, "c")
+    publish(publisher, range(20))
+    shared = channel(cluster, node)
+    slow, caught_up = Reader(shared, prefetch=3), Reader(channel(cluster, node))
+    waiting, future = Reader(channel(cluster, node), "next"), Reader(channel(cluster, node), 22)
+    cluster.nodes["b"].stop()
+    publish(publisher, range(20, 25))
+    cluster.advance(FAILOVER_S)
+    assert slow.drain() == slow.offsets() == list(range(25))
+    assert caught_up.numbers() == caught_up.offsets() == list(range(25))
+    assert (waiting.numbers(), future.numbers()) == (list(range(20, 25)), [22, 23, 24])
+
+
+def test_two_consumers_of_one_channel_hold_the_same_offset_through_a_failover(cluster):
+    publish(channel(cluster, "c"), range(3))
+    first = Reader(channel(cluster, "c"), prefetch=1)
+    second = Reader(first.ch, prefetch=1)
+    kill(cluster, "b")
+    assert sorted(second.drain()) == [0, 0, 1, 1, 2, 2]
+
+
+@pytest.mark.parametrize("node", "abc")
+def test_consumers_continue_through_handovers(cluster, node):
+    publisher = channel(cluster, node)
+    reader, named = Reader(channel(cluster, node)), Reader(channel(cluster, node), 0, BILLING)
+    for number, leader in enumerate("ab"):
+        publish(publisher, [number])
+        named.drain()
+        hand_over(cluster, leader)
+    publish(publisher, [2])
+    assert reader.offsets() == reader.numbers() == named.numbers() == [0, 1, 2]
+
+
+def test_a_handover_carries_the_newest_offset_of_an_unused_name(cluster):
+    publish(channel(cluster, "b"), range(3))
+    reader = Reader(channel(cluster, "b"), arguments=BILLING)
+    reader.ch.ack(2, multiple=True)
+    reader.ch.close()
+    hand_over(cluster, "a")
+    assert Reader(channel(cluster, "c"), arguments=BILLING).numbers() == [2]
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_a_named_consumer_keeps_its_turn_and_repeats_unacknowledged_messages(cluster, node):
+    publish(channel(cluster, "c"), range(4))
+    active = Reader(channel(cluster, node), arguments=BILLING)
+    standbys = [Reader(channel(cluster, name), arguments=BILLING) for name in "ac"]
+    active.receive()
+    cluster.late = {(node, "b")}
+    active.ch.ack(1)
+    # The leader dies before it delivers this message again.
+    active.ch.nack(2)
+    active.ch.ack(3)
+    kill(cluster, "b")
+    assert [(int(each.body), each.redelivered) for each in active.receive()] == [
+        (number, True) for number in (1, 2, 3)
+    ]
+    assert [standby.numbers() for standby in standbys] == [[], []]
+    active.drain()
+    assert stream(cluster, "a").named_offsets()[0].offset == 4
+
+
+def test_a_new_name_is_on_all_replicas_before_its_consumer_starts(cluster):
+    ch = channel(cluster, "b")
+    publish(ch, [0])
+    ch.qos(1)
+    cluster.slow_disks = {"a"}
+    ch.send(Basic.Consume(queue="s", arguments=BILLING))
+    assert items(ch) == []
+    cluster.slow_disks = set()
+    ch.expect(Basic.ConsumeOk)
+    kill(cluster, "b")
+    publish(channel(cluster, "c"), [1])
+    assert Reader(channel(cluster, "c"), "next", BILLING).numbers() == [1]
+
+
+def test_a_broken_link_neither_skips_messages_nor_passes_the_turn(cluster):
+    publisher = channel(cluster, "b")
+    plain, active = Reader(channel(cluster, "c")), Reader(channel(cluster, "c"), 0, BILLING)
+    standby = Reader(channel(cluster, "b"), arguments=BILLING)
+    publish(publisher, [0])
+    active.drain()
+    cluster.cuts = {frozenset("bc")}
+    publish(publisher, [1])
+    cluster.advance(0.3)
+    cluster.cuts = set()
+    cluster.advance(2.0)
+    assert (plain.numbers(), active.numbers(), standby.numbers()) == ([0, 1], [0, 1], [])
+
+
+def test_a_transaction_can_acknowledge_a_delivery_of_the_previous_leader(cluster):
+    publish(channel(cluster, "c"), [0])
+    ch = Reader(channel(cluster, "c")).ch
+    ch.call(Tx.Select(), Tx.SelectOk)
+    kill(cluster, "b")
+    ch.ack(1)
+    publish(ch, [1])
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert contents(cluster, "c") == numbered([0, 1])
+
+
+def leave_uncommitted_message_on_c(cluster):
+    """Kill the leader when only the mirror `c` has received message 99, at offset 1."""
+    publisher = channel(cluster, "b")
+    publish(publisher, [0])
+    cluster.advance(1.1)
+    cluster.late = {("b", "a")}
+    publish(publisher, [99])
+    assert cluster.nodes["c"].has_on_disk(b"x-stream-offsetl" + (1).to_bytes(8, "big"))
+
+
+@pytest.mark.parametrize("is_in_segment", [False, True])
+def test_a_mirror_drops_an_uncommitted_message_whose_offset_was_reused(cluster, is_in_segment):
+    leave_uncommitted_message_on_c(cluster)
+    if is_in_segment:
+        stream(cluster, "c").storage.replica().move_to_segments(0)
+    kill(cluster, "b")
+    publish(channel(cluster, "a"), [1])
+    assert contents(cluster, "a") == numbered([0, 1])
+    broker(cluster, "c").cluster.is_draining = False
+    hand_over(cluster, "c")
+    publish(channel(cluster, "a"), [2])
+    assert contents(cluster, "a") == numbered([0, 1, 2])
+
+
+@pytest.mark.parametrize("resent", [[], [1]])
+def test_a_new_leader_shows_inherited_messages_only_once_its_mirrors_have_them(cluster, resent):
+    reader, publisher = Reader(channel(cluster, "a")), channel(cluster, "b")
+    cluster.late = {("b", "c")}
+    publish(publisher, [0])
+    other = channel(cluster, "c")
+    cluster.nodes["b"].stop()
+    publish(other, resent)
+    cluster.until(lambda: queue(cluster, "c", "s").leader == "a")
+    cluster.slow_disks = {"c"}
+    cluster.advance(0.8)
+    assert queue(cluster, "a", "s").consumers.all
+    assert reader.numbers() == []
+    cluster.slow_disks = set()
+    cluster.advance(0.2)
+    assert reader.numbers() == [0, *resent]
+
+
+def test_a_returning_mirror_catches_up_with_retention_and_names(cluster):
+    set_policy(cluster.administered, "/", "p", "^s$", {"max-age": "2s"}, 0, "streams")
+    publish(channel(cluster, "b"), range(2))
+    cluster.nodes["c"].stop()
+    cluster.advance(FAILOVER_S)
+    publish(channel(cluster, "b"), range(2, 5))
+    stream(cluster, "b").set_named_offset("billing", 5)
+    cluster.advance(4.0)
+    cluster.nodes["c"].start()
+    cluster.advance(FAILOVER_S)
+    hand_over(cluster, "c")
+    publish(channel(cluster, "a"), [5])
+    assert contents(cluster, "a") == [(5, 5)]
+    assert [row.offset for row in stream(cluster, "c").named_offsets()] == [5]
+
+
+def test_a_leader_delivers_only_reserved_offsets_and_reserves_more_in_time(cluster):
+    stream(cluster, "b").checkpoint.committed_offset = OFFSETS_PER_RESERVATION - 1
+    stream(cluster, "b").begin_term()
+    reader = Reader(channel(cluster, "b"))
+    publish(channel(cluster, "b"), [0, 1])
+    assert reader.numbers() == [0]
+    cluster.advance(1.5)
+    assert reader.offsets() == [OFFSETS_PER_RESERVATION - 1, OFFSETS_PER_RESERVATION]
+    assert queue(cluster, "c", "s").placement.offsets.limit > 2 * OFFSETS_PER_RESERVATION
+
+
+def test_take_over_skips_the_offsets_that_other_nodes_may_have_used(cluster):
+    publish(channel(cluster, "b"), [0])
+    cluster.advance(1.1)
+    kill(cluster, "c")
+    publish(channel(cluster, "b"), [1])
+    assert contents(cluster, "b") == numbered([0, 1])
+    kill(cluster, "a", "b")
+    cluster.nodes["c"].start()
+    cluster.advance(2.0)
+    cluster.nodes["c"].node.cluster.election.take_over(cluster.now)
+    cluster.advance(2.0)
+    set_policy(cluster.administered, "/", "p", "^s$", {"min-in-sync": 1}, 0, "streams")
+    cluster.advance(0.2)
+    publish(channel(cluster, "c"), [2])
+    kept, (offset, number) = contents(cluster, "c")
+    assert (kept, number) == ((0, 0), 2)
+    assert OFFSETS_PER_RESERVATION < offset < 2**53
+    stream(cluster, "c").set_named_offset("billing", 0)
+    assert stream(cluster, "c").named_offsets()[0].lag == 2
+
+
+def test_a_forced_leader_reissues_its_doubtful_messages_after_the_reserved_range(cluster):
+    leave_uncommitted_message_on_c(cluster)
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
+    cluster.late = set()
+    cluster.advance(3.0)
+    publish(channel(cluster, "a"), [2])
+    expected = [(0, 0), *numbered([99, 2], OFFSETS_PER_RESERVATION)]
+    assert contents(cluster, "a") == expected
+    assert not any("missed" in line for line in cluster.nodes["c"].log_lines)
+    hand_over(cluster, "b")
+    assert contents(cluster, "a") == expected

@@ -1,0 +1,54 @@
+"""Clients that publish numbered messages to the stream `s`, and read them."""
+
+from pamqp.commands import Basic
+
+from tests.core.house import items
+
+OFFSET = "x-stream-offset"
+BILLING = {"x-stream-consumer-name": "billing"}
+
+
+def declare(ch, arguments=None, name="s"):
+    ch.declare_queue(name, durable=True, arguments={"x-queue-type": "stream", **(arguments or {})})
+    return ch
+
+
+def publish(ch, numbers, size=0, name="s", headers=None):
+    """Publish each number as a message, padded to `size` bytes, in a single write."""
+    with ch.peer.one_write():
+        for number in numbers:
+            ch.publish(str(number).ljust(size).encode(), key=name, headers=headers)
+
+
+class Reader:
+    """A consumer that remembers all its deliveries."""
+
+    def __init__(self, ch, offset="first", arguments=None, prefetch=1000, name="s"):
+        self.ch = ch
+        self.messages = []
+        ch.qos(prefetch)
+        self.tag = ch.consume(name, arguments={OFFSET: offset, **(arguments or {})})
+
+    def receive(self):
+        """Take the deliveries that have arrived, and return them."""
+        arrived = items(self.ch)
+        assert all(isinstance(getattr(each, "method", None), Basic.Deliver) for each in arrived)
+        self.messages += arrived
+        return arrived
+
+    def drain(self):
+        """Acknowledge deliveries until no more arrive. Return the numbers of all deliveries."""
+        self.receive()
+        while self.messages:
+            self.ch.ack(0, multiple=True)
+            if not self.receive():
+                break
+        return self.numbers()
+
+    def numbers(self):
+        self.receive()
+        return [int(message.body) for message in self.messages]
+
+    def offsets(self):
+        self.receive()
+        return [message.headers[OFFSET] for message in self.messages]

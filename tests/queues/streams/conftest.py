@@ -1,0 +1,5 @@
+"""Fixtures for the stream tests."""
+
+from tests.core.conftest import house
+
+__all__ = ["house"]

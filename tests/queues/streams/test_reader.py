@@ -1,0 +1,168 @@
+"""Consumers read a stream that is mostly in segments, also on a full or damaged disk."""
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.errors import DiskFullError
+from amqbroker.queues.paging import READ_ATTEMPTS_MAX
+from tests.core.at_end import check_accounts
+from tests.core.house import core, items
+
+from .clients import BILLING, Reader, declare, publish
+
+COUNT = 70
+# Four messages of this size fill a segment block.
+SIZE = 9000
+
+
+@pytest.fixture
+def stream(house):
+    """A stream of COUNT messages that arrived one second apart. All but a few are in segments."""
+    core(house.node).memory.replica_journal_bytes_max = 24 * SIZE
+    ch = declare(house.channel())
+    for number in range(COUNT):
+        publish(ch, [number], SIZE)
+        house.advance(1.0)
+    stream = house.queue("s").stream
+    assert [segment.first_offset for segment in stream.storage.segments()] == [0, 18, 36]
+    assert stream.storage.entries()
+    return stream
+
+
+def errors(house):
+    return [line for line in house.log_lines if "skips the messages" in line]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_consumer_can_start_at_any_offset_or_time(house, stream, restarts):
+    if restarts:
+        house.restart(clean=False)
+    for first in (0, 1, 17, 18, 19, 50, 53, 54, 69):
+        age = f"{COUNT - first + restarts}s"
+        for start in (first, age):
+            reader = Reader(house.channel(), start, prefetch=2)
+            assert reader.offsets() == reader.numbers() == [first, first + 1][: COUNT - first]
+    assert Reader(house.channel(), prefetch=7).drain() == list(range(COUNT))
+
+
+def test_a_consumer_at_the_end_of_the_stream_needs_no_disk_read(house, stream):
+    reader = Reader(house.channel(), "next")
+    house._disk.read_at = None
+    ch = house.channel()
+    for number in range(30):
+        publish(ch, [number], SIZE)
+    assert reader.numbers() == list(range(30))
+
+
+def test_a_start_opens_no_segment(house, stream):
+    house._disk.read_at = None
+    house.restart(clean=False)
+    stream = house.queue("s").stream
+    assert (stream.first_offset(), stream.last_offset()) == (0, COUNT - 1)
+    assert (house.queue("s").ready_count(), house.queue("s").ready_bytes()) == (COUNT, COUNT * SIZE)
+
+
+def test_buffered_data_counts_as_memory_until_the_consumer_leaves(house, stream):
+    memory = core(house.node).memory
+    before = memory.bytes
+    reader = Reader(house.channel(), prefetch=1)
+    assert memory.bytes > before
+    reader.ch.cancel(reader.tag)
+    check_accounts(core(house.node))
+
+
+def test_a_message_larger_than_the_journal_limit_is_delivered(house, stream):
+    reader = Reader(house.channel(), "next")
+    publish(house.channel(), [7], 40 * SIZE)
+    assert reader.numbers() == [7]
+
+
+def test_requeued_messages_are_read_again_from_their_segments(house, stream):
+    reader = Reader(house.channel(), arguments=BILLING)
+    assert len(reader.receive()) == COUNT
+    with reader.ch.peer.one_write():
+        for offset in (68, 3, 40, 4):
+            reader.ch.nack(offset + 1)
+    assert reader.offsets()[COUNT:] == [3, 4, 40, 68]
+
+
+def test_a_peek_reads_from_any_offset_up_to_its_limits(house, stream):
+    found = []
+    for offset, count, size in ((17, 4, 10**6), (68, 5, 10**6), (0, 5, SIZE + 1), (COUNT, 5, 10)):
+        stream.peek(offset, count, size, found.append)
+        house.run()
+    numbers = [[int(message.body) for message in messages] for messages in found]
+    assert numbers == [[17, 18, 19, 20], [68, 69], [0, 1], []]
+
+
+def test_a_damaged_block_is_logged_and_skipped(house, stream):
+    name = stream.storage.segments()[0].name
+    house._disk.segments[name][5 * SIZE] ^= 1
+    for _ in range(2):
+        assert Reader(house.channel()).drain() == [*range(4), *range(8, COUNT)]
+    assert len(errors(house)) == 2
+    assert name in errors(house)[0]
+    assert "is damaged. A reader skips the messages at offsets 4 to 7." in errors(house)[0]
+    assert core(house.node).turn.messages_lost == 4
+    assert Reader(house.channel(), 8).drain() == list(range(8, COUNT))
+    assert len(errors(house)) == 2
+
+
+@pytest.mark.parametrize("size", [0, 40, 5 * SIZE])
+def test_the_rest_of_a_truncated_segment_is_skipped(house, stream, size):
+    first, second = stream.storage.segments()[:2]
+    del house._disk.segments[first.name][size:]
+    intact = list(range(4)) if size > SIZE else []
+    assert Reader(house.channel()).drain() == [*intact, *range(second.first_offset, COUNT)]
+    assert "the file ends early" in errors(house)[0]
+
+
+def test_a_failing_read_is_retried_and_delays_no_other_consumer(house, stream):
+    first, second = stream.storage.segments()[:2]
+    data = house._disk.segments.pop(first.name)
+    waiting = Reader(house.channel())
+    assert Reader(house.channel(), 30).drain() == list(range(30, COUNT))
+    assert waiting.numbers() == []
+    house._disk.segments[first.name] = data
+    house.advance(1.0)
+    assert waiting.drain() == list(range(COUNT))
+
+    del house._disk.segments[first.name]
+    giving_up = Reader(house.channel())
+    house.advance(READ_ATTEMPTS_MAX)
+    assert giving_up.drain() == list(range(second.first_offset, COUNT))
+    assert "No such file" in errors(house)[0]
+
+
+def test_committed_messages_are_delivered_while_the_disk_is_full(house, stream):
+    def refuse(batch):
+        raise DiskFullError("no space left on device")
+
+    house._disk.write = refuse
+    publisher = house.channel()
+    publisher.confirm()
+    # This message makes the stream move its committed messages to a segment that cannot be written.
+    publish(publisher, [COUNT], 40 * SIZE)
+    reader = Reader(house.channel())
+    house.advance(2.0)
+    assert reader.drain() == list(range(COUNT))
+    assert items(publisher) == []
+    del house._disk.write
+    house.advance(6.0)
+    assert [item.name for item in items(publisher)] == [Basic.Ack.name]
+    assert reader.drain() == list(range(COUNT + 1))
+
+
+def test_a_filter_that_matches_nothing_yields_to_other_work(house):
+    publish(declare(house.channel()), range(5000))
+    ch = house.channel()
+    ch.qos(1)
+    house.paused = True
+    ch.send(Basic.Consume(queue="s", arguments={"x-stream-offset": 0, "x-stream-filter": "none"}))
+    house.hand_over()
+    house.node.end_turn(house.now)
+    (consumer,) = house.queue("s").consumers.all
+    assert 0 < consumer.progress.next_offset < 5000
+    house.paused = False
+    house.run()
+    assert consumer.progress.next_offset == 5000
