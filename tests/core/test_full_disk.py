@@ -329,9 +329,11 @@ class FullLife(Life):
         name = random.choice([name for name in QUEUES if self.there[name]] or [""])
         if not name or action == "wait":
             seconds = random.choice([0.1, 3, 7])
+            # An alarm may end and return during the wait. The second notification is then not due.
+            was_told = self.is_told
             self.house.advance(seconds)
             self.hear()
-            assert self.is_told or not self.unconfirmed or seconds < 3
+            assert was_told or self.is_told or not self.unconfirmed or seconds < 3
         elif action == "publish":
             self.publish(random.randint(1, 12))
         elif action == "get":
