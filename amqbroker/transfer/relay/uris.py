@@ -78,8 +78,11 @@ def local_uri(vhost: str) -> Uri:
     return Uri(vhost=vhost, display=f"amqp:///{quote(vhost, safe='')}")
 
 
-def parse_uri(text: str) -> Uri:
-    """Parse an AMQP URI, or raise `InvalidUriError`. Unknown options are ignored."""
+def parse_uri(text: str, default_vhost: str = "/") -> Uri:
+    """Parse an AMQP URI, or raise `InvalidUriError`. Unknown options are ignored.
+
+    `default_vhost` is the virtual host of a URI without a path.
+    """
     parts = _split(text)
     host, port = _address(parts)
     options = _options(parts.query)
@@ -92,7 +95,7 @@ def parse_uri(text: str) -> Uri:
     return Uri(
         host=host,
         port=port,
-        vhost=_vhost(parts.path),
+        vhost=_vhost(parts.path) if parts.path else default_vhost,
         user=_decode(parts.username, "user name") if parts.username else None,
         password=None if parts.password is None else _decode(parts.password, "password"),
         password_file=options.get("password_file", ""),

@@ -105,7 +105,7 @@ class Fields:
             raise self.invalid(key, "an object that fits into an AMQP table") from None
         return value
 
-    def uris(self, key: str) -> tuple[Uri, ...]:
+    def uris(self, key: str, default_vhost: str = "/") -> tuple[Uri, ...]:
         """Return the URIs under a required key, which holds one URI or a list of them."""
         self.require(key)
         value = self._values[key]
@@ -115,7 +115,7 @@ class Fields:
         uris = []
         for number, text in enumerate(texts, 1):
             try:
-                uris.append(parse_uri(str(text)))
+                uris.append(parse_uri(str(text), default_vhost))
             except InvalidUriError as error:
                 where = f"item {number} of {key}" if isinstance(value, list) else key
                 raise InvalidLinkError(f"{where} is not a valid URI: {error}") from None
