@@ -64,3 +64,11 @@ def test_upstreams_and_their_policies_are_validated(local, remote):
     }
     reasons = {text: refusal(each) for text, each in responses.items()}
     assert [text for text, reason in reasons.items() if text not in reason] == []
+
+
+def test_uri_without_a_path_means_the_same_virtual_host(local, remote):
+    local.queue("q")
+    local.queue("other")
+    federate(local, remote, "^q$", "queues", uri="amqp://", queue="other")
+    local.publish("other")
+    assert len(local.consume("q", 1)) == 1

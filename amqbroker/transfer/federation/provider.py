@@ -24,7 +24,7 @@ class FederationProvider(LinkProvider):
 
     def check(self, vhost: str, component: str, name: str, value: object) -> list[Uri]:
         if component == UPSTREAM:
-            return list(parse_upstream(name, value).uris)
+            return list(parse_upstream(vhost, name, value).uris)
         parse_upstream_set(name, value)
         return []
 

@@ -74,13 +74,16 @@ class Upstream:
     error: str = ""
 
 
-def parse_upstream(name: str, value: object) -> Upstream:
-    """Parse the value of an upstream parameter, or raise `InvalidLinkError`."""
+def parse_upstream(vhost: str, name: str, value: object) -> Upstream:
+    """Parse the value of an upstream parameter, or raise `InvalidLinkError`.
+
+    As in RabbitMQ, a URI without a path means the parameter's own virtual host, not `/`.
+    """
     fields = Fields(name, value, ("uri", *_SETTING_KEYS))
     return Upstream(
         name=name,
         parameter=(UPSTREAM, name),
-        uris=fields.uris("uri"),
+        uris=fields.uris("uri", vhost),
         settings=_read_settings(fields, Settings()),
     )
 
@@ -131,7 +134,7 @@ class Upstreams:
     def __init__(self, vhost: VirtualHost) -> None:
         self.vhost = vhost
         self.by_name = {
-            name: _stored_upstream(name, parameter)
+            name: _stored_upstream(vhost.name, name, parameter)
             for (component, name), parameter in vhost.parameters.items()
             if component == UPSTREAM
         }
@@ -191,9 +194,9 @@ class Upstreams:
         return selected
 
 
-def _stored_upstream(name: str, parameter: Parameter) -> Upstream:
+def _stored_upstream(vhost: str, name: str, parameter: Parameter) -> Upstream:
     try:
-        upstream = parse_upstream(name, json.loads(parameter.text))
+        upstream = parse_upstream(vhost, name, json.loads(parameter.text))
     except InvalidLinkError as error:
         upstream = Upstream(name=name, parameter=(UPSTREAM, name), error=str(error))
     return replace(upstream, author=parameter.author, is_paused=parameter.is_paused)

@@ -38,7 +38,7 @@ def test_all_keys_of_rabbitmq_are_accepted():
         **{"resource-cleanup-mode": "never", "ack-mode": "no-ack", "bind-nowait": True},
         "channel-use-mode": "single",
     }
-    upstream = parse_upstream("up", value)
+    upstream = parse_upstream("/", "up", value)
     assert [uri.host for uri in upstream.uris] == ["east", "west"]
     assert upstream.settings == Settings(
         exchange="x",
@@ -73,7 +73,7 @@ def test_all_keys_of_rabbitmq_are_accepted():
 )
 def test_an_invalid_upstream_is_refused_without_showing_the_password(value, error):
     with pytest.raises(InvalidLinkError, match=error) as refused:
-        parse_upstream("up", value)
+        parse_upstream("/", "up", value)
     assert "s3cret" not in str(refused.value)
 
 
@@ -146,3 +146,9 @@ def test_parameters_of_older_releases_are_paused_and_may_be_invalid():
             True,
             error,
         )
+
+
+def test_a_uri_without_a_path_means_the_virtual_host_of_the_same_name():
+    uris = ["amqp://", "amqp://east?heartbeat=5", "amqp://east/%2F", "amqp://east/other"]
+    upstream = parse_upstream("shop", "up", {"uri": uris})
+    assert [uri.vhost for uri in upstream.uris] == ["shop", "shop", "/", "other"]
