@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients encryption management ansible puppet beside links logins
+SUITES := clients encryption management ansible puppet beside links migration logins
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
@@ -58,6 +58,7 @@ help:
 	@echo '                 beside      the same scenarios on RabbitMQ and amqbroker, compared'
 	@echo '                 encryption  a rolling conversion; crashes, model and simulation with keys'
 	@echo '                 links       shovels and federation, between amqbroker and RabbitMQ'
+	@echo '                 migration   ctl migrate from a real RabbitMQ, with crashes, and the rollback'
 	@echo '                 logins      external logins, with a real identity provider and a browser'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
 	@echo 'make fuzz      send corrupt and random input to the broker'
@@ -142,6 +143,10 @@ beside: $(DEV)/.ready $(REFERENCE)/.ready
 
 links: $(DEV)/.ready $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/links --pairs=all $(ARGS)
+
+migration: $(DEV)/.ready $(REFERENCE)/.ready
+	$(INSTALL) -r interop/requirements.txt
+	$(DEV)/bin/python $(QUIET) -m interop.migration $(ARGS)
 
 logins: $(DEV)/.ready $(REFERENCE)/.ready
 	$(INSTALL) -r interop/requirements.txt

@@ -179,7 +179,6 @@ TESTED_BY = {
     "server/protocol.py": "server/test_connection.py",
     "store/open_file.py": "store/test_files.py",
     "cli/ctl/cluster.py": "server/cluster/test_service.py",
-    "cli/migration/mover.py": "cli/ctl/test_migrate.py",
     "cli/migration/run.py": "cli/ctl/test_migrate.py",
     "cli/migration/target.py": "cli/ctl/test_migrate.py",
     "cli/critical_queues.py": "server/cluster/test_service.py",

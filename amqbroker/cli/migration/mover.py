@@ -16,7 +16,7 @@ from amqbroker.cli.common import format_count
 from amqbroker.cli.migration.source import Item, QueueKey, SourceQueue
 from amqbroker.cli.migration.target import Target, shovel_name
 
-# A running shovel has caught up if it has had nothing to forward for this long.
+# A running shovel is idle if it has had nothing to forward for this long.
 IDLE_S: Final = 2.0
 
 
@@ -34,8 +34,7 @@ class QueueProgress:
     error: str = ""
     # Whether the current shovel has had nothing to forward for IDLE_S.
     is_idle: bool = False
-    # Whether a shovel has been idle, and no shovel has had work since. This is the only sign that a
-    # stream has been copied, because its length does not change.
+    # Whether a shovel has reached the end of the queue, with no sign of new messages since.
     is_at_end: bool = False
     # The time at which a shovel last started or had work.
     busy_at: float = 0.0
@@ -50,15 +49,24 @@ class QueueProgress:
         """Whether the source had nothing more to move at the last poll."""
         if self.source.is_stream:
             return self.is_at_end
-        return self.source.messages == 0 and self.pending == 0
+        return self.source.messages == 0 and self.pending == 0 and not self._needs_check
 
     @property
     def needs_shovel(self) -> bool:
-        return not self.obstacle and not self.has_shovel and self.source.ready != 0
+        has_work = self.source.ready != 0 or self._needs_check
+        return has_work and not self.obstacle and not self.has_shovel
 
     @property
     def has_caught_up(self) -> bool:
-        return self.is_idle or (self.source.ready == 0 and self.pending == 0)
+        """Whether the current shovel can make way for another."""
+        if self.source.has_exact_counts:
+            return self.is_idle or (self.source.ready == 0 and self.pending == 0)
+        return self.is_idle or (self.is_at_end and not self.source.is_stream)
+
+    @property
+    def _needs_check(self) -> bool:
+        """Whether a shovel must still confirm that the queue is empty."""
+        return not (self.source.has_exact_counts or self.is_at_end or self.obstacle)
 
     def problem(self) -> str:
         """Return the reason why messages remain in the source, or "" if none remain."""
@@ -88,7 +96,10 @@ class QueueProgress:
         elif not is_running:
             self.busy_at = now
         elif now - self.busy_at >= IDLE_S:
-            self.is_idle = self.is_at_end = True
+            self.is_idle = True
+        if is_running and self.pending == 0:
+            # A stream has no backlog, so only silence shows that it has been copied.
+            self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
 
 
 @final
@@ -113,6 +124,13 @@ class Mover:
         """Take over the current state of the source. A deleted queue counts as empty."""
         for key, queue in self.queues.items():
             queue.source = source_queues.get(key, SourceQueue())
+            if queue.source.ready:
+                queue.is_at_end = False
+
+    def check_again(self) -> None:
+        """Forget which queues were empty, because the source may have restarted."""
+        for queue in self.queues.values():
+            queue.is_at_end = False
 
     def moved(self) -> int:
         """Return the number of messages that this run has moved."""

@@ -102,7 +102,7 @@ class Plan:
         expiring = [key for key in queues if self._settings(key, "message-ttl")]
         consumed = [key for key in queues if self.source_statistics.get(key, {}).get("consumers")]
         for keys, text in (
-            (streams, "offsets and ages change, so consumers cannot use stored offsets, in"),
+            (streams, "stored offsets become invalid, because offsets and ages change in"),
             (expiring, "the message TTL starts again in"),
             (consumed, "consumers at the source compete with the migration in"),
         ):

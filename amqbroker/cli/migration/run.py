@@ -142,6 +142,7 @@ class Migration:
             if error.exit_code in (EXIT_USAGE, EXIT_DATA):
                 raise
             self._display.warn(f"{error.plain_explanation}; retrying")
+            self._mover.check_again()
             return False
         return True
 

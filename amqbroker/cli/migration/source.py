@@ -17,9 +17,10 @@ Item = dict[str, Any]
 
 TIMEOUT_S: Final = 60.0
 RESPONSE_BYTES_MAX: Final = 1 << 30
-# Without statistics, RabbitMQ asks classic queues for their length instead of reporting a sample
-# that is seconds old. This also works if its metrics collector is disabled.
-_QUEUE_TOTALS: Final = "queues?disable_stats=true&enable_queue_totals=true"
+_QUEUES: Final = "queues?disable_stats=true"
+# For this listing, RabbitMQ asks classic queues for their length instead of reporting a sample that
+# is seconds old. It silently omits the queues that do not answer, such as those still recovering.
+_QUEUE_TOTALS: Final = f"{_QUEUES}&enable_queue_totals=true"
 _QUEUE_STATISTICS: Final = (
     "queues?columns=vhost,name,effective_policy_definition,message_bytes,consumers"
 )
@@ -49,6 +50,15 @@ class SourceQueue:
     @property
     def is_stream(self) -> bool:
         return self.type == "stream"
+
+    @property
+    def has_exact_counts(self) -> bool:
+        """Whether the counts can be trusted.
+
+        RabbitMQ samples a quorum queue every five seconds, and reports 0 until the first sample.
+        After a restart, or without a leader, a full quorum queue therefore looks empty.
+        """
+        return self.type == "classic"
 
     @property
     def is_temporary(self) -> bool:
@@ -100,8 +110,9 @@ class Source:
         return document
 
     def queues(self) -> dict[QueueKey, SourceQueue]:
-        """Return all queues. The counts of quorum queues can be five seconds old."""
-        return {key: _read_queue(row) for key, row in self._by_name(_QUEUE_TOTALS).items()}
+        """Return all queues, including those that are down."""
+        rows = self._by_name(_QUEUES) | self._by_name(_QUEUE_TOTALS)
+        return {key: _read_queue(row) for key, row in rows.items()}
 
     def queue_statistics(self) -> dict[QueueKey, Item]:
         """Return the policy, size and consumer count of each queue, where they are known."""

@@ -56,8 +56,8 @@ def on_poll(monkeypatch, action):
 
 def test_definitions_and_messages_arrive_with_their_addresses(running, source, channel):
     names = ["a", "b", "c" * 255]
-    for name in names:
-        fill(channel, name)
+    for name, queue_type in zip(names, ("quorum", "classic", "quorum"), strict=True):
+        fill(channel, name, arguments={"x-queue-type": queue_type})
     invoke(source, "add_user", "ann", "s3cret")
     result, rows = migrate(running, source, "--parallel=2")
     assert result.exit_code == 0, result.output
@@ -143,3 +143,11 @@ def test_the_password_is_read_from_the_environment_or_standard_input(running, so
     monkeypatch.setenv("RABBITMQ_PASSWORD", "guest")
     assert invoke(running, *command).exit_code == 0
     assert "has no virtual host 'none'" in invoke(running, *command, "-p", "none").stderr
+
+
+def test_a_second_run_copies_only_the_new_part_of_a_stream(running, source, channel):
+    for total in (3, 6):
+        fill(channel, "events", arguments={"x-queue-type": "stream"})
+        result, rows = migrate(running, source)
+        assert result.exit_code == 0, result.output
+        assert (rows["events"]["moved"], rows["events"]["messages"]) == (3, total)

@@ -18,10 +18,14 @@ TLS_LISTENER = OK + b'{"listeners": [{"protocol": "amqp/ssl", "port": 2}]}'
 
 
 @contextmanager
-def server(response, tls=None):
-    """Answer one request with the given bytes, and yield the server's URL."""
+def server(*responses, tls=None):
+    """Answer each request with the next of the given responses, and yield the server's URL."""
 
     def serve():
+        for response in responses:
+            respond(response)
+
+    def respond(response):
         with suppress(OSError), listener.accept()[0] as plain:
             connection = tls.wrap_socket(plain, server_side=True) if tls else plain
             with connection:
@@ -70,8 +74,9 @@ def test_a_bad_response_is_explained(response, message):
     assert message in raised.value.text
 
 
-def test_a_queue_that_is_down_is_not_empty():
-    with server(OK + b'[{"vhost": "/", "name": "q", "state": "down", "messages": 0}]') as url:
+@pytest.mark.parametrize("totals", [b"[]", b'[{"name": "q", "state": "down", "messages": 0}]'])
+def test_a_queue_that_is_down_is_not_empty(totals):
+    with server(OK + b'[{"name": "q"}]', OK + totals) as url:
         [queue] = Source(url, "").queues().values()
     assert queue.messages is None
 
@@ -95,10 +100,13 @@ def test_https_verifies_the_server_and_implies_amqps(tmp_path):
     authority.cert_pem.write_to_path(ca_file)
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     authority.issue_cert("127.0.0.1").configure_cert(tls)
-    with server(TLS_LISTENER, tls) as url, pytest.raises(BrokerError, match="CERTIFICATE_VERIFY"):
+    with (
+        server(TLS_LISTENER, tls=tls) as url,
+        pytest.raises(BrokerError, match="CERTIFICATE_VERIFY"),
+    ):
         Source(url, "p").amqp_url(None)
-    with server(PLAIN_LISTENER, tls) as url, pytest.raises(BrokerError, match="no amqp/ssl"):
+    with server(PLAIN_LISTENER, tls=tls) as url, pytest.raises(BrokerError, match="no amqp/ssl"):
         Source(url, "p", ca_file).amqp_url(None)
-    with server(TLS_LISTENER, tls) as url:
+    with server(TLS_LISTENER, tls=tls) as url:
         uri = Source(url, "p", ca_file).amqp_url(None).geturl()
     assert uri == f"amqps://a%40b:p@127.0.0.1:2?cacertfile={quote(str(ca_file))}"

@@ -9,6 +9,7 @@ from amqbroker.transfer.relay.window import Window
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.outbox import Outbox
 from amqbroker.wire.properties import encode_header
+from tests.transfer.relay.sites import numbers
 
 
 @pytest.mark.parametrize(
@@ -35,3 +36,17 @@ def test_next_means_the_time_of_the_first_subscription():
     position = StreamPosition("next")
     assert position.subscribe(1500) == {"x-stream-offset": "next"}
     assert position.subscribe(9000) == {"x-stream-offset": datetime.fromtimestamp(1, UTC)}
+
+
+def test_a_saved_offset_applies_only_when_the_shovel_starts(sites):
+    sites.far.declare_queue("in", durable=True, arguments={"x-queue-type": "stream"})
+    sites.send(sites.far, numbers(4))
+    keys = {"src_consumer_args": {"x-stream-offset": "first"}}
+    sites.pull(src_resume_offset=1, **keys)
+    sites.pull(src_resume_offset=3, **keys)
+    sites.cut()
+    sites.advance(1.1)
+    assert (sites.here.get_bodies("out"), sites.status.offset) == (numbers(4)[1:], 4)
+    sites.pull(src_resume_offset=3, src_prefetch_count=5, **keys)
+    sites.advance(1.1)
+    assert sites.here.get_bodies("out") == [b"3"]

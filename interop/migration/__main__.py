@@ -1,0 +1,151 @@
+"""Migrate a real RabbitMQ with `amqbroker ctl migrate`, while killing every process involved.
+
+RabbitMQ holds numbered messages in 50 queues, a stream, and Celery tasks that wait for their
+countdown. During the migration, amqbroker, RabbitMQ and the command itself are each killed with
+SIGKILL and started again. Every message must arrive and every task must run. Finally, RabbitMQ must
+import amqbroker's definitions, as in a rollback.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Final
+
+import pika
+
+from interop.beside.brokers import Node
+from interop.broker import Broker
+from interop.clients.python.address import Address
+from interop.links import servers
+from interop.links.sites import check, numbers, until
+from interop.migration import load, tasks
+from interop.migration.rollback import check_rollback
+
+TASK_COUNT: Final = 100
+STREAM: Final = "events"
+STREAM_LENGTH: Final = 2000
+#: The longest time to wait for each step. A million messages take minutes on a slow machine.
+TIMEOUT_S: Final = 900
+
+
+class Run:
+    """A migration between two running brokers."""
+
+    def __init__(self, ours: servers.Server[Broker], theirs: servers.Server[Node]) -> None:
+        self._ours = ours
+        self._theirs = theirs
+        self._started_at = time.monotonic()
+
+    def log(self, text: str) -> None:
+        print(f"{time.monotonic() - self._started_at:6.1f} s  {text}", flush=True)
+
+    def migrate_with_crashes(self, count: int) -> None:
+        """Kill each process once, when a given share of the messages has arrived."""
+        with ExitStack() as stack:
+            command = stack.enter_context(self._start_command())
+            stack.callback(command.kill)
+            # Otherwise, the tasks might finish their countdown in RabbitMQ and prove nothing.
+            until(lambda: self._count(tasks.FIRST_DELAY_QUEUE))
+            self._before_kill("amqbroker", count // 10, count)
+            self._ours.process.restart(kill=True)
+            self._before_kill("RabbitMQ", count * 3 // 10, count)
+            self._theirs.process.kill()
+            self._theirs.process.start()
+            self._before_kill("the command", count * 6 // 10, count)
+            command.kill()
+            command = stack.enter_context(self._start_command())
+            stack.callback(command.kill)
+            rows = json.loads(command.communicate(timeout=TIMEOUT_S)[0])
+        assert command.returncode == 0, [row for row in rows if row["problem"]]
+        assert not any(row["left"] for row in rows), rows
+        assert check(self._ours.api.ask("GET", "parameters/shovel")) == []
+        self.log(f"the command has finished, and reports {len(rows)} queues")
+
+    def _start_command(self) -> subprocess.Popen[bytes]:
+        ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(self._ours.process.data)]
+        url = f"http://guest:guest@127.0.0.1:{self._theirs.api.port}"
+        return subprocess.Popen([*ctl, "migrate", "--json", url], stdout=subprocess.PIPE)
+
+    def _before_kill(self, victim: str, threshold: int, count: int) -> None:
+        until(lambda: self._count(load.PREFIX) >= threshold, TIMEOUT_S)
+        arrived = self._count(load.PREFIX)
+        assert arrived < count, f"all messages arrived before {victim} could be killed"
+        self.log(f"killing {victim} after {arrived:,} messages")
+
+    def _count(self, prefix: str) -> int:
+        """Return the number of messages in amqbroker's queues whose names have the prefix."""
+        queues = check(self._ours.api.ask("GET", "queues?columns=name,messages"))
+        return sum(row["messages"] for row in queues if row["name"].startswith(prefix))
+
+
+def fill_stream(address: Address) -> None:
+    with pika.BlockingConnection(pika.URLParameters(address.uri())) as connection:
+        channel = connection.channel()
+        channel.queue_declare(STREAM, durable=True, arguments={"x-queue-type": "stream"})
+        *bodies, last = numbers(STREAM_LENGTH)
+        for body in bodies:
+            channel.basic_publish("", STREAM, body)
+        channel.confirm_delivery()
+        channel.basic_publish("", STREAM, last)
+
+
+def read_stream(address: Address) -> list[str]:
+    bodies = []
+    with pika.BlockingConnection(pika.URLParameters(address.uri())) as connection:
+        channel = connection.channel()
+        channel.basic_qos(prefetch_count=1000)
+        arguments: dict[str, Any] = {"x-stream-offset": "first"}
+        for method, _, body in channel.consume(STREAM, arguments=arguments, inactivity_timeout=1):
+            if method is None:
+                break
+            bodies.append(body.decode())
+            channel.basic_ack(method.delivery_tag)
+    return bodies
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--messages", type=int, default=20_000, help="default: %(default)s")
+    parser.add_argument("--rabbitmq", type=Path, help="a conda environment that contains RabbitMQ")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with (
+        TemporaryDirectory(prefix="migration-") as name,
+        servers.rabbitmq(options.rabbitmq) as theirs,
+        servers.amqbroker("target") as ours,
+    ):
+        directory, run = Path(name), Run(ours, theirs)
+        messages = load.Load(directory)
+        messages.fill(theirs.address, options.messages)
+        fill_stream(theirs.address)
+        tasks.send(theirs.address.uri(), TASK_COUNT)
+        run.log(f"RabbitMQ has {options.messages:,} messages and {TASK_COUNT} countdown tasks")
+        run.migrate_with_crashes(options.messages)
+
+        done = directory / "done"
+        with tasks.worker(ours.address.uri(), done):
+            totals = messages.drain(ours.address)
+            run.log(", ".join(f"{count:,} {outcome}" for outcome, count in totals.items()))
+            assert totals["lost"] == totals["corrupt"] == 0
+            copied = read_stream(ours.address)
+            assert list(dict.fromkeys(copied)) == numbers(STREAM_LENGTH)
+            run.log(f"the stream is complete, with {len(copied) - STREAM_LENGTH} duplicates")
+            until(lambda: set(done.read_text().split()) == set(numbers(TASK_COUNT)), 60)
+        run.log(f"all {TASK_COUNT} tasks have run")
+
+        check_rollback(ours, theirs, directory)
+        run.log("RabbitMQ has imported the definitions for a rollback")
+
+
+if __name__ == "__main__":
+    main()

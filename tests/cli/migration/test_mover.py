@@ -1,0 +1,39 @@
+"""When a queue counts as migrated. cli/ctl/test_migrate.py runs the shovels themselves."""
+
+from amqbroker.cli.migration.mover import IDLE_S, QueueProgress
+from amqbroker.cli.migration.source import QueueKey, SourceQueue
+
+
+def progress(queue_type, count):
+    return QueueProgress(QueueKey("/", "q"), SourceQueue(queue_type, ready=count, messages=count))
+
+
+def status(**fields):
+    return {"state": "running", "reason": "", "forwarded": 0, "pending": 0, "backlog": 0} | fields
+
+
+def test_only_a_shovel_can_show_that_a_quorum_queue_is_empty():
+    assert progress("classic", 0).is_complete
+    queue = progress("quorum", 0)
+    assert (queue.is_complete, queue.needs_shovel) == (False, True)
+    for fields in ({"backlog": 5}, {"pending": 5}, {"state": "terminated", "reason": "noproc"}):
+        queue.observe(status(**fields), 0.0)
+        assert (queue.is_complete, queue.has_caught_up) == (False, False)
+    assert queue.problem() == "noproc"
+    queue.observe(status(forwarded=5), 1.0)
+    assert (queue.is_complete, queue.problem()) == (True, "")
+
+
+def test_a_stream_is_complete_once_its_shovel_is_idle():
+    queue = progress("stream", None)
+    queue.observe(status(forwarded=5, backlog=None), 1.0)
+    assert not queue.is_complete
+    queue.observe(status(forwarded=5, backlog=None), 1.0 + IDLE_S)
+    assert queue.is_complete
+
+
+def test_a_restarted_shovel_counts_from_zero():
+    queue = progress("classic", 100)
+    for forwarded in (10, 30, 5):
+        queue.observe(status(forwarded=forwarded), 0.0)
+    assert queue.moved == 35
