@@ -13,6 +13,7 @@ from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
 from amqbroker.queues.settings import Settings
 from amqbroker.store.directory import open_directory
 from amqbroker.store.features import STREAMS
+from amqbroker.store.records import BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
 from amqbroker.transfer.leases import Leases
 from tests.core.house import PERSISTENT, core, items
 from tests.core.test_power_cuts import CutHouse
@@ -106,7 +107,7 @@ def test_the_first_stream_marks_the_data_directory():
     house = CutHouse(Random(0))
     declare(declare(house.channel()), name="second")
     assert len([line for line in house.log_lines if "can no longer open it" in line]) == 1
-    assert open_directory(house.folder.disk, SEED)[0].features == STREAMS
+    assert house.folder.open()[1].features & STREAMS
 
 
 def test_idle_streams_are_paged_out_under_memory_pressure(house):
@@ -140,14 +141,20 @@ def test_offsets_that_a_damaged_journal_may_have_lost_are_not_reused():
     core(house.node).memory.bytes_max = 1 << 20
     ch = declare(house.channel())
     publish(ch, [0])
-    publish(ch, [987654321])
-    ch.declare_queue("later", durable=True)
+    publish(ch, [1])
     disk = house.folder.disk
-    for name in disk.list_names():
-        disk.put(name, disk.content(name).replace(b"987654321", b"987654320"))
+    name = max(name for name in disk.list_names() if name.startswith(JOURNAL_PREFIX))
+    newest_block = disk.content(name).rindex(BLOCK_MARKER)
+    # A later block shows that the damage is not a torn write.
+    ch.declare_queue("later", durable=True)
+    data = bytearray(disk.content(name))
+    data[newest_block + BLOCK_HEADER_BYTES] ^= 1
+    disk.put(name, bytes(data))
 
     def open_damaged():
-        recovered, journal, house.folder._files = open_directory(disk, SEED)
+        recovered, journal, house.folder._files = open_directory(
+            disk, SEED, 1 << 20, disk.keys.keyring()
+        )
         return journal, recovered
 
     house.folder.open = open_damaged
