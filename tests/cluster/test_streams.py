@@ -295,6 +295,15 @@ def test_take_over_skips_the_offsets_that_other_nodes_may_have_used(cluster):
     assert stream(cluster, "c").named_offsets()[0].lag == 2
 
 
+def test_the_jump_of_a_forced_recovery_does_not_count_as_missed_messages(cluster):
+    reader = Reader(channel(cluster, "a"))
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
+    cluster.advance(3.0)
+    publish(channel(cluster, "a"), [0])
+    assert reader.offsets() == [OFFSETS_PER_RESERVATION]
+    assert stream(cluster, "c").cursors.overtaken_count == 0
+
+
 def test_a_forced_leader_reissues_its_doubtful_messages_after_the_reserved_range(cluster):
     leave_uncommitted_message_on_c(cluster)
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")

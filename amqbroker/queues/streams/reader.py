@@ -105,7 +105,9 @@ class Reader(ReadHandler):
         found = self._storage.locate(self.offset)
         offset = end if found is None else found.offset
         if offset > self.offset and not 0 <= self._storage.first_offset() < self.offset:
-            self.overtaken_count += offset - self.offset
+            # The offsets that a forced recovery has skipped never had messages.
+            jump = self._storage.first_new_offset()
+            self.overtaken_count += offset - (jump if self.offset < jump <= offset else self.offset)
         self.offset = offset
         if found is not None:
             self._index = found.index

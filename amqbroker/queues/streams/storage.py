@@ -115,6 +115,11 @@ class Storage:
         oldest = self.locate(0)
         return NO_OFFSET if oldest is None else oldest.offset
 
+    def first_new_offset(self) -> i64:
+        """Return the first offset after the latest forced recovery, or 0 if there was none."""
+        placement = self.line.queue.placement
+        return 0 if placement is None else placement.offsets.first
+
     def last_offset(self) -> i64:
         """Return the offset of the newest message, or NO_OFFSET if there is none."""
         entries, segments = self.entries(), self.segments()

@@ -130,7 +130,7 @@ class Stream(TimerTarget):
         # An earlier takeover may have been abandoned.
         self._stop()
         self._continue_numbering()
-        first_new = self._first_new_offset()
+        first_new = self.storage.first_new_offset()
         doubtful = self.storage.locate(self.checkpoint.committed_offset)
         if doubtful is not None and doubtful.offset < first_new:
             self._reissue = Reissue(self, doubtful, first_new)
@@ -169,14 +169,9 @@ class Stream(TimerTarget):
     def _continue_numbering(self) -> None:
         self._next_offset = max(
             self.storage.last_offset() + 1,
-            max(self.checkpoint.committed_offset, self._first_new_offset()),
+            max(self.checkpoint.committed_offset, self.storage.first_new_offset()),
         )
         self._newest_ms = self.storage.newest_ms()
-
-    def _first_new_offset(self) -> i64:
-        """Return the first offset after the latest forced recovery, or 0 if there was none."""
-        placement = self._queue.placement
-        return 0 if placement is None else placement.offsets.first
 
     # Messages.
 
