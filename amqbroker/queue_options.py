@@ -21,6 +21,8 @@ STREAM: Final = "stream"
 # The types that remove a message once it is consumed. Only they can be a virtual host's default.
 QUEUE_TYPES: Final = (CLASSIC, QUORUM)
 ALL_TYPES: Final = (CLASSIC, QUORUM, STREAM)
+# The types that the quorum health checks cover.
+QUORUM_TYPES: Final = (QUORUM, STREAM)
 
 # Ten years: RabbitMQ's largest timer.
 TIME_MS_MAX: Final = 315_360_000_000

@@ -67,6 +67,12 @@ groups:
         annotations:
           summary: "a message on {{ $labels.instance }} has waited for {{ $value | humanizeDuration }}"
           description: "Consumers are not keeping up, or the queue is abandoned."
+      - alert: StreamConsumerOvertaken
+        expr: increase(rabbitmq_stream_messages_overtaken_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "a stream consumer on {{ $labels.instance }} has missed messages that retention removed"
+          description: "The log names the stream and the consumer. Raise the stream's limits, or speed up the consumer."
       - alert: LinkFailed
         expr: rabbitmq_shovel_dynamic{status="terminated"} > 0 or rabbitmq_federation_links{status="error"} > 0
         for: 5m

@@ -18,6 +18,7 @@ from amqbroker.api.http import (
     ApiError,
     DeferredResponse,
     Item,
+    JsonFields,
     Request,
     Response,
     bad_request,
@@ -29,9 +30,11 @@ from amqbroker.api.queues import check_not_exclusive
 from amqbroker.api.topology import exchange_name
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.core.names import queue_resource
 from amqbroker.errors import ChannelException
 from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
+from amqbroker.queues.streams.stamps import OFFSET_HEADER
 from amqbroker.sessions.access import TOPIC
 from amqbroker.sessions.publish_limits import may_publish
 
@@ -144,10 +147,10 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
         fields.require("return_after_s")
     elif fields.has("return_after_s"):
         raise bad_request(f"return_after_s requires ackmode {MANUAL_ACK_MODE}")
-    if fields.text("state"):
+    for key, value in _peek_selection(api, request, fields).items():
         if ack_mode != PEEK_MODE:
-            raise bad_request(f"state requires ackmode {PEEK_MODE}")
-        arguments["state"] = fields.text("state")
+            raise bad_request(f"{key} requires ackmode {PEEK_MODE}")
+        arguments[key] = value
     wait_s = fields.number("wait_s", 0)
     if ack_mode == PEEK_MODE:
         if not 0 <= wait_s <= WAIT_S_MAX:
@@ -165,6 +168,24 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
     outcome = ACK_MODES[ack_mode]
     rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
     return await _messages_response(api, arguments, rows, outcome, encoding)
+
+
+def _peek_selection(api: Api, request: Request, fields: JsonFields) -> Item:
+    """Return the `state` and `offset` of a request, if given.
+
+    Raise 400 for a stream without `offset`. RabbitMQ refuses that request too.
+    """
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    selection: Item = {"state": fields.text("state")} if fields.text("state") else {}
+    queue = api.broker.vhosts[vhost].queues.get(name)
+    if fields.has("offset"):
+        selection["offset"] = fields.number("offset", 0)
+    elif queue is not None and queue.stream is not None:
+        raise bad_request(
+            f"basic.get not supported by stream queues {queue_resource(name, vhost)}: "
+            f"give an offset and the ackmode {PEEK_MODE} to browse the stream"
+        )
+    return selection
 
 
 async def _peek(api: Api, arguments: Item, encoding: str) -> Response:
@@ -217,6 +238,8 @@ async def _messages_response(
 
     Each message's `message_count` is the number of messages that follow it in the queue.
     """
+    if "offset" in arguments:
+        return await _stream_messages_response(api, arguments, rows, encoding)
     state = arguments.get("state", "")
     column = COUNT_COLUMN_BY_STATE.get(state, "messages_ready")
     columns = [column, COUNT_COLUMN_BY_STATE[BLOCKED]] if state == READY else [column]
@@ -230,6 +253,22 @@ async def _messages_response(
         count += len(rows)
     return Response(
         [_format_message(row, count - position, encoding) for position, row in enumerate(rows, 1)]
+    )
+
+
+async def _stream_messages_response(
+    api: Api, arguments: Item, rows: list[Item], encoding: str
+) -> Response:
+    """Format a stream's messages. `message_count` is the distance to the stream's last offset."""
+    streams = await api.rows(
+        "list_queues", columns=["last_offset"], vhost=arguments["vhost"], name=arguments["name"]
+    )
+    last = sum(stream["last_offset"] or 0 for stream in streams)
+    return Response(
+        [
+            _format_message(row, last - row["properties"]["headers"][OFFSET_HEADER], encoding)
+            for row in rows
+        ]
     )
 
 

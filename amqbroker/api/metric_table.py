@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, final
 from amqbroker.api.http import Item
 from amqbroker.management.columns import QUEUE_COARSE_METRICS, QUEUE_METRICS
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
+from amqbroker.queue_options import STREAM
 from amqbroker.queues.discard import REASONS
 from amqbroker.transfer.relay.status import RUNNING
 
@@ -23,9 +24,12 @@ AGE_METRIC_PREFIX: Final = "queue_oldest_"
 
 
 class Source(NamedTuple):
-    """The function that computes a metric from a row, and the columns that it reads."""
+    """The function that computes a metric from a row, and the columns that it reads.
 
-    read: Callable[[Item], float]
+    The function returns None if the metric does not apply to the row's object.
+    """
+
+    read: Callable[[Item], float | None]
     columns: tuple[str, ...] = ()
 
 
@@ -66,6 +70,7 @@ def columns_for(specs: Iterable[MetricSpec], labels: Mapping[str, str]) -> list[
 _NODE_FAMILY: Final = "node_metrics"
 _NODE_COARSE_FAMILY: Final = "node_coarse_metrics"
 _DELIVERY_FAMILY: Final = "queue_delivery_metrics"
+_STREAM_FAMILY: Final = "stream_consumer_metrics"
 _LINK_FAMILY: Final = "link_metrics"
 _CHANNEL_FAMILY: Final = "channel_metrics"
 _CONNECTION_FAMILY: Final = "connection_coarse_metrics"
@@ -83,9 +88,16 @@ QUEUE_METRIC_SPECS: Final = (
         GAUGE,
         "Messages ready in a queue that has no consumer",
         Source(
-            lambda row: 0 if row["consumers"] else row["messages_ready"],
-            ("consumers", "messages_ready"),
+            lambda row: 0 if row["consumers"] or row["type"] == STREAM else row["messages_ready"],
+            ("consumers", "type", "messages_ready"),
         ),
+    ),
+    MetricSpec(
+        _STREAM_FAMILY,
+        "stream_messages_overtaken",
+        COUNTER,
+        "Messages that retention removed from a stream before a consumer received them",
+        _column_source("messages_overtaken"),
     ),
     MetricSpec(
         QUEUE_METRICS,
@@ -307,7 +319,21 @@ LINK_METRIC_SPECS: Final = (
         Source(lambda row: row["backlog"] or 0, ("backlog",)),
     ),
 )
+STREAM_NAME_METRIC_SPECS: Final = (
+    MetricSpec(
+        _STREAM_FAMILY,
+        "stream_consumer_lag",
+        GAUGE,
+        "Messages from the stored offset of a consumer name to the end of its stream",
+        _column_source("lag"),
+    ),
+)
 OBJECT_METRICS: Final = (
+    (
+        "list_stream_offsets",
+        STREAM_NAME_METRIC_SPECS,
+        {"vhost": "vhost", "queue": "stream", "name": "name"},
+    ),
     ("list_link_reports", LINK_METRIC_SPECS, {"vhost": "vhost", "kind": "kind", "link": "name"}),
     ("list_queues", QUEUE_METRIC_SPECS, {"vhost": "vhost", "queue": "name"}),
     ("list_channels", CHANNEL_METRIC_SPECS, {"channel": "name"}),

@@ -49,8 +49,8 @@ PREFIX: Final = "rabbitmq_"
 DETAILED_PREFIX: Final = "rabbitmq_detailed_"
 CLUSTER_METRIC_PREFIX: Final = "rabbitmq_cluster_"
 
-# One sample of a metric: its labels and its value.
-Sample = tuple[dict[str, str], float]
+# One sample of a metric: its labels and its value. A sample whose value is None is omitted.
+Sample = tuple[dict[str, str], float | None]
 MetricSpecs = Sequence[MetricSpec]
 
 
@@ -206,7 +206,7 @@ class Metrics:
 
             def add(row: Item, specs: MetricSpecs = specs, totals: list[float] = totals) -> None:
                 for index, each in enumerate(specs):
-                    value = each.value(row)
+                    value = each.value(row) or 0
                     total = totals[index]
                     is_age = each.name.startswith(AGE_METRIC_PREFIX)
                     totals[index] = max(total, value) if is_age else total + value
@@ -329,5 +329,6 @@ def _metric(
     metric = Metric(prefix + name, help_text, kind)
     full = f"{metric.name}_total" if kind == COUNTER else metric.name
     for labels, value in samples:
-        metric.add_sample(full, labels, float(value))
+        if value is not None:
+            metric.add_sample(full, labels, float(value))
     return metric

@@ -48,7 +48,7 @@ from amqbroker.exchanges.registry import PUBLIC_TYPES
 from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.management.statistics import CHANNEL_COUNTERS
-from amqbroker.queue_options import CLASSIC, QUORUM
+from amqbroker.queue_options import CLASSIC, QUORUM_TYPES
 from amqbroker.server.tls import format_time, validity_periods
 from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S
 
@@ -392,23 +392,25 @@ async def check_virtual_hosts_running(api: Api, _request: Request) -> Response:
 
 
 async def check_quorum_critical(api: Api, request: Request) -> Response:
-    """Check that no quorum queue would lose its quorum if this node stopped."""
+    """Check that no quorum queue or stream would lose its quorum if this node stopped."""
     reason = "There are quorum queues that would lose their quorum if the target node is shut down"
-    return await _check_no_critical_queues(api, request, QUORUM, reason)
+    return await _check_no_critical_queues(api, request, QUORUM_TYPES, reason)
 
 
 async def check_mirror_sync_critical(api: Api, request: Request) -> Response:
     """Check that no classic mirrored queue has its only in-sync replica on this node."""
     reason = "There are classic mirrored queues without online synchronised mirrors"
-    return await _check_no_critical_queues(api, request, CLASSIC, reason)
+    return await _check_no_critical_queues(api, request, (CLASSIC,), reason)
 
 
-async def _check_no_critical_queues(api: Api, request: Request, kind: str, reason: str) -> Response:
+async def _check_no_critical_queues(
+    api: Api, request: Request, types: tuple[str, ...], reason: str
+) -> Response:
     status = await api.run("cluster_status")
     if len(status["members"]) < 2:
         return Response({"status": "ok", "reason": "single node cluster"})
     found = [
-        each for each in (await api.run("endangered_queues"))["queues"] if each["type"] == kind
+        each for each in (await api.run("endangered_queues"))["queues"] if each["type"] in types
     ]
     if found:
         # Every endangered queue fails the check, but the response lists only the queues that the
@@ -418,7 +420,7 @@ async def _check_no_critical_queues(api: Api, request: Request, kind: str, reaso
                 "readable_name": queue_resource(each["name"], each["vhost"]),
                 "name": each["name"],
                 "virtual_host": each["vhost"],
-                "type": kind,
+                "type": each["type"],
             }
             for each in found
             if access.may_see(request.user, each["vhost"])

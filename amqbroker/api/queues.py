@@ -25,7 +25,8 @@ from amqbroker.api.samples import add_samples, rate_details, requested_range
 from amqbroker.api.topology import consumer_details, normalize_row
 from amqbroker.management.columns import ApiVisibility
 from amqbroker.management.down_queues import DOWN, LEADER_ONLY_COLUMNS
-from amqbroker.management.queue_columns import QUEUE_COLUMNS
+from amqbroker.management.queue_columns import QUEUE_COLUMNS, STREAM_COLUMNS
+from amqbroker.queue_options import STREAM
 from amqbroker.queues.types import type_named
 from amqbroker.sessions.access import locked_error
 from amqbroker.traffic import SAMPLE_INTERVAL_S
@@ -52,6 +53,9 @@ SORT_COLUMNS: Final = {
 def _format_queue(row: Item) -> Item:
     if row["state"] == DOWN:
         row = {name: row[name] for name in row if name not in LEADER_ONLY_COLUMNS}
+    if row["type"] != STREAM:
+        for column in STREAM_COLUMNS:
+            row.pop(column.name, None)
     node = row.pop("leader")
     row["node"] = node
     members, online = row.pop("members"), row.pop("online")

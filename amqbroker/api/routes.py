@@ -19,6 +19,7 @@ from amqbroker.api import (
     messages,
     nodes,
     queues,
+    streams,
     topology,
 )
 from amqbroker.api.access import MANAGEMENT, MONITORING, POLICYMAKER
@@ -166,6 +167,13 @@ ROUTES: Final[list[Route]] = [
         "queues/{vhost}/{name}/unacknowledged", MANAGEMENT, GET=queues.list_unacknowledged_messages
     ),
     Route("queues/{vhost}/{name}/blocked-groups", MANAGEMENT, GET=queues.blocked_groups),
+    Route("queues/{vhost}/{name}/offsets", MANAGEMENT, GET=streams.offsets),
+    Route(
+        "queues/{vhost}/{name}/offsets/{consumer}",
+        MANAGEMENT,
+        PUT=streams.set_offset,
+        DELETE=streams.delete_offset,
+    ),
     Route("queues/{vhost}/{name}/retry-now", MANAGEMENT, POST=queues.retry_now),
     Route("queues/{vhost}/{name}/settle", MANAGEMENT, POST=messages.settle),
     Route(

@@ -7,7 +7,7 @@ from typing import Final, TypedDict
 
 from amqbroker.cli.client import request
 from amqbroker.core.names import queue_resource
-from amqbroker.queue_options import CLASSIC, QUORUM
+from amqbroker.queue_options import CLASSIC, QUORUM, QUORUM_TYPES
 from amqbroker.queues.types import type_named
 
 POLL_INTERVAL_S: Final = 0.25
@@ -36,8 +36,10 @@ def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
     """Return the queues of type `kind` that need the selected node, and whether ZooKeeper is up.
 
     A queue needs the node if the queue would refuse publishes or stall once the node stopped. While
-    ZooKeeper is down no queue can fail over, so all of the node's queues are returned.
+    ZooKeeper is down no queue can fail over, so all of the node's queues are returned. Streams
+    count as quorum queues.
     """
+    types = QUORUM_TYPES if kind == QUORUM else (kind,)
     found = request("endangered_queues")
     queues = found["queues"]
     assert isinstance(queues, list), queues
@@ -47,7 +49,7 @@ def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
             only_copy=each.get("only_copy", False),
         )
         for each in queues
-        if each["type"] == kind
+        if each["type"] in types
     ], found["coordinator_answers"] is True
 
 

@@ -32,12 +32,7 @@ _COMMANDS_BY_HINT: Final = {
         *("erlang_version", "eval_file", "exec", "hipe_compile", "maybe_stuck", "observer"),
         *("os_env", "remote_shell", "runtime_thread_stats"),
     ),
-    _METADATA_STORE_HINT: (
-        "coordinator_status",
-        "metadata_store_status",
-        "schema_info",
-        "stream_status",
-    ),
+    _METADATA_STORE_HINT: ("coordinator_status", "metadata_store_status", "schema_info"),
     _VHOSTS_HINT: ("reconcile_vhosts", "restart_vhost"),
     _POLICIES_HINT: (
         "check_if_cluster_has_classic_queue_mirroring_policy",
@@ -58,7 +53,7 @@ _COMMANDS_BY_HINT: Final = {
     "use the system tools getent and ip": (
         *("list_network_interfaces", "resolve_hostname", "resolver_info"),
     ),
-    "use list_queues name leader members": ("quorum_status",),
+    "use list_queues name leader members": ("quorum_status", "stream_status"),
     "use list_queues name policy": ("list_policies_that_match",),
     "amqbroker has no deprecated features": (
         *("check_if_any_deprecated_features_are_used", "list_deprecated_features"),

@@ -115,7 +115,8 @@ class Findings:
         ready = int(queue.ready_count())
         if self._lacks_replicas is not None and self._lacks_replicas(queue):
             self._rows[UNREPLICATED].append(_finding_row(UNREPLICATED, queue, ready))
-        if ready > 0:
+        # A stream keeps its messages on purpose, so they are no backlog.
+        if ready > 0 and queue.stream is None:
             self._inspect_backlog(queue, ready)
         if queue.traffic.dead_lettered > 0:
             dead_lettered = int(queue.traffic.dead_lettered) - int(

@@ -8,6 +8,7 @@ from amqbroker.queues.consumers import Consumer
 from amqbroker.sessions.consumer import ChannelConsumer
 
 PAUSED: Final = "the queue is paused"
+NAME_IN_USE: Final = "another consumer with the same name is active"
 
 
 def idle_reason(consumer: Consumer) -> str:
@@ -18,6 +19,9 @@ def idle_reason(consumer: Consumer) -> str:
     consumers = queue.consumers
     if consumers.is_paused:
         return PAUSED
+    if queue.stream is not None:
+        is_active = queue.stream.cursors.is_active(consumer)
+        return _flow_control_reason(consumer) if is_active else NAME_IN_USE
     line = queue.first_line()
     if line.backlog is not None and line.backlog.is_tampered() and not line.is_head_loaded():
         return "a segment file fails authentication: see the log"
@@ -27,14 +31,8 @@ def idle_reason(consumer: Consumer) -> str:
         return "too many messages are waiting for a retry"
     if queue.is_suspended:
         return "the dead-letter queue is full"
-    if isinstance(consumer, ChannelConsumer):
-        channel = consumer.channel
-        if not channel.client.has_buffer_space():
-            return "the client is not reading from its socket"
-        if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
-            return f"the prefetch limit of {consumer.prefetch} is reached"
-        if channel.prefetch_global != 0 and channel.global_prefetch_used >= channel.prefetch_global:
-            return f"the channel prefetch limit of {channel.prefetch_global} is reached"
+    if reason := _flow_control_reason(consumer):
+        return reason
     groups = queue.groups
     if groups is not None and groups.blocked_count == queue.ready_count():
         return "all ready messages are blocked by their groups"
@@ -42,4 +40,18 @@ def idle_reason(consumer: Consumer) -> str:
         return "too many messages are blocked, which stalls all groups"
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
         return "consumers with a higher priority are served first"
+    return ""
+
+
+def _flow_control_reason(consumer: Consumer) -> str:
+    """Return why the consumer cannot accept a delivery, or "" if it can."""
+    if not isinstance(consumer, ChannelConsumer):
+        return ""
+    channel = consumer.channel
+    if not channel.client.has_buffer_space():
+        return "the client is not reading from its socket"
+    if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
+        return f"the prefetch limit of {consumer.prefetch} is reached"
+    if channel.prefetch_global != 0 and channel.global_prefetch_used >= channel.prefetch_global:
+        return f"the channel prefetch limit of {channel.prefetch_global} is reached"
     return ""

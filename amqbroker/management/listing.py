@@ -42,6 +42,7 @@ from amqbroker.management.statistics import (
     samples,
 )
 from amqbroker.management.values import table_to_json
+from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues import state_names, states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
@@ -236,6 +237,13 @@ class QueueItem(NamedTuple):
         """Return the number of ready messages that are only on disk."""
         return paged_out_count(self.queue)
 
+    def bytes_in_memory(self) -> int:
+        """Return the total body size of the ready messages that are in memory."""
+        stream = self.queue.stream
+        if stream is not None:
+            return sum(len(entry.message.body) for entry in stream.storage.entries().values())
+        return sum(int(line.ready.body_bytes) for line in self.queue.lines())
+
     def memory(self) -> int:
         """Return the memory used by the queue and its ready messages, in bytes."""
         return memory_of(self.queue)
@@ -259,11 +267,11 @@ class QueueItem(NamedTuple):
         return queue_nodes.in_sync_nodes(self.broker, self.queue)
 
     def members(self) -> list[str]:
-        """Return the nodes that have a replica of a quorum queue."""
+        """Return the nodes that have a replica of a quorum queue or stream."""
         return queue_nodes.members(self.broker, self.queue)
 
     def online_members(self) -> list[str]:
-        """Return the running nodes that have a replica of a quorum queue."""
+        """Return the running nodes that have a replica of a quorum queue or stream."""
         return queue_nodes.online_members(self.broker, self.queue)
 
     def mirrors(self) -> list[str]:
@@ -339,6 +347,8 @@ def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
 
 def paged_out_count(queue: Queue) -> int:
     """Return the number of ready messages that are paged out."""
+    if queue.stream is not None:
+        return sum(int(segment.live()) for segment in queue.stream.storage.segments())
     return sum(int(line.ready.on_disk_count) for line in queue.lines())
 
 
@@ -346,6 +356,9 @@ def memory_of(queue: Queue) -> int:
     """Return the memory used by a queue and its ready messages, in bytes."""
     lines = queue.lines()
     own = QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0)
+    if queue.stream is not None:
+        entries = queue.stream.storage.entries().values()
+        return own + sum(int(entry.message.cost) + ENTRY_OVERHEAD_BYTES for entry in entries)
     return sum(own + int(line.ready.head_memory_bytes() + line.ready.tail_cost()) for line in lines)
 
 
@@ -624,7 +637,9 @@ def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerIt
 
 
 def is_active(consumer: Consumer) -> bool:
-    """Return whether the consumer is active, rather than a standby for a single active consumer."""
+    """Return whether the consumer is active, rather than a standby for another consumer."""
+    if consumer.queue.stream is not None:
+        return consumer.queue.stream.cursors.is_active(consumer)
     consumers = consumer.queue.consumers
     return not consumers.is_single_active or consumers.active_consumer is consumer
 

@@ -6,6 +6,7 @@ broker's functions calls a method of `QueueItem`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.management.columns import QUEUE_COARSE_METRICS, ApiVisibility, Column, Gauge
@@ -18,6 +19,7 @@ from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACK
 
 if TYPE_CHECKING:
     from amqbroker.management.listing import QueueItem
+    from amqbroker.queues.streams.stream import Stream
 
 
 def _state_columns(
@@ -62,6 +64,30 @@ def _state_columns(
         ),
     )
 
+
+def _stream_column(
+    name: str, getter: Callable[[Stream], int | None], *gauges: Gauge
+) -> Column[QueueItem]:
+    """Return a column whose value is null for a queue that is not a stream."""
+    return Column(
+        name,
+        lambda row: None if row.queue.stream is None else getter(row.queue.stream),
+        since=4,
+        leader_only=True,
+        gauges=gauges,
+    )
+
+
+STREAM_COLUMNS: Final = (
+    _stream_column("first_offset", lambda stream: stream.first_offset()),
+    _stream_column("last_offset", lambda stream: stream.last_offset()),
+    _stream_column(
+        "segments",
+        lambda stream: len(stream.storage.segments()),
+        Gauge("stream_segments", "Segment files of a stream"),
+    ),
+    _stream_column("messages_overtaken", lambda stream: int(stream.cursors.overtaken_count)),
+)
 
 QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column("name", lambda row: row.queue.name, in_api=ApiVisibility.ALWAYS, sort_key="name"),
@@ -125,6 +151,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         since=3,
         leader_only=True,
     ),
+    *STREAM_COLUMNS,
     Column("messages_grouped", lambda row: row.count_in(BLOCKED), since=3, leader_only=True),
     Column(
         "messages_ram",
@@ -152,7 +179,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     ),
     Column(
         "message_bytes_ram",
-        lambda row: sum(int(line.ready.body_bytes) for line in row.queue.lines()),
+        lambda row: row.bytes_in_memory(),
         leader_only=True,
     ),
     Column(

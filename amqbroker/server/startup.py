@@ -43,6 +43,7 @@ from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.reload import ConfigCommands
 from amqbroker.admin.commands.statistics import Statistics
+from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.control import ControlServer
 from amqbroker.api.listeners import HttpListeners
@@ -298,6 +299,7 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
+    StreamCommands(runner, admin.commands)
     LinkCommands(runner, admin.commands)
 
 

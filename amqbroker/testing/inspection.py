@@ -74,15 +74,18 @@ class Inspection:
         rows = self._query("list_queues", vhost, columns=["name", "messages"])
         return {row["name"]: row["messages"] for row in rows}
 
-    def messages(self, queue: str, vhost: str = "/", *, state: str | None = None) -> list[Message]:
+    def messages(
+        self, queue: str, vhost: str = "/", *, state: str | None = None, offset: int | None = None
+    ) -> list[Message]:
         """Return up to 10,000 messages in the given state, without removing them from the queue.
 
-        By default, return the ready and blocked messages, starting at the head of the queue.
+        By default, return the ready and blocked messages, starting at the head of the queue. For a
+        stream, start at `offset` if it is given, and stop after 64 MiB of bodies.
         """
         if state is not None and state not in STATES:
             raise ValueError(f"state must be one of {', '.join(STATES)}, not {state!r}")
         limits = {"count": MESSAGES_MAX, "body_bytes_max": BODY_BYTES_MAX}
-        rows = self._query("peek", vhost, name=queue, state=state or "", **limits)
+        rows = self._query("peek", vhost, name=queue, state=state or "", offset=offset, **limits)
         return [_message_from_row(row) for row in rows]
 
     def states(self, queue: str, vhost: str = "/") -> dict[str, Totals]:
@@ -105,6 +108,11 @@ class Inspection:
         rows = self._query("list_blocked_groups", vhost, name=queue, count=MESSAGES_MAX)
         key, count = BLOCKED_GROUP_COLUMNS
         return {row[key]: row[count] for row in rows}
+
+    def stream_offsets(self, stream: str, vhost: str = "/") -> dict[str, int]:
+        """Map each consumer name of a stream to its first unacknowledged offset."""
+        rows = self._query("list_stream_offsets", vhost, name=stream)
+        return {row["name"]: row["offset"] for row in rows}
 
     def _responsive_threads(self) -> list[BrokerThread]:
         """Return the threads of the nodes that can respond. Queries are sent to the first."""

@@ -37,7 +37,7 @@ def test_each_release_is_asked_for_the_columns_that_it_has():
 
 
 def test_version_0_3_does_not_see_a_later_argument():
-    assert split("peek", **QUEUE)[1:] == [{}, {"state": ""}]
+    assert split("peek", **QUEUE)[1:] == [{}, {"state": "", "offset": None}]
 
 
 def test_every_release_that_a_declaration_names_has_its_place_in_the_packet():

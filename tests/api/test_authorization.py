@@ -31,6 +31,8 @@ CHANGES = [
     ("PUT", "queues/v/q/pause", {}, 204),
     ("PUT", "queues/v/q/resume", {}, 204),
     ("POST", "queues/v/q/get", GET, 200),
+    ("PUT", "queues/v/log/offsets/new", {"offset": 0}, 204),
+    ("DELETE", "queues/v/log/offsets/old", None, 204),
     ("POST", "queues/v/q/retry-now", {}, 200),
     ("POST", "queues/v/q/settle", {"tokens": ["unknown"], "outcome": "ack"}, 404),
     ("POST", "queues/v/q/move", {"destination": "dead"}, 200),
@@ -85,6 +87,8 @@ def api(running):
     api.put("exchanges/v/x", {"type": "topic", "durable": True})
     api.put("queues/v/q", {"durable": True, "arguments": DEAD_LETTERS})
     api.put("queues/v/dead", {"durable": True})
+    api.put("queues/v/log", {"durable": True, "arguments": {"x-queue-type": "stream"}})
+    api.put("queues/v/log/offsets/old", {"offset": 0})
     api.put("policies/v/p", {"pattern": "^$", "definition": {"max-length": 1}})
     api.put(UPSTREAM, {"value": {"uri": "amqp:///%2F"}})
     api.put(f"{UPSTREAM}/pause", {})
@@ -162,7 +166,7 @@ def test_a_failure_of_the_service_is_503(api, service, user, failing):
     service.respond = lambda kind, fields: (500, "") if kind == failing else "allow management"
     assert user.ask("PUT", "queues/v/new", {})[0] == 503
     assert user.ask("DELETE", "queues/v/q")[0] == 503
-    assert {row["name"] for row in api.get("queues/v")} == {"q", "dead"}
+    assert {row["name"] for row in api.get("queues/v")} == {"q", "dead", "log"}
 
 
 @pytest.mark.parametrize(
@@ -196,7 +200,7 @@ def test_a_hanging_service_does_not_delay_internal_users(api, service, user):
         ]
         service.wait_for_hanging(64)
         try:
-            assert len(api.as_user("internal").get("queues/v")) == 2
+            assert len(api.as_user("internal").get("queues/v")) == 3
             assert not any(each.done() for each in waiting)
         finally:
             service.release()

@@ -17,6 +17,7 @@ from amqbroker.management.listing import (
     QUEUES,
     ListingSpec,
 )
+from amqbroker.management.queue_columns import STREAM_COLUMNS
 from tests.core.house import PERSISTENT, House, core
 from tests.queues.test_paging import fill
 from tests.queues.test_paging_model import SmallHouse
@@ -167,8 +168,8 @@ def test_every_column_has_a_value(kind: object) -> None:
     ch.consume("q")
     columns = list(kind.columns)  # type: ignore[attr-defined]
     (row, *_) = rows(house, kind, *columns)
-    assert len(row) == len(columns)
-    assert None not in row
+    missing = {column for column, value in zip(columns, row, strict=True) if value is None}
+    assert missing <= {column.name for column in STREAM_COLUMNS}
 
 
 def test_an_unknown_column_is_refused_before_anything_is_listed() -> None:

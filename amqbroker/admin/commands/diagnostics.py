@@ -81,7 +81,7 @@ class DiagnosticCommands:
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
         entries: list[QueueEntry] = []
-        for index, holder in enumerate(broker.holders() if queue.unacked_count else []):
+        for index, holder in enumerate(broker.holders() if queue.unacked_messages() else []):
             entries += [
                 entry for entry in states.unacknowledged_of(holder) if entry.line.queue is queue
             ]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Annotated, Final, final
 
 import anyio
@@ -32,8 +33,10 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.peeking import Peek, PeekedMessage
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
+from amqbroker.management.streams import find_stream
+from amqbroker.message import Message
 from amqbroker.queues import states
-from amqbroker.queues.state_names import STATES
+from amqbroker.queues.state_names import READY, STATES
 from amqbroker.server.runner import Runner
 
 # The default length at which returned message bodies are truncated.
@@ -46,6 +49,8 @@ CLOSES_PER_TURN: Final = 200
 DISK_TIMEOUT_S: Final = 20.0
 # The number of attempts for a peek, which fails if a segment is consumed and deleted during a read.
 PEEK_ATTEMPTS: Final = 5
+# A peek into a stream ends early once it has read bodies of this total size.
+STREAM_PEEK_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 @final
@@ -227,7 +232,7 @@ class QueueCommands:
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         is_complete = False
         try:
-            with anyio.fail_after(DISK_TIMEOUT_S):
+            with _disk_timeout():
                 while len(session.fetched_entries()) < count:
                     before = len(session.fetched_entries())
                     self._runner.administer(lambda _broker: session.get(name))
@@ -240,8 +245,6 @@ class QueueCommands:
                 for entry in session.fetched_entries()
             ]
             is_complete = True
-        except TimeoutError:
-            raise CommandError(FAILED, "timed out reading the messages from disk") from None
         finally:
             self._runner.administer(
                 lambda _broker: session.close(ack=ack and is_complete, reject=reject)
@@ -255,25 +258,27 @@ class QueueCommands:
         count: int = 1,
         body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         state: Annotated[str, Since(4, essential=True)] = "",
+        offset: Annotated[int | None, Since(4, essential=True)] = None,
     ) -> Rows:
         """Return a queue's first messages without removing them.
 
         `state` selects the messages in one state. By default, ready and blocked messages are
-        returned.
+        returned. In a stream, all messages are ready, and `offset` selects the first one to return.
         """
         if state and state not in STATES:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
             raise CommandError(BAD_ARGUMENT, text)
         broker = self._runner.node.broker
+        if offset is not None or actions.find_queue(broker, vhost, name).stream is not None:
+            found = await self._peek_stream(vhost, name, offset or 0, checked_count(count))
+            return _message_rows(found if state in ("", READY) else [], body_bytes_max)
         for _attempt in range(PEEK_ATTEMPTS):
             peek = Peek(
                 actions.find_queue(broker, vhost, name), checked_count(count), state or None
             )
             try:
-                with anyio.fail_after(DISK_TIMEOUT_S):
+                with _disk_timeout():
                     await self._read_peeked_messages(peek)
-            except TimeoutError:
-                raise CommandError(FAILED, "timed out reading the messages from disk") from None
             except DiskError:
                 # The segment may have been consumed and deleted in the meantime.
                 continue
@@ -281,6 +286,24 @@ class QueueCommands:
                 raise CommandError(FAILED, "; ".join(peek.problems()))
             return _message_rows(peek.messages(), body_bytes_max)
         raise CommandError(FAILED, "the messages on disk cannot be read; see the log for details")
+
+    async def _peek_stream(
+        self, vhost: str, name: str, offset: int, count: int
+    ) -> list[PeekedMessage]:
+        if offset < 0:
+            raise CommandError(BAD_ARGUMENT, f"the offset must be 0 or more, not {offset}")
+        broker = self._runner.node.broker
+        stream = find_stream(broker, vhost, name)
+        results: list[list[Message]] = []
+        self._runner.administer(
+            lambda _: stream.peek(offset, count, STREAM_PEEK_BYTES_MAX, results.append)
+        )
+        with _disk_timeout():
+            while not results:
+                await self._runner.wait_turn()
+        # A deletion or a leader change cuts the result short, so report it as an error.
+        find_stream(broker, vhost, name)
+        return [PeekedMessage(0, message, False, 0) for message in results[0]]
 
     async def _read_peeked_messages(self, peek: Peek) -> None:
         while True:
@@ -291,6 +314,16 @@ class QueueCommands:
                 await self._runner.wait_turn()
             else:
                 return
+
+
+@contextmanager
+def _disk_timeout() -> Iterator[None]:
+    """Raise CommandError if the block takes longer than DISK_TIMEOUT_S."""
+    try:
+        with anyio.fail_after(DISK_TIMEOUT_S):
+            yield
+    except TimeoutError:
+        raise CommandError(FAILED, "timed out reading the messages from disk") from None
 
 
 def checked_count(count: int) -> int:

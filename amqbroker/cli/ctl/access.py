@@ -339,7 +339,7 @@ def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Comman
                 "--apply-to",
                 default="all",
                 show_default=True,
-                help="queues, classic_queues, quorum_queues, exchanges or all.",
+                help="queues, classic_queues, quorum_queues, streams, exchanges or all.",
             ),
             NAME,
             click.argument("pattern"),

@@ -116,7 +116,7 @@ def take_over(force: bool) -> None:
 @broker_options
 @output_options
 def check_if_node_is_quorum_critical() -> None:
-    """Check that no quorum queue depends on this node.
+    """Check that no quorum queue or stream depends on this node.
 
     If any queue does, the command lists it and exits with 69.
     """

@@ -31,6 +31,7 @@ from amqbroker.cli.ctl.moves import MOVE_COMMANDS
 from amqbroker.cli.ctl.node import NODE_COMMANDS
 from amqbroker.cli.ctl.queues import QUEUE_COMMANDS
 from amqbroker.cli.ctl.sections import SECTIONS
+from amqbroker.cli.ctl.streams import STREAM_COMMANDS
 from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.output import output_options
 from amqbroker.cli.replacements import unsupported_message
@@ -137,6 +138,7 @@ for _command in (
     *MESSAGE_COMMANDS,
     *MOVE_COMMANDS,
     *ACCESS_COMMANDS,
+    *STREAM_COMMANDS,
     *LINK_COMMANDS,
     *DEFINITION_COMMANDS,
     migrate,

@@ -184,11 +184,17 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     type=click.Choice(STATES),
     help="Show messages in this state (default: ready and blocked).",
 )
+@click.option(
+    "--offset",
+    type=click.IntRange(min=0),
+    help="Start at this offset of a stream (default: the oldest message).",
+)
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
-def peek(vhost: str, count: int, state: str | None, name: str) -> None:
+def peek(vhost: str, count: int, state: str | None, offset: int | None, name: str) -> None:
     """Show a queue's messages without affecting them."""
-    # Older brokers reject the `state` argument even if it is empty.
-    filters: dict[str, Any] = {"state": state} if state else {}
+    # Older brokers reject these arguments even if they are empty.
+    given = {"state": state, "offset": offset}
+    filters: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
     print_messages(
         *request_rows(
             "peek", vhost=vhost, name=name, count=count, body_bytes_max=_body_limit(), **filters

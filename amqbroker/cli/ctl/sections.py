@@ -24,6 +24,7 @@ SECTIONS: Final = {
         "trace_on",
         "trace_off",
     ),
+    "Streams": ("list_stream_offsets", "set_stream_offset", "delete_stream_offset"),
     "Connections": (
         "list_connections",
         "list_channels",

@@ -324,7 +324,7 @@ def _policy_commands(kind: str, noun: str, override: str) -> tuple[Command, Comm
             click.Option(
                 ["--apply-to"],
                 default="all",
-                help="queues, classic_queues, quorum_queues, exchanges or all.",
+                help="queues, classic_queues, quorum_queues, streams, exchanges or all.",
             ),
             vhost_as="vhost",
         ),

@@ -391,7 +391,7 @@ NODE_COMMANDS: Final = (
         "Spread queue leaders evenly across the nodes.",
         "Rebalancing leaders of {kind} queues ...",
         _rebalance,
-        click.Argument(["kind"], type=click.Choice(["all", "classic", "quorum"])),
+        click.Argument(["kind"], type=click.Choice(["all", "classic", "quorum", "stream"])),
     ),
     _forwarding_command(
         "drain",

@@ -15,18 +15,10 @@ from amqbroker.cli.ctl.sections import SECTIONS
 ROOT = Path(__file__).parents[3]
 # Commands that RabbitMQ's tools lack.
 OWN = (
-    *("backup", "cancel_move", "change_queue", "get", "let_lead", "list_blocked_groups"),
-    *(
-        "list_moves",
-        "migrate",
-        "move_messages",
-        "pause_queue",
-        "peek",
-        "publish",
-        "reload",
-        "renew_cluster",
-    ),
-    *("resume_queue", "retry_now", "take_over"),
+    *("backup", "cancel_move", "change_queue", "delete_stream_offset", "get", "let_lead"),
+    *("list_blocked_groups", "list_moves", "list_stream_offsets", "migrate", "move_messages"),
+    *("pause_queue", "peek", "publish", "reload", "renew_cluster", "resume_queue", "retry_now"),
+    *("set_stream_offset", "take_over"),
 )
 
 

@@ -1,0 +1,71 @@
+"""`ctl` commands for the offsets that streams store for consumer names."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import click
+
+from amqbroker.cli.client import broker_options, request, request_rows
+from amqbroker.cli.ctl.lists import complete_queue, vhost_option
+from amqbroker.cli.output import output_options, print_info, print_rows
+
+
+@click.command("list_stream_offsets")
+@broker_options
+@output_options
+@vhost_option
+@click.argument("stream", required=False, default="", shell_complete=complete_queue)
+def list_stream_offsets(vhost: str, stream: str) -> None:
+    """List the consumer names of streams, with their offsets and lag.
+
+    The offset is the name's first unacknowledged offset, and the lag is the number of messages from
+    there to the end of the stream. Without STREAM, lists all streams of the virtual host.
+    """
+    print_rows(*request_rows("list_stream_offsets", vhost=vhost, name=stream))
+
+
+def _parse_offset(_context: click.Context, _parameter: click.Parameter, text: str) -> int | str:
+    """Convert a number. The broker validates any other value."""
+    try:
+        return int(text)
+    except ValueError:
+        return text
+
+
+@click.command("set_stream_offset")
+@broker_options
+@output_options
+@vhost_option
+@click.argument("stream", shell_complete=complete_queue)
+@click.argument("name")
+@click.argument("offset", callback=_parse_offset)
+def set_stream_offset(vhost: str, stream: str, name: str, offset: int | str) -> None:
+    """Set the offset at which a consumer name continues.
+
+    OFFSET is a number, first (the oldest message) or next (skip all stored messages). Stop the
+    consumers that use the name before you run this command.
+    """
+    result = request(
+        "set_stream_offset", vhost=vhost, name=stream, consumer_name=name, offset=offset
+    )
+    print_info(f"'{name}' continues at offset {result['offset']}")
+
+
+@click.command("delete_stream_offset")
+@broker_options
+@output_options
+@vhost_option
+@click.argument("stream", shell_complete=complete_queue)
+@click.argument("name")
+def delete_stream_offset(vhost: str, stream: str, name: str) -> None:
+    """Delete the stored offset of a consumer name.
+
+    The next consumer with this name starts at its x-stream-offset argument. Stop the consumers that
+    use the name before you run this command.
+    """
+    request("delete_stream_offset", vhost=vhost, name=stream, consumer_name=name)
+    print_info("offset deleted")
+
+
+STREAM_COMMANDS: Final = (list_stream_offsets, set_stream_offset, delete_stream_offset)

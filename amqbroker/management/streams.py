@@ -1,0 +1,122 @@
+"""Finds streams, and lists and changes the offsets that they store for consumer names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from amqbroker import log
+from amqbroker.core.broker import Broker
+from amqbroker.core.names import queue_resource
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.management.actions import find_queue
+from amqbroker.management.columns import Column
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    NOT_FOUND,
+    REFUSED,
+    ManagementError,
+    leader_changed_text,
+)
+from amqbroker.management.listing import ListingSpec
+from amqbroker.management.lookup import check_name
+from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError
+from amqbroker.queues.streams.subscription import FIRST, NEXT
+
+
+def find_stream(broker: Broker, vhost: str, name: str) -> Stream:
+    """Return a stream that this node leads, or raise `ManagementError`."""
+    queue = find_queue(broker, vhost, name)
+    if queue.stream is None:
+        text = f"{queue_resource(name, vhost)} is not a stream, so it has no offsets"
+        raise ManagementError(BAD_ARGUMENT, text)
+    if queue.role == REMOTE_LEADER:
+        raise ManagementError(REFUSED, leader_changed_text(name))
+    return queue.stream
+
+
+def set_offset(
+    broker: Broker, vhost: str, name: str, consumer_name: str, offset: object
+) -> tuple[int, int]:
+    """Make a consumer name continue at `offset`, which is a number, "first" or "next".
+
+    Return the offset as a number, and the journal position to wait for.
+    """
+    check_name("a consumer", consumer_name)
+    stream = find_stream(broker, vhost, name)
+    number = _resolve_offset(stream, offset)
+    try:
+        position = stream.set_named_offset(consumer_name, number)
+    except StreamError as error:
+        raise _refusal(vhost, name, error) from None
+    _log_change(broker, vhost, name, f"the name '{consumer_name}' continues at offset {number}")
+    return number, position
+
+
+def delete_offset(broker: Broker, vhost: str, name: str, consumer_name: str) -> int:
+    """Forget a consumer name, and return the journal position to wait for."""
+    try:
+        position = find_stream(broker, vhost, name).delete_named_offset(consumer_name)
+    except KeyError:
+        text = f"{queue_resource(name, vhost)} has no offset for the name '{consumer_name}'"
+        raise ManagementError(NOT_FOUND, text) from None
+    except StreamError as error:
+        raise _refusal(vhost, name, error) from None
+    _log_change(broker, vhost, name, f"the offset of the name '{consumer_name}' is deleted")
+    return position
+
+
+def _resolve_offset(stream: Stream, offset: object) -> int:
+    if offset in (FIRST, NEXT):
+        first = stream.first_offset()
+        return first if offset == FIRST and first is not None else int(stream.end_offset())
+    if not isinstance(offset, int) or isinstance(offset, bool):
+        raise ManagementError(BAD_ARGUMENT, f"the offset must be a number, {FIRST} or {NEXT}")
+    return offset
+
+
+def _refusal(vhost: str, name: str, error: StreamError) -> ManagementError:
+    return ManagementError(REFUSED, f"{queue_resource(name, vhost)}: {error}")
+
+
+def _log_change(broker: Broker, vhost: str, name: str, text: str) -> None:
+    broker.log(log.INFO, f"{queue_resource(name, vhost)}: {text}", queue=name, vhost=vhost)
+
+
+class OffsetItem(NamedTuple):
+    """A consumer name of a stream in a listing."""
+
+    vhost: VirtualHost
+    queue: Queue
+    named: NamedOffset
+
+
+def _all_offsets(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[OffsetItem]:
+    for vhost in vhosts:
+        for name in [name for name, queue in vhost.queues.items() if queue.stream is not None]:
+            yield from _offsets_of(broker, [vhost], name)
+
+
+def _offsets_of(_broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterator[OffsetItem]:
+    for vhost in vhosts:
+        queue = vhost.queues.get(name)
+        if queue is not None and queue.stream is not None and queue.role != REMOTE_LEADER:
+            yield from [OffsetItem(vhost, queue, named) for named in queue.stream.named_offsets()]
+
+
+STREAM_OFFSETS: Final[ListingSpec[OffsetItem]] = ListingSpec(
+    "stream offsets",
+    ("stream", "name", "offset", "lag", "consumers"),
+    (
+        Column("vhost", lambda item: item.vhost.name),
+        Column("stream", lambda item: item.queue.name),
+        Column("name", lambda item: item.named.name),
+        Column("offset", lambda item: item.named.offset),
+        Column("lag", lambda item: item.named.lag),
+        Column("consumers", lambda item: item.named.consumers),
+    ),
+    _all_offsets,
+    _offsets_of,
+)

@@ -1,0 +1,80 @@
+"""Operating a stream from the command line, including its backup and the journal tools."""
+
+import json
+
+import pika
+import pytest
+from click.testing import CliRunner
+
+from amqbroker import cli
+from amqbroker.testing import broker
+from tests.cli.commands import invoke
+
+# Enough to move the oldest messages from the journal to a segment.
+COUNT = 10
+BODY_BYTES = 1024 * 1024
+
+
+@pytest.fixture
+def running(running):
+    """A broker with the stream `log`, whose bodies begin with their offsets."""
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        channel = connection.channel()
+        channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
+        channel.confirm_delivery()
+        for number in range(COUNT):
+            channel.basic_publish("", "log", str(number).encode().ljust(BODY_BYTES))
+    return running
+
+
+def rows(running, *words):
+    return json.loads(invoke(running, *words, "--json").stdout)
+
+
+def test_offsets_are_set_listed_and_deleted(running):
+    assert "continues at offset 7" in invoke(running, "set_stream_offset", "log", "a", "7").output
+    assert "at offset 10" in invoke(running, "set_stream_offset", "log", "b", "next").output
+    assert invoke(running, "delete_stream_offset", "log", "b").exit_code == 0
+    listed = [{"stream": "log", "name": "a", "offset": 7, "lag": 3, "consumers": 0}]
+    assert rows(running, "list_stream_offsets") == listed
+    assert rows(running, "list_stream_offsets", "log") == listed
+    for words, reason in (
+        (("set_stream_offset", "log", "a", "soon"), "a number, first or next"),
+        (("set_stream_offset", "log", "", "0"), "must have a name"),
+        (("delete_stream_offset", "log", "b"), "no offset for the name 'b'"),
+        (("list_stream_offsets", "unknown"), "there is no queue 'unknown'"),
+        (("get", "log"), "not supported by stream"),
+        (("purge_queue", "log"), "not supported by stream"),
+    ):
+        result = invoke(running, *words)
+        assert (result.exit_code != 0, reason in result.output) == (True, True), result.output
+
+
+def test_peek_and_columns_cover_segments_and_the_journal(running):
+    assert [int(each["payload"]) for each in rows(running, "peek", "log")] == list(range(COUNT))
+    assert "x-stream-offset: 3" in invoke(running, "peek", "log", "--offset=3", "--count=1").stdout
+    assert rows(running, "peek", "log", "--state", "delayed") == []
+    columns = ("segments", "last_offset", "messages_ram", "messages_paged_out", "message_bytes_ram")
+    [stream] = rows(running, "list_queues", *columns, "memory")
+    assert (stream["segments"], stream["last_offset"]) == (1, COUNT - 1)
+    assert 0 < stream["messages_ram"] == COUNT - stream["messages_paged_out"] < COUNT
+    assert stream["message_bytes_ram"] == stream["messages_ram"] * BODY_BYTES < stream["memory"]
+
+
+def test_a_backup_has_the_messages_and_the_offsets(running, tmp_path):
+    def journal(*words):
+        result = CliRunner().invoke(cli.main, ["journal", *words, "--json", "--data-dir", backup])
+        assert result.exit_code == 0, result.output
+        return [json.loads(line) for line in result.stdout.splitlines()]
+
+    backup = str(tmp_path / "backup")
+    invoke(running, "set_stream_offset", "log", "billing", "7")
+    assert invoke(running, "backup", backup).exit_code == 0
+    [queue] = [each for each in journal("verify") if "in_segments" in each]
+    assert (queue["name"], queue["messages"]) == ("log", COUNT)
+    dumped = journal("dump", "--queue", "log")
+    headers = [each["properties"]["headers"] for each in dumped if "properties" in each]
+    assert [each["x-stream-offset"] for each in headers] == list(range(COUNT))
+    with broker(data_dir=backup) as restored:
+        assert restored.stream_offsets("log") == {"billing": 7}
+        assert [int(each.body) for each in restored.messages("log")] == list(range(COUNT))

@@ -1,0 +1,33 @@
+"""Changing and listing the offsets of consumer names."""
+
+import pytest
+
+from amqbroker.management.streams import STREAM_OFFSETS, delete_offset, set_offset
+
+
+@pytest.fixture(autouse=True)
+def streams(ch):
+    """The stream `full` with three messages, and the stream `empty`."""
+    for name in ("full", "empty"):
+        ch.declare_queue(name, durable=True, arguments={"x-queue-type": "stream"})
+    ch.fill("full", b"a", b"b", b"c")
+
+
+@pytest.mark.parametrize(
+    ("stream", "offset", "number"),
+    [("full", "first", 0), ("full", "next", 3), ("empty", "first", 0), ("empty", "next", 0)],
+)
+def test_a_word_selects_an_end_of_the_stream(house, stream, offset, number):
+    assert set_offset(house.broker, "/", stream, "billing", offset)[0] == number
+
+
+def test_changes_survive_a_crash(house):
+    set_offset(house.broker, "/", "full", "billing", 1)
+    for name in ("audit", "billing"):
+        set_offset(house.broker, "/", "empty", name, 0)
+    delete_offset(house.broker, "/", "empty", "billing")
+    house.crash()
+    assert list(STREAM_OFFSETS.rows(house.broker, [])) == [
+        ["full", "billing", 1, 2, 0],
+        ["empty", "audit", 0, 0, 0],
+    ]
