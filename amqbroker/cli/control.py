@@ -90,7 +90,7 @@ def environment() -> None:
 @broker_options
 @output_options
 def reload_() -> None:
-    """Reload the configuration and certificates.
+    """Reload the configuration, certificates and encryption keys.
 
     Equivalent to SIGHUP. If the file is invalid, nothing changes and the exit code is 65. Changed
     settings that require a restart are listed.
