@@ -410,8 +410,16 @@ class DeduplicationCache(TimerTarget):
             if shard.__sizeof__() > (len(shard) + 1) * SHARD_BYTES_PER_ID_MAX:
                 self._deadlines[number] = dict(shard.items())
 
-    def rules_changed(self) -> None:
-        """Schedule an eviction if the cache exceeds the queue's new size limit."""
+    def rules_changed(self, header_names: list[str]) -> None:
+        """Adopt the headers that now form an id, and schedule an eviction if the cache exceeds the
+        queue's new size limit.
+
+        Ids from other headers are removed. A queue with link ids keeps its cache when deduplication
+        by a publisher's id is turned on or off, which also happens when a start applies a policy.
+        """
+        if header_names and self._header_names and header_names != self._header_names:
+            self.clear()
+        self._header_names = header_names
         # The id of the most recently parsed header depends on the rules.
         self._header = b""
         if self.count() > self._queue.rules.cache_size:

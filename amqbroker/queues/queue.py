@@ -212,17 +212,17 @@ class Queue:
         """
         if self.retries is not None and has_shorter_delay(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
-        has_same_headers = rules.deduplication_header == self.rules.deduplication_header
         self.rules = rules
         self.groups = groups_for(self, self.groups)
         self.has_hidden_headers = self.has_hidden_headers or rules.has_link_ids
         self.rewrites_headers = rules.counts_deliveries or self.has_hidden_headers
-        if not has_same_headers:
-            if self.deduplication is not None:
-                self.deduplication.close()
+        if self.deduplication is None:
             self.deduplication = create_deduplication_cache(self, self._journal())
-        elif self.deduplication is not None:
-            self.deduplication.rules_changed()
+        elif rules.deduplication_header is None:
+            self.deduplication.close()
+            self.deduplication = None
+        else:
+            self.deduplication.rules_changed(rules.deduplication_header)
         update_watermark(self)
         if rules.needs_message_checks() and not self.needs_message_checks:
             self.needs_message_checks = True

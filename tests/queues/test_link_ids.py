@@ -58,6 +58,21 @@ def test_both_ends_keep_their_ids_through_a_crash(ch, house):
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_link_ids_survive_a_policy_that_turns_deduplication_on(ch, house, restarts):
+    declare(ch, "source", "q")
+    ch.fill("source", b"1", properties=PERSISTENT)
+    send(ch, "q", *take(house.channel(), "source"))
+    set_policy(core(house.node), "/", "p", "^q$", {"message-deduplication": True})
+    house.run()
+    send(ch, "q", *take(house.channel(), "source"))
+    if restarts:
+        # A start opens the queue's log of ids before it applies the policy.
+        house.restart(clean=False)
+        ch = house.channel()
+    assert ch.get_bodies("q") == [b"1"]
+
+
 def test_a_message_can_pass_through_a_queue_twice(ch, house):
     declare(ch, "a", "b")
     ch.fill("a", b"1")
