@@ -99,6 +99,11 @@ def check_copies(cluster, *, has_counts=False):
             for place in found.keys() & messages.keys():
                 assert found[place] == messages[place], f"{name}, {place}: {found[place]}"
             assert brokers[node].cluster.publish_numbers.last_numbers_of(queue_id) == numbers, name
+            if queue.stream is not None:
+                here, there = (
+                    each.queues_by_id[queue_id].stream for each in (brokers[node], leader)
+                )
+                assert here.checkpoint.encode() == there.checkpoint.encode(), f"{name}: checkpoint"
 
 
 def check_placements(cluster, gone=frozenset()):
@@ -163,7 +168,8 @@ def check_accounts(cluster):
             if copy is not None:
                 written = len(copy.entries)
                 assert sum(line.log.live.values()) == written, f"{node.name}: {line.queue.name}"
-            is_copy = copy is not None and line.queue.role == REMOTE_LEADER
+            is_stream = line.queue.stream is not None
+            is_copy = copy is not None and (is_stream or line.queue.role == REMOTE_LEADER)
             entries += copy.entries.values() if is_copy else line.ready.entries()
         for queue in broker.all_queues():
             entries += [] if queue.deduplication is None else queue.deduplication.entries()

@@ -8,6 +8,7 @@ from amqbroker.cluster.membership.register import Member
 from amqbroker.node import Node
 from amqbroker.queues.placement import REMOTE_LEADER
 from tests.semantics.transports import WALL_AT_ZERO, Broker, NodeBroker
+from tests.store.keys import DiskKeys
 
 STEP_S = 0.05
 
@@ -32,6 +33,8 @@ class ClusterNode(NodeBroker):
     def _start(self):
         self.life += 1
         self.is_up = True
+        if self.life == 1 and self.cluster.is_encrypted:
+            self._disk.keys = DiskKeys(is_encrypted=True)
         self._disk, self._restored = self._restored or self._disk, None
         self._next_id = (ord(self.name) << 40) + (self.life << 32) + 1
         journal, recovered = self._disk.open()
@@ -107,7 +110,8 @@ class MemoryCluster(Broker):
 
     in_memory = True
 
-    def __init__(self, names="abc", front="c"):
+    def __init__(self, names="abc", front="c", *, is_encrypted=False):
+        self.is_encrypted = is_encrypted
         self.now = 1000.0
         self.register = None
         self.register_is_away = False

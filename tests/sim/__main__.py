@@ -10,6 +10,9 @@ The main kinds of run:
                   also be run alone, by name
     features      queues with random options under overlapping failures (features/); the kinds
                   second-failures, stalls, isolations and absences use one type of failure each
+    stream-failures, stream-failovers, stream-recoveries
+                  streams under overlapping failures, under one failure at a time, and with
+                  forced recoveries (streams/); `streams` is the same workload as a part
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
 code is 1. --break deliberately breaks a rule of the protocol, to check that the simulation detects
@@ -27,6 +30,7 @@ from itertools import count
 
 from tests.sim import breaks, broken_links, hashes, members, messages, mixed, returning_clients
 from tests.sim.features import runs
+from tests.sim.streams import runs as stream_runs
 
 RUNS = {
     "members": members.play,
@@ -37,6 +41,7 @@ RUNS = {
 }
 RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
+RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 
 
 def attempt(task):

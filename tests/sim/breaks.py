@@ -4,7 +4,7 @@ They monkeypatch the package, so they need the interpreted build.
 """
 
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 
 from amqbroker.cluster import broker, failover
 from amqbroker.cluster.clients import forwarding, uncommitted
@@ -18,6 +18,7 @@ from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import members, messages, mixed
 from tests.sim.scripted import SCRIPTED
+from tests.sim.streams import breaks as stream_breaks
 
 
 def _counts_late(module):
@@ -346,6 +347,7 @@ BREAKS = {
     "keep-ids": _keep_ids,
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
+    **stream_breaks.BREAKS,
 }
 # Rules that matter to a part of the simulation (mixed.py).
 PARTS = {
@@ -392,12 +394,20 @@ def find(name, seeds):
         play = SCRIPTED[name]
     elif name in PARTS:
         play = partial(mixed.play, PARTS[name])
+    elif name in stream_breaks.BREAKS:
+        play = stream_breaks.RUNS[name]
     for seed in seeds:
         with broken(name):
             problem = problem_of(play, seed)
-        if problem and not problem_of(play, seed):
+        if problem and is_intact(play, seed):
             return seed, problem
     raise AssertionError(f"nothing notices that {name} is broken")
+
+
+@cache
+def is_intact(play, seed):
+    """Return whether a run passes when no rule is broken."""
+    return not problem_of(play, seed)
 
 
 def exact(seed):

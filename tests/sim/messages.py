@@ -28,7 +28,7 @@ class SlowCluster(MemoryCluster):
     # Possible durations of one step, in seconds.
     ticks = (0.0, 0.001, 0.01, 0.05)
 
-    def __init__(self, seed, names):
+    def __init__(self, seed, names, *, is_encrypted=False):
         self.random = random.Random(seed)
         self.wires = defaultdict(deque)
         self.is_well = True
@@ -45,7 +45,7 @@ class SlowCluster(MemoryCluster):
         # Nodes whose disks were replaced.
         self.gone = set()
         self.steps = 0
-        super().__init__(names, front=names[-1])
+        super().__init__(names, front=names[-1], is_encrypted=is_encrypted)
         for node in self.nodes.values():
             self.begin(node)
         self.is_busy = True

@@ -16,6 +16,7 @@ from tests.sim.retries import Retries
 from tests.sim.returning_clients import ReturningClients
 from tests.sim.slow_links import SlowLinks
 from tests.sim.small_disks import SmallDisks
+from tests.sim.streams.workload import Streams
 from tests.sim.transactions import Transactions
 
 # Keyed by the name on the command line, as in `python -m tests.sim transactions`.
@@ -33,8 +34,11 @@ PARTS = {
     "returning": ReturningClients,
     "slow-links": SlowLinks,
     "small-disks": SmallDisks,
+    "streams": Streams,
     "transactions": Transactions,
 }
+# Every other run of `streams` adds the faults of one of these parts.
+STREAM_COMPANIONS = ("firewalls", "frozen", "full-disks", "slow-links", "small-disks")
 
 
 def play(name, seed, *, steps=messages.STEPS):
@@ -42,8 +46,10 @@ def play(name, seed, *, steps=messages.STEPS):
     names = [name]
     if name == "mixed":
         names = random.Random(seed).sample(sorted(PARTS), min(len(PARTS), 2 + seed % 2))
-        # Operators go first: they restore a lost register, and other parts need a controller.
-        names.sort(key="operators".__ne__)
+    elif name == "streams":
+        names += random.Random(seed).sample(STREAM_COMPANIONS, seed % 2)
+    # Operators go first: they restore a lost register, and other parts need a controller.
+    names.sort(key="operators".__ne__)
     run = messages.Run(seed, parts=[PARTS[each] for each in names])
     run.play(steps=steps)
     return len(run.confirmed)

@@ -39,6 +39,14 @@ SEEDS = {
     "keep-ids": 5,
     "lead-without-ids": 300,
     "two-of-a-key": 330,
+    "stream-uncommitted": 0,
+    "stream-claim-without-start": 0,
+    "stream-ack-removes": 0,
+    "stream-jumps": 0,
+    "stream-name-skips": 0,
+    "stream-two-turns": 0,
+    "stream-offsets-again": 1,
+    "stream-keeps-doubtful": 0,
 }
 RUNS = 1000
 

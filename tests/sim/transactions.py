@@ -28,19 +28,23 @@ class Caller:
         """Process received frames, then perform a random action."""
         if self.peer is None or self.peer.transport.closed:
             self.connect()
-            return
+        elif self.read():
+            if self.random.random() > 0.997:
+                self.close()
+            else:
+                self.act(self.peer.channel(1))
+
+    def read(self):
+        """Process received frames, and return whether the connection is still usable."""
         for number, item in self.peer.waiting():
             self.peer._inbox[number].popleft()
             if isinstance(item, (commands.Connection.Close, commands.Channel.Close)):
                 self.close()
-                return
-            self.hear(item)
+            else:
+                self.hear(item)
             if self.peer is None:
-                return
-        if self.random.random() > 0.997:
-            self.close()
-        else:
-            self.act(self.peer.channel(1))
+                return False
+        return True
 
     def connect(self):
         """Connect to a random node."""

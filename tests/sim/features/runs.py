@@ -72,16 +72,23 @@ class Cluster(SlowCluster):
 class Run:
     """One seed of one kind."""
 
-    def __init__(self, name, seed):
-        self.kind = kind = KINDS[name]
-        self.cluster = cluster = Cluster(seed, "abcd" if seed % 4 == 3 else "abc")
+    def __init__(self, name, kind, seed, *, is_encrypted=False):
+        self.kind = kind
+        names = "abcd" if seed % 4 == 3 else "abc"
+        self.cluster = cluster = Cluster(seed, names, is_encrypted=is_encrypted)
         self.random = cluster.random
         self.random.seed(f"{name} {seed}")
         cluster.is_busy = False
         # Every node may lead queues.
         cluster.front.is_draining = cluster.front.node.broker.cluster.is_draining = False
         cluster.advance(1.0)
-        self.queues = draw_queues(self.random, kind.wanted)
+        self.populate()
+        cluster.is_busy, cluster.is_well = True, False
+
+    def populate(self):
+        """Declare the queues, and create the clients and the source of failures."""
+        cluster = self.cluster
+        self.queues = draw_queues(self.random, self.kind.wanted)
         self.work_queues = [each for each in self.queues.values() if each.name.startswith("work")]
         for queue in self.queues.values():
             queue.declare(cluster, self.random.choice(cluster.up()))
@@ -94,7 +101,6 @@ class Run:
         self.workers.append(TransactionalWorker(self, "w3"))
         self.clients = [Publisher(self, f"p{number}") for number in range(3)]
         self.clients += [TransactionalPublisher(self, "t0"), *self.workers]
-        cluster.is_busy, cluster.is_well = True, False
 
     def leader_of(self, queue):
         """The node that leads a queue in the newest placement that any node has."""
@@ -123,11 +129,17 @@ class Run:
         while scripts := [each for each in scripts if next(each, "ended") != "ended"]:
             self.cluster.step()
             self.faults.watch_members()
-            for client in self.clients:
-                client.read()
-            check_groups(self.workers)
-            for client in (*self.clients, self.operator):
-                client.step()
+            self.step_clients()
+
+    def step_clients(self):
+        self.read_clients()
+        check_groups(self.workers)
+        for client in (*self.clients, self.operator):
+            client.step()
+
+    def read_clients(self):
+        for client in self.clients:
+            client.read()
 
     def rest(self, seconds):
         """Let time pass quickly. Clients only read, and links and disks are fast."""
@@ -142,8 +154,7 @@ class Run:
             cluster.run()
             self.faults.watch_members()
         cluster.is_busy, cluster.is_well = True, False
-        for client in self.clients:
-            client.read()
+        self.read_clients()
 
     def await_answers(self, clients):
         end = self.cluster.now + ANSWER_S
@@ -224,6 +235,6 @@ class Run:
 
 def play(name, seed):
     """Play a whole run, and return the number of confirmed messages."""
-    run = Run(name, seed)
+    run = Run(name, KINDS[name], seed)
     run.play()
     return sum(record.is_confirmed for record in run.ledger.records.values())

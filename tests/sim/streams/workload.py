@@ -1,0 +1,187 @@
+"""Streams with random options, their clients, and the checks at the end of a run."""
+
+from amqbroker.management.policies import set_policy
+from tests.core.house import items
+from tests.semantics.peer import Peer
+from tests.sim.features.ledger import RecordingDisk
+from tests.sim.parts import Part
+from tests.sim.streams.clients import (
+    BODY_BYTES,
+    EVENTS,
+    FILTERS,
+    INBOX,
+    RECENT,
+    RESULTS,
+    Consumer,
+    Publisher,
+    TransactionalConsumer,
+    TransactionalPublisher,
+    consumer_arguments,
+    result_of,
+)
+from tests.sim.streams.history import FIRST, NEVER, NEXT, History, Subscription
+
+KEPT_MESSAGES = 25
+RETENTIONS = ({"max-length-bytes": KEPT_MESSAGES * BODY_BYTES},) * 2 + ({"max-age": "3s"},)
+POLICIES = ({}, {}, {"replication": "async"}, {"min-in-sync": 1}, {"link-ids": True})
+
+
+class Streams(Part):
+    """Three streams: one that keeps everything, one with retention, and one for results."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.histories, self.policies = {}, {}
+        self.publish_rate = self.random.choice((0.05, 0.15))
+        for node in self.cluster.nodes.values():
+            node._disk = RecordingDisk(node._disk)
+
+    def connect(self):
+        """Return a channel on a random node of the healthy cluster."""
+        peer = Peer(self.random.choice(self.cluster.up()).transport())
+        peer.handshake()
+        return peer.open_channel()
+
+    def declare(self, channel):
+        for name in (EVENTS, RECENT, RESULTS):
+            self._declare_stream(name)
+        arguments = {"x-queue-type": "quorum", "x-message-ttl": 50}
+        arguments |= {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": EVENTS}
+        channel.declare_queue(INBOX, durable=True, arguments=arguments)
+
+    def _declare_stream(self, name):
+        choice = self.random.choice
+        deduplicates = self.random.random() < 0.4
+        self.histories[name] = History(
+            name, deduplicates=deduplicates, has_retention=name == RECENT
+        )
+        policy = {"initial-cluster-size": choice((3, 3, 3, 3, 2, 2, 1))} | choice(POLICIES)
+        policy |= choice(RETENTIONS) if name == RECENT else {}
+        policy |= {"message-deduplication": True, "cache-ttl": 3_600_000} if deduplicates else {}
+        self.policies[name] = policy
+        set_policy(self.cluster.administered, "/", name, f"^{name}$", policy, priority=9)
+        self.cluster.run()
+        channel = self.connect()
+        channel.declare_queue(name, durable=True, arguments={"x-queue-type": "stream"})
+        channel.peer.close()
+        stream = self.cluster.administered.vhosts["/"].queues[name]
+        assert stream.rules.policy is not None, f"{policy} does not apply to a stream"
+
+    def clients(self):
+        choice = self.random.choice
+        billing = choice((FIRST, NEXT)), choice(FILTERS), "billing"
+        self.consumers = [
+            *(Consumer(self, stream) for stream in (EVENTS, EVENTS, RECENT)),
+            *(Consumer(self, EVENTS, billing) for _ in range(2)),
+            Consumer(self, RECENT, (FIRST, None, "audit")),
+            TransactionalConsumer(self, EVENTS, (FIRST, ("red",), "transfer")),
+        ]
+        self.publishers = [Publisher(self, "p0"), Publisher(self, "p1")]
+        self.publishers.append(TransactionalPublisher(self, "t0"))
+        return [self]
+
+    def step(self):
+        for client in (*self.publishers, *self.consumers):
+            client.step()
+
+    def close(self):
+        """Disconnect the publishers. The consumers stay, and must receive everything."""
+        for publisher in self.publishers:
+            publisher.close()
+
+    # Checks during the run.
+
+    def check_committed(self, history, body):
+        """Check that a delivered message is on the disks of all in-sync replicas."""
+        if history.has_retention or not history.is_safe(body):
+            return
+        nodes = self.cluster.nodes.values()
+        hosts = [node.node.broker.vhosts.get("/") for node in nodes]
+        placements = [host.queues[history.name].placement for host in hosts if host is not None]
+        disks = {node.name for node in nodes if body.rstrip() in node._disk.bodies}
+        assert disks, f"{history.name}: {body} was delivered before it was on any disk"
+        if None not in placements:
+            lacking = set.intersection(*(set(each.in_sync) for each in placements)) - disks
+            assert not lacking, f"{history.name}: {body} was delivered before it was on {lacking}"
+
+    def on_delivery(self, consumer):
+        """Check a delivery further, in a run that knows which nodes are healthy."""
+
+    def on_cancel(self, consumer):
+        """Check a cancellation by the broker, in a run that knows which nodes are healthy."""
+
+    def copies_max(self):
+        """Return the number of copies that one publish may leave in a stream."""
+        return NEVER
+
+    # Checks at the end.
+
+    def healed(self):
+        for history in self.histories.values():
+            self._publish_last(history)
+        while any(consumer.catch_up() for consumer in self.consumers):
+            self.cluster.run()
+        for consumer in self.consumers:
+            if consumer.is_consuming() and consumer.template is None:
+                consumer.subscription.has_finished = True
+            consumer.close()
+        self.cluster.advance(1.1)
+        self._finish_names()
+        contents = {name: self._read(history) for name, history in self.histories.items()}
+        for name, history in self.histories.items():
+            history.check(contents[name], self.copies_max())
+        self._check_retention(contents[RECENT])
+        self._check_results(contents)
+        self.cluster.advance(4.0)
+
+    def _publish_last(self, history):
+        """Publish one more message, which must get a new offset even if the stream is empty."""
+        body, channel = b"<last0.0>".ljust(BODY_BYTES), self.connect()
+        channel.confirm()
+        history.published(body)
+        channel.publish(body, key=history.name)
+        channel.expect_confirms(1)
+        history.confirmed(body)
+        channel.peer.close()
+
+    def _finish_names(self):
+        """Let one more consumer of each name read to the end."""
+        for consumer in self.consumers:
+            if consumer.template is not None:
+                consumer.connect()
+                consumer.subscribe()
+                self.cluster.run()
+                while consumer.catch_up():
+                    self.cluster.run()
+                assert consumer.is_consuming(), f"{consumer.subscription} was refused"
+                consumer.subscription.has_finished = True
+                consumer.close()
+                self.cluster.run()
+
+    def _read(self, history):
+        """Return all offsets of a stream."""
+        subscription, channel = Subscription(FIRST), self.connect()
+        channel.qos(65535)
+        channel.consume(history.name, arguments=consumer_arguments(subscription))
+        history.started(subscription)
+        self.cluster.run()
+        for message in items(channel):
+            history.delivered(subscription, message.headers["x-stream-offset"], message.body)
+        channel.peer.close()
+        return [offset for _, offset in subscription.deliveries]
+
+    def _check_retention(self, contents):
+        """Check that retention has left the newest messages."""
+        history = self.histories[RECENT]
+        assert contents, f"{RECENT} has lost its newest message"
+        if "max-length-bytes" in self.policies[RECENT] and not history.forced_at:
+            is_enough = contents[0] == 0 or len(contents) >= KEPT_MESSAGES
+            assert is_enough, f"retention has left only {len(contents)} messages"
+
+    def _check_results(self, contents):
+        """Check that no transaction has advanced its name without storing its results."""
+        events, results = self.histories[EVENTS], self.histories[RESULTS]
+        found = {results.bodies[offset] for offset in contents[RESULTS]}
+        for body in (events.bodies[offset] for offset in contents[EVENTS]):
+            if events.records[body].filter_value == "red" and events.is_safe(body):
+                assert result_of(body) in found, f"{body} was acknowledged without its result"
