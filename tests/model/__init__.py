@@ -7,9 +7,12 @@
     orders.py     the search for an order of events that explains a step
     node.py       the real node in memory, with its commands, HTTP API and metrics
     view.py       the observable state of the node after a step
+    driver.py     sends methods and commands to the node, and keeps the trace
     run.py        one run: the node and the model, compared after each step
     clients.py    client steps
     operators.py  operator steps, and the passing of time
+    stream.py     model of a stream, its consumers and their names
+    stream_run.py one run with a stream, and its steps
     machine.py    generates the steps from a seed, and shrinks a failing run
 
 The model implements the documented behaviour and shares no code with the broker. Where the

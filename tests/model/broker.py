@@ -79,8 +79,8 @@ class Broker:
         for content, names in transaction.publishes:
             for queue in (self.queues[name] for name in names if name in self.queues):
                 earlier = arrivals.setdefault(queue, [])
-                ids = [each.id for each in earlier if each.id not in (None, "")]
-                is_repeated = queue.rules.deduplicates and content.id in ids
+                id = queue.rules.id_of(content)
+                is_repeated = id is not None and id in map(queue.rules.id_of, earlier)
                 if not is_repeated and not queue.is_duplicate(content):
                     earlier.append(content)
         return arrivals

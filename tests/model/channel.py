@@ -18,6 +18,7 @@ class Consumer:
     no_ack: bool
     priority: int
     prefetch: int
+    wants_link_ids: bool = False
 
     def room(self):
         """Return how many more deliveries the consumer's and the channel's prefetch limits

@@ -19,6 +19,8 @@ from tests.semantics.messages import Message, show
 CONNECTIONS_MAX = CHANNELS_MAX = 3
 GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]
 IDS = ["a", "b", "c", 7, "7", None, None, ""]
+# The ids of messages that arrive over a link: the flag for that, and 16 bytes.
+LINK_IDS = [None, *(b"\x01" + letter * 16 for letter in (b"a", b"b", b"c", b"d"))]
 # pamqp encodes 7 in one byte. This placeholder takes eight, which `_send` overwrites with 7.
 WIDE_SEVEN = 0x0102030405060708
 
@@ -183,8 +185,10 @@ def _draw_content(run):
         ttl=choice([0, 150, 450]) if "ttl" in run.features and run.chance(0.3) else UNLIMITED,
         group=choice(GROUPS) if "groups" in run.features else None,
         id=choice(IDS) if "deduplication" in run.features and run.chance(0.7) else None,
+        link_id=choice(LINK_IDS) if rules.LINK_IDS in run.features else None,
     )
-    return replace(content, id=None) if content.id in run.model.doubtful_ids else content
+    is_doubtful = content.id in run.model.doubtful_ids or content.link_id in run.model.doubtful_ids
+    return replace(content, id=None, link_id=None) if is_doubtful else content
 
 
 def _send(run, channel, method, content):
@@ -193,6 +197,8 @@ def _send(run, channel, method, content):
     # Send None as a missing or a null header, and a number in one of two widths.
     headers = {key: value for key, value in headers.items() if value is not None or run.chance(0.3)}
     headers |= {key: WIDE_SEVEN for key, value in headers.items() if value == 7 and run.chance(0.5)}
+    if content.link_id:
+        headers[rules.LINK_ID_HEADER] = bytearray(content.link_id)
     properties = Basic.Properties(
         delivery_mode=2 if content.persistent else 1,
         priority=content.priority,
@@ -279,9 +285,13 @@ def consume(run):
         qos(run, channel)
     tag, no_ack, priority = f"c{run.number()}", run.chance(0.1), int(run.chance(0.3))
     arguments = {"x-priority": priority} if priority else {}
+    if is_link := rules.LINK_IDS in run.features and run.chance(0.6):
+        arguments["x-link-ids"] = True
     method = Basic.Consume(queue=queue.name, consumer_tag=tag, no_ack=no_ack, arguments=arguments)
     run.call(channel, method, Basic.ConsumeOk)
-    channel.consumers[tag] = Consumer(channel, queue, tag, no_ack, priority, channel.prefetch)
+    channel.consumers[tag] = Consumer(
+        channel, queue, tag, no_ack, priority, channel.prefetch, is_link
+    )
     queue.add(channel.consumers[tag])
     run.follow()
 

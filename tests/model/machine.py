@@ -1,17 +1,19 @@
 """Generate and play a run: declare all queues, then take random steps.
 
-Each step has its own seed, so a failing run can be replayed with some steps removed.
+Each step has its own seed, so a failing run can be replayed with some steps removed. The last
+digit of a run's seed selects its subject: queues, queues with link ids, or a stream.
 """
 
 import traceback
 from dataclasses import dataclass
 from random import Random
 
-from tests.model import clients, operators
+from tests.model import clients, operators, stream_run
 from tests.model.rules import QUEUES
 from tests.model.run import Run
 
 STEPS_A_RUN = 100
+LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
 OPENING = [clients.select, clients.publish, clients.consume, clients.publish, clients.open_channel]
 # Relative frequencies of the steps after the opening.
 WEIGHTS = {
@@ -56,16 +58,20 @@ class Outcome:
 
 def play(seed, steps=range(STEPS_A_RUN)):
     """Play the given steps of the run with this seed."""
-    run = Run(Random(seed))
+    if seed % 10 in STREAM_DIGITS:
+        run, declare = stream_run.StreamRun(Random(seed)), stream_run.declare
+        opening, weights = stream_run.OPENING, stream_run.WEIGHTS
+    else:
+        run, declare = Run(Random(seed), has_link_ids=seed % 10 in LINK_ID_DIGITS), _declare_queues
+        opening, weights = OPENING, WEIGHTS
     outcome = Outcome([], run.story)
     try:
-        for name in QUEUES:
-            clients.declare(run, name)
+        declare(run)
         for number in steps:
             outcome.steps.append(number)
             run.random.seed(f"{seed} {number}")
-            (drawn,) = run.random.choices(list(WEIGHTS), list(WEIGHTS.values()))
-            (OPENING[number] if number < len(OPENING) else drawn)(run)
+            (drawn,) = run.random.choices(list(weights), list(weights.values()))
+            (opening[number] if number < len(opening) else drawn)(run)
     except Exception as error:  # any exception in the node is a finding
         is_ours = isinstance(error, AssertionError) and "tests/model" in _origin(error)
         outcome.finding = str(error).split("\n")[0] if is_ours else ""
@@ -73,6 +79,11 @@ def play(seed, steps=range(STEPS_A_RUN)):
     finally:
         run.node.close()
     return outcome
+
+
+def _declare_queues(run):
+    for name in QUEUES:
+        clients.declare(run, name)
 
 
 def _origin(error):

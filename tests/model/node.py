@@ -9,6 +9,7 @@ from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
+from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.registry import Commands, Rows
 from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
@@ -46,6 +47,7 @@ class Node:
             DefinitionsCommands,
             MoveCommands,
             DiagnosticCommands,
+            StreamCommands,
         ):
             part(self, self._commands)
         self._api = Api(self, self._commands)

@@ -1,5 +1,6 @@
 """Operator steps, and the passing of time."""
 
+from dataclasses import replace
 from functools import partial
 
 from amqbroker.admin.registry import CommandError
@@ -226,7 +227,7 @@ def _follow_move(queue, plan, answer, expected, view):
         if home.refuses(message.content) if is_unread else not home.has_room_for(message.content):
             expected = {"refused": True}
             continue
-        home.append(message.content)
+        home.append(replace(message.content, link_id=None))
         queue.remove(message)
         lasting = [each.content for each in home.having(WAITING) if not home.has_expired(each)]
         if not home.rules.refuses and not home.takers() and home.exceeds_limits(lasting):

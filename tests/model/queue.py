@@ -29,6 +29,7 @@ class Content:
     ttl: float = UNLIMITED
     group: object = None
     id: object = None
+    link_id: bytes | None = None  # the id with which it arrived over a link
     death: tuple[str, str] | None = None
 
     def __repr__(self):
@@ -43,7 +44,7 @@ class Content:
 
     def dead(self, queue, reason):
         """Return the dead letter for this message."""
-        return replace(self, ttl=UNLIMITED, death=(queue.name, reason))
+        return replace(self, ttl=UNLIMITED, link_id=None, death=(queue.name, reason))
 
 
 @dataclass(eq=False)
@@ -61,6 +62,7 @@ class Message:
     offered: bool = False  # it was offered to consumers, so it may expire
     due_at: float = 0  # the end of its delay
     has_slot: bool = False  # it counts towards its group's limit
+    has_link_id: bool = False  # it arrived with one, or the queue assigned one
 
 
 @dataclass(eq=False)
@@ -165,7 +167,8 @@ class Queue:
 
     def is_duplicate(self, content):
         """Return whether the queue remembers the id of this message."""
-        return content.id in self.ids and self.ids[content.id][0] > self.broker.now
+        id = self.rules.id_of(content)
+        return id in self.ids and self.ids[id][0] > self.broker.now
 
     def exceeds_limits(self, contents):
         """Return whether these waiting messages would exceed the length or byte limit."""
@@ -209,9 +212,10 @@ class Queue:
     def append(self, content):
         """Enqueue a message regardless of deduplication and limits."""
         message = self._insert(content)
-        if self.rules.deduplicates and content.id not in (None, ""):
-            on_disk = message.durable or self.ids.get(content.id, (0, False))[1]
-            self.ids[content.id] = (self.broker.now + self.rules.id_ttl, on_disk)
+        message.has_link_id = self.rules.has_link_ids or content.link_id is not None
+        if (id := self.rules.id_of(content)) is not None:
+            on_disk = message.durable or self.ids.get(id, (0, False))[1]
+            self.ids[id] = (self.broker.now + self.rules.id_ttl, on_disk)
 
     def _insert(self, content):
         self.arrivals += 1

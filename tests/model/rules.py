@@ -14,6 +14,8 @@ QUEUES = WORK_QUEUES + DEAD_QUEUES
 DEAD_LETTER_EXCHANGE = "amq.direct"
 GROUP_HEADER = "customer"
 ID_HEADER = "x-deduplication-header"
+LINK_ID_HEADER = "x-link-id"
+LINK_IDS = "link ids"
 UNLIMITED = float("inf")
 
 # The options of each feature, with the values to choose from. None omits the option.
@@ -39,6 +41,7 @@ FEATURES = {
     "priorities": {"max-priority": [1, 3]},
     "single consumer": {"single-active-consumer": [True]},
     "quorum": {"queue-type": ["quorum"]},
+    LINK_IDS: {"link-ids": [True]},
 }
 ONLY_ARGUMENTS = {"group-header", "max-priority", "single-active-consumer", "queue-type"}
 OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit"}
@@ -106,7 +109,9 @@ class Rules:
         self.max_bytes = smallest("max-length-bytes")
         self.consumer_timeout = smallest("consumer-timeout")
         self.dead_letters_to = argument_first.get("dead-letter-routing-key")
-        self.deduplicates = "message-deduplication" in argument_first
+        self.has_publisher_ids = "message-deduplication" in argument_first
+        self.has_link_ids = "link-ids" in argument_first
+        self.deduplicates = self.has_publisher_ids or self.has_link_ids
         self.id_ttl = smallest("cache-ttl", 300_000)
         self.has_groups = "group-header" in arguments
         self.group_limit = min(arguments.get("group-limit", 1), smallest("group-limit"))
@@ -124,6 +129,13 @@ class Rules:
         ends_attempts = self.retries and self.dead_letters_to
         self.delivery_limit = smallest("delivery-limit", 20 if ends_attempts else UNLIMITED)
         self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
+
+    def id_of(self, content):
+        """Return the id by which a message is deduplicated, or None. A publisher's id takes
+        precedence over a link's."""
+        if self.has_publisher_ids and content.id not in (None, ""):
+            return content.id
+        return content.link_id if self.has_link_ids else None
 
     def delay(self, returns, how):
         """Return the retry delay after `returns` requeues, the last of kind `how` (FAILED or

@@ -4,64 +4,37 @@ A step applies an operation to both and then calls `follow`. A queue named `witn
 of every dead letter, which shows which messages were dead-lettered, why, and in which order.
 """
 
-from contextlib import contextmanager
-
-from pamqp.commands import Basic, Queue
+from pamqp.commands import Queue
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from tests.model.broker import Broker
 from tests.model.channel import Channel
-from tests.model.node import Node
+from tests.model.driver import Driver
 from tests.model.queue import WAITING
-from tests.model.rules import DEAD_LETTER_EXCHANGE, DEAD_QUEUES, FEATURES
-from tests.model.view import Shown, View
-from tests.semantics.messages import Message, show
+from tests.model.rules import DEAD_LETTER_EXCHANGE, DEAD_QUEUES, FEATURES, LINK_IDS
+from tests.model.view import View
+from tests.semantics.messages import show
 
 WITNESS = "witness"
 
 
-class Run:
+class Run(Driver):
     """The node, the model, and the test's connections to the node."""
 
-    def __init__(self, random):
-        self.random = random
+    def __init__(self, random, *, has_link_ids=False):
         # Each run has only some features, so that they interact often.
         share = random.choice([0.3, 0.5, 0.8])
         main = random.sample(["retries", "groups", "dead letters"], 2)
-        self.features = [name for name in FEATURES if random.random() < share or name in main]
-        self.pages = random.random() < 0.4
-        self.node = Node(pages=self.pages)
+        optional = [name for name in FEATURES if name != LINK_IDS]
+        self.features = [name for name in optional if random.random() < share or name in main]
+        self.features += [LINK_IDS] if has_link_ids else []
+        super().__init__(random)
         self.model = Broker(pages=self.pages)
-        self.view = View()
         self.peers = {}  # by connection number
-        self.wires = {}  # the real channel of each channel of the model
-        self.answers = {}  # by channel: everything received except deliveries, cancels and confirms
-        self.confirms = {}  # by channel: whether each publish was acknowledged
         self.reports = None, None, None  # the last statistics from ctl, the API and the metrics
-        self.numbers = 0
-        self.story = [f"features: {self.features}; {'no' if self.pages else 'enough'} memory"]
+        self.link_ids = {}  # the id that links received, by queue and message
+        self.tell(f"features: {self.features}")
         self.watch()
-
-    def tell(self, line):
-        """Add a line to the trace of the run."""
-        self.story.append(line)
-
-    def number(self):
-        """Return a new unique number for a connection, consumer or message."""
-        self.numbers += 1
-        return self.numbers
-
-    def chance(self, share):
-        """Return True with probability `share`."""
-        return self.random.random() < share
-
-    def pick(self, things):
-        """Return a random item, or None if there is none.
-
-        Early items are more likely, so that successive steps tend to act on the same objects.
-        """
-        things = list(things)
-        return things[int(len(things) * self.random.random() ** 1.5)] if things else None
 
     # Connections.
 
@@ -84,49 +57,6 @@ class Run:
         self.wires[channel] = wire
         return channel
 
-    @contextmanager
-    def one_turn(self):
-        """Make the node process everything sent inside the block in a single turn."""
-        self.node.house.paused = True
-        yield
-        self.node.house.paused = False
-
-    def call(self, channel, method, *kinds):
-        """Send a method and return its reply, which must be one of `kinds`. Without `kinds`, expect
-        no reply."""
-        self.tell(f"{channel}: {show(method)}")
-        self.wires[channel].send(method)
-        self._hear()
-        answers = self.answers.pop(channel, [])
-        methods = [getattr(answer, "method", answer) for answer in answers]
-        is_right = len(methods) == bool(kinds) and all(type(each) in kinds for each in methods)
-        assert is_right, f"the answer is {[show(each) for each in methods]}"
-        return answers[0] if kinds else None
-
-    def ctl(self, command, **arguments):
-        """Run a control command and add it to the trace."""
-        self.tell(f"ctl {command} {arguments}")
-        return self.node.ctl(command, **arguments)
-
-    def _hear(self):
-        self.node.run()
-        for channel, wire in self.wires.items():
-            wire.peer.waiting()
-            inbox = wire.peer._inbox[wire.number]
-            while inbox:
-                item = inbox.popleft()
-                if isinstance(item, Message) and isinstance(item.method, Basic.Deliver):
-                    self.view.deliveries.append((channel, Shown.of_delivery(item)))
-                elif isinstance(item, Basic.Cancel):
-                    self.view.cancels.append(item.consumer_tag)
-                elif isinstance(item, Basic.Ack | Basic.Nack):
-                    known = self.confirms.setdefault(channel, [])
-                    count = item.delivery_tag - len(known)
-                    assert count == 1 or (count > 1 and item.multiple), f"{show(item)} out of order"
-                    known += [isinstance(item, Basic.Ack)] * count
-                else:
-                    self.answers.setdefault(channel, []).append(item)
-
     # The comparison.
 
     def follow(self, *actions):
@@ -134,7 +64,7 @@ class Run:
 
         Each of `actions` is a part of the step that can only be modelled with the node's `View`.
         """
-        self._hear()
+        self.hear()
         view, self.view = self.view, View()
         view.look(self.node)
         if view.rows.pop(WITNESS)["messages"]:
@@ -147,8 +77,27 @@ class Run:
             self.tell(f"    {channel} gets {shown}")
         for shown in view.deaths:
             self.tell(f"    {shown.body} dies: {shown.death}")
+        deliveries = list(view.deliveries)
         self.model.settle(view, actions)
+        for channel, shown in deliveries:
+            if shown.tag in channel.unacked:
+                self._check_link_id(channel.unacked[shown.tag], shown.link_id)
         self._compare(view)
+
+    def _check_link_id(self, delivery, link_id):
+        """Check that only a link sees an id, and that the id identifies one message in one queue.
+
+        Messages that arrived with the same id count as one.
+        """
+        message = delivery.message
+        is_due = message.has_link_id and delivery.consumer.wants_link_ids
+        assert bool(link_id) == is_due, f"{message.content} has the link id {link_id}"
+        if is_due:
+            key = self.node, delivery.queue, message.content.link_id or message
+            assert link_id != message.content.link_id, f"{message.content} keeps its link id"
+            assert self.link_ids.setdefault(key, link_id) == link_id, f"{key} has a new link id"
+            owners = [each for each, id in self.link_ids.items() if id == link_id]
+            assert sum(each[0] is self.node for each in owners) == 1, f"one link id for {owners}"
 
     def _compare(self, view):
         if view.rows != self.reports[0]:
@@ -161,7 +110,7 @@ class Run:
                 ok = self.observer.call(Queue.Declare(queue=name, passive=True), Queue.DeclareOk)
                 counts = len(queue.having(WAITING)), len(queue.consumers)
                 assert (ok.message_count, ok.consumer_count) == counts, f"{name}: {show(ok)}"
-        self._hear()
+        self.hear()
         assert self.view == View(), f"inspecting the queues changed them: {self.view}"
         assert not self.answers, f"unexpected replies: {self.answers}"
         for channel in self.model.channels:

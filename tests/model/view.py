@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, UNACKNOWLEDGED, WAITING
+from tests.model.rules import LINK_ID_HEADER
 
 BLOCKED = "blocked"
 # The metric name for each queue column of ctl and the API.
@@ -33,19 +34,25 @@ class Shown:
     returns: int | None
     tag: int = 0
     consumer: str = ""
+    link_id: bytes = b""
+    offset: int | None = None  # in a stream
 
     @classmethod
     def of_row(cls, row):
         """Convert a row of `ctl peek` or `ctl get`."""
-        death = _last_death(row["properties"].get("headers") or {})
-        return cls(row["payload"], death, row["redelivered"], row["delivery_count"])
+        headers = row["properties"].get("headers") or {}
+        assert LINK_ID_HEADER not in headers, f"an operator sees the link id of {row['payload']}"
+        return cls(row["payload"], _last_death(headers), row["redelivered"], row["delivery_count"])
 
     @classmethod
     def of_delivery(cls, message):
         """Convert a basic.deliver or basic.get-ok."""
         headers, consumer = message.headers, getattr(message.method, "consumer_tag", "")
         marks = message.redelivered, headers.get("x-delivery-count")
-        return cls(message.body.decode(), _last_death(headers), *marks, message.tag, consumer)
+        link_id = bytes(headers.get(LINK_ID_HEADER, b""))
+        assert consumer or not link_id, f"basic.get shows the link id of {message.body}"
+        delivery = message.tag, consumer, link_id, headers.get("x-stream-offset")
+        return cls(message.body.decode(), _last_death(headers), *marks, *delivery)
 
     def identity(self):
         """Return the value that `Content.identity` has for this message."""

@@ -1,0 +1,373 @@
+"""One run with a stream: its steps, and the comparison of the node with the model after each.
+
+The model predicts every delivery. It adopts two things from the node, within bounds: the oldest
+offset, because retention runs once a second and removes whole segments, and the offsets of names
+after a crash.
+"""
+
+from datetime import UTC, datetime
+
+from pamqp.commands import Basic, Channel, Queue, Tx
+
+from amqbroker.admin.registry import CommandError
+from tests.model.driver import Driver
+from tests.model.node import Node
+from tests.model.rules import ID_HEADER, TICK_MS
+from tests.model.stream import Position, Reader, Stream
+from tests.semantics.transports import WALL_AT_ZERO
+
+STREAM = "log"
+NAMES = ("billing", "audit")
+FILTER_VALUES = ("red", "red", "blue", None)
+FILTERS = (None, None, None, ("red",), ("red", "blue"), ("blue", None))
+RETENTIONS = ({}, {"max-length-bytes": 20}, {"max-length-bytes": 42}, {"max-age": "2s"})
+CONSUMERS_MAX = 5
+# Retention and the storing of names happen within this many ticks.
+UPKEEP_TICKS = 11
+# The model's clock may differ from the node's by this much.
+SLACK_MS = 20
+
+
+class StreamRun(Driver):
+    """The node, the model of its stream, and a channel for each consumer."""
+
+    def __init__(self, random):
+        super().__init__(random)
+        self.stream = Stream()
+        chosen = [key for key in ("message-deduplication", "link-ids") if self.chance(0.4)]
+        self.arguments = dict.fromkeys(chosen, True)
+        self.link_ids = {}  # by offset
+        self.stored_offsets = {}  # by name: the lowest offset that a crash may leave
+        self.publisher = self.node.house.channel()
+
+    def now_ms(self):
+        return round((WALL_AT_ZERO + self.node.now) * 1000)
+
+    def readers(self):
+        """Return the channels that have unsettled deliveries, even if they no longer consume."""
+        return [reader for reader in self.wires if reader.held]
+
+    def follow(self):
+        """Let the node become idle, and compare it with the model."""
+        self.hear()
+        deliveries, self.view.deliveries = self.view.deliveries, []
+        for reader in self.wires:
+            shown = [each for channel, each in deliveries if channel is reader]
+            is_consuming = reader in self.stream.consumers
+            expected = list(self.stream.deliveries_to(reader)) if is_consuming else []
+            offsets, wanted = [each.offset for each in shown], [offset for offset, _ in expected]
+            assert offsets == wanted, f"{reader} gets the offsets {offsets}, not {wanted}"
+            for each, (_, is_requeued) in zip(shown, expected, strict=True):
+                self.tell(f"    {reader} gets offset {each.offset}")
+                self._check_delivery(reader, each, is_requeued)
+        assert not self.answers, f"unexpected replies: {self.answers}"
+        assert not self.view.cancels, f"cancelled: {self.view.cancels}"
+        self._check_reports()
+
+    def _check_delivery(self, reader, shown, is_requeued):
+        message = self.stream.messages[shown.offset]
+        assert shown.body == message.body, f"{shown} is not {message}"
+        # A consumer that takes over a name may also see the flag.
+        is_right = shown.redelivered == is_requeued or (shown.redelivered and reader.name)
+        assert is_right, f"{shown} has the wrong redelivered flag"
+        is_due = message.has_link_id and reader.wants_link_ids
+        assert bool(shown.link_id) == is_due, f"{shown} has the wrong link id"
+        if is_due:
+            known = self.link_ids.setdefault(shown.offset, shown.link_id)
+            assert known == shown.link_id, f"{shown} has a new link id"
+            assert len(set(self.link_ids.values())) == len(self.link_ids), f"{shown} shares its id"
+
+    def _check_reports(self):
+        stream = self.stream
+        count = stream.end() - stream.first
+        expected = {"messages": count, "messages_ready": count, "messages_unacknowledged": 0}
+        expected["consumers"] = len(stream.consumers)
+        expected["first_offset"] = stream.first if count else None
+        expected["last_offset"] = stream.end() - 1 if count else None
+        (row,) = self.node.ctl("list_queues", columns=list(expected))
+        assert row == expected, f"list_queues shows {row}, not {expected}"
+        wanted = {}
+        for name, position in stream.names.items():
+            offset = position.resume_offset()
+            lag = max(stream.end() - max(offset, stream.first), 0)
+            wanted[name] = offset, lag, len(stream.named(name))
+        assert self.named_offsets() == wanted, f"names at {self.named_offsets()}, not {wanted}"
+
+    def named_offsets(self):
+        """Return the node's offset, lag and consumer count of each name."""
+        rows = self.node.ctl("list_stream_offsets")
+        return {row["name"]: (row["offset"], row["lag"], row["consumers"]) for row in rows}
+
+    def adopt_retention(self):
+        """Adopt the node's oldest offset, after checking that retention has not gone too far."""
+        self.node.run()
+        stream, (row,) = self.stream, self.node.ctl("list_queues", columns=["messages"])
+        first, limit = (
+            stream.end() - row["messages"],
+            stream.first_to_keep(self.now_ms() + SLACK_MS),
+        )
+        assert stream.first <= first <= limit, f"the oldest offset is {first}, not at most {limit}"
+        stream.first = first
+
+    def disconnect(self):
+        """Forget all channels, because the node has restarted."""
+        self.wires, self.stream.consumers = {}, []
+        self.publisher = self.node.house.channel()
+
+
+# Publishing.
+
+
+def declare(run):
+    """Declare the stream."""
+    arguments = {f"x-{key}": value for key, value in run.arguments.items()}
+    run.tell(f"declare {arguments}")
+    run.publisher.declare_queue(
+        STREAM, durable=True, arguments={"x-queue-type": "stream", **arguments}
+    )
+    run.stream.options = dict(run.arguments)
+    run.follow()
+
+
+def publish(run):
+    """Publish some messages, sometimes in a transaction that may be rolled back."""
+    is_transaction, is_rolled_back = run.chance(0.3), run.chance(0.3)
+    channel = run.publisher.peer.open_channel() if is_transaction else run.publisher
+    if is_transaction:
+        channel.call(Tx.Select(), Tx.SelectOk)
+    for _ in range(run.random.randint(1, 6)):
+        body, value = f"{run.number():04}", run.random.choice(FILTER_VALUES)
+        id = run.random.randint(max(run.numbers - 10, 0), run.numbers)
+        headers = {ID_HEADER: id, "x-stream-filter-value": value}
+        # Neither the delivery mode, nor an expiration, nor a publisher's offset has any effect.
+        headers |= {"x-stream-offset": 7} if run.chance(0.2) else {}
+        mode, expiration = run.random.choice((1, 2)), run.random.choice((None, "0"))
+        properties = Basic.Properties(delivery_mode=mode, expiration=expiration, headers=headers)
+        run.tell(f"publish {body} {headers}")
+        channel.publish(body.encode(), key=STREAM, properties=properties)
+        if not (is_transaction and is_rolled_back):
+            run.stream.publish(body, run.now_ms(), value, id)
+    if is_transaction:
+        run.tell("roll back" if is_rolled_back else "commit")
+        channel.call(
+            *(Tx.Rollback(), Tx.RollbackOk) if is_rolled_back else (Tx.Commit(), Tx.CommitOk)
+        )
+        channel.close()
+    run.follow()
+
+
+# Consuming.
+
+
+def _starts(run):
+    """Return values of `x-stream-offset`, each with the offset at which it starts."""
+    stream, now_ms = run.stream, run.now_ms()
+    number = run.random.randint(-1, stream.end() + 2)
+    starts = [
+        ("first", stream.first),
+        ("last", max(stream.end() - 1, stream.first)),
+        ("next", stream.end()),
+        (number, max(number, stream.first)),
+    ]
+    second = now_ms // 1000 + run.random.randint(-2, 1)
+    for start, since_ms in (
+        ("1s", now_ms - 1000),
+        (datetime.fromtimestamp(second, UTC), second * 1000),
+    ):
+        if stream.offset_since(since_ms - SLACK_MS) == stream.offset_since(since_ms + SLACK_MS):
+            starts.append((start, stream.offset_since(since_ms)))
+    return starts
+
+
+def consume(run):
+    """Start a consumer on a new connection."""
+    if len(run.stream.consumers) >= CONSUMERS_MAX:
+        return
+    choice = run.random.choice
+    name, (start, offset) = choice(("", "", *NAMES)), choice(_starts(run))
+    reader = Reader(f"c{run.number()}", choice((1, 2, 5)), name, choice(FILTERS), run.chance(0.3))
+    arguments = {"x-stream-offset": start, "x-link-ids": reader.wants_link_ids}
+    if name:
+        arguments["x-stream-consumer-name"] = name
+    if reader.filter:
+        arguments["x-stream-filter"] = [value for value in reader.filter if value]
+        arguments["x-stream-match-unfiltered"] = None in reader.filter
+    run.wires[reader] = run.node.house.channel()
+    run.call(reader, Basic.Qos(prefetch_count=reader.prefetch), Basic.QosOk)
+    method = Basic.Consume(queue=STREAM, consumer_tag=reader.tag, arguments=arguments)
+    run.call(reader, method, Basic.ConsumeOk)
+    run.stream.add(reader, offset)
+    run.follow()
+
+
+def settle(run):
+    """Acknowledge, reject or requeue one delivery, or all up to a tag."""
+    if reader := run.pick(run.readers()):
+        tag, multiple, requeue = (
+            run.random.choice(list(reader.held)),
+            run.chance(0.4),
+            run.chance(0.6),
+        )
+        method = run.random.choice(
+            [
+                *[Basic.Ack(tag, multiple)] * 3,
+                Basic.Nack(tag, multiple, requeue),
+                Basic.Reject(tag, requeue),
+            ]
+        )
+        run.call(reader, method)
+        is_multiple = getattr(method, "multiple", False)
+        tags = [each for each in reader.held if each == tag or (is_multiple and each < tag)]
+        reader.settle(tags, requeue=getattr(method, "requeue", False))
+        run.follow()
+
+
+def recover(run):
+    """Requeue all deliveries of a channel."""
+    if reader := run.pick(run.readers()):
+        run.call(reader, Basic.Recover(requeue=True), Basic.RecoverOk)
+        reader.settle(list(reader.held), requeue=True)
+        run.follow()
+
+
+def cancel(run):
+    """Cancel a consumer. Its acknowledgements still count until another one takes its turn."""
+    if reader := run.pick(run.stream.consumers):
+        run.call(reader, Basic.Cancel(consumer_tag=reader.tag), Basic.CancelOk)
+        run.stream.consumers.remove(reader)
+        run.follow()
+
+
+def close(run):
+    """Close a consumer's channel, or drop its connection."""
+    if reader := run.pick(run.wires):
+        if run.chance(0.5):
+            run.call(reader, Channel.Close(200, "", 0, 0), Channel.CloseOk)
+        run.tell(f"{reader} disconnects")
+        run.wires.pop(reader).peer.drop()
+        run.stream.consumers = [each for each in run.stream.consumers if each is not reader]
+        run.follow()
+
+
+# Operators and time.
+
+
+def peek(run):
+    """Read messages from any offset, without a consumer."""
+    stream, offset = run.stream, run.random.randint(0, run.stream.end() + 1)
+    bodies = [row["payload"] for row in run.ctl("peek", name=STREAM, offset=offset, count=4)]
+    expected = [message.body for message in stream.messages[max(offset, stream.first) :][:4]]
+    assert bodies == expected, f"peek shows {bodies}, not {expected}"
+    run.follow()
+
+
+def change_name(run):
+    """Set or delete the offset of a name. Both are refused while the name has a consumer."""
+    stream, name = run.stream, run.random.choice(NAMES)
+    offset = run.random.choice((None, run.random.randint(0, stream.end() + 1)))
+    is_valid = name in stream.names if offset is None else offset <= stream.end()
+    try:
+        if offset is None:
+            run.ctl("delete_stream_offset", name=STREAM, consumer_name=name)
+            stream.names.pop(name, None)
+        else:
+            run.ctl("set_stream_offset", name=STREAM, consumer_name=name, offset=offset)
+            stream.names[name] = Position(offset)
+    except CommandError as error:
+        refusal = error.text
+    else:
+        refusal = ""
+        run.stored_offsets[name] = offset or 0
+    assert bool(refusal) == (not is_valid or bool(stream.named(name))), refusal or "not refused"
+    run.follow()
+
+
+def change_retention(run):
+    """Replace the stream's limits through a policy."""
+    limits = run.random.choice(RETENTIONS)
+    definition = {"initial-cluster-size": 1, **limits}
+    run.ctl("set_policy", name="limits", pattern=STREAM, definition=definition, apply_to="streams")
+    run.stream.options = run.arguments | limits
+    run.adopt_retention()
+    run.follow()
+
+
+def wait(run):
+    """Advance time. After a second, the names are stored and retention has run."""
+    ticks, stream = run.random.choice((1, 3, UPKEEP_TICKS)), run.stream
+    due = stream.first_to_keep(run.now_ms() - SLACK_MS)
+    offsets = {name: position.resume_offset() for name, position in stream.names.items()}
+    run.tell(f"{ticks * TICK_MS} ms pass")
+    for _ in range(ticks):
+        run.node.tick()
+        run.adopt_retention()
+    if ticks == UPKEEP_TICKS:
+        run.stored_offsets = offsets
+        is_due = stream.first < due and not run.node.house.queue(STREAM).stream.storage.segments()
+        assert not is_due, f"retention has stopped at offset {stream.first}, before {due}"
+    run.follow()
+
+
+def restart(run):
+    """Stop or crash the node. Only a crash may move a name back, to its last stored offset."""
+    clean, stream = run.chance(0.5), run.stream
+    # Let the removals of retention reach the disk, since a crash could undo them.
+    while run.node.node.broker.journal.pending_ranges:
+        run.node.tick()
+        run.adopt_retention()
+    run.tell("the node stops" if clean else "the node crashes")
+    if clean:
+        with run.one_turn():
+            run.node.node.shut_down("shutdown", run.node.now)
+            for channel in (run.publisher, *run.wires.values()):
+                channel.peer.drop()
+        run.node.run()
+    run.node.restart(clean=clean)
+    run.disconnect()
+    for name, (offset, _, _) in run.named_offsets().items():
+        newest = stream.names[name].resume_offset()
+        oldest = newest if clean else run.stored_offsets.get(name, 0)
+        assert oldest <= offset <= newest, f"{name} is at {offset}, not {oldest} to {newest}"
+        stream.names[name] = Position(offset)
+    run.adopt_retention()
+    run.follow()
+
+
+def start_afresh(run):
+    """Delete the stream and declare it again, or import its definition into a new node."""
+    if run.chance(0.5):
+        run.tell("delete the stream")
+        count = run.publisher.call(Queue.Delete(queue=STREAM), Queue.DeleteOk).message_count
+        assert count == run.stream.end() - run.stream.first, f"deleted {count} messages"
+        run.hear()
+        cancels, run.view.cancels = sorted(run.view.cancels), []
+        assert cancels == sorted(each.tag for each in run.stream.consumers), f"cancelled {cancels}"
+    else:
+        run.tell("a new node imports the definitions")
+        document = run.node.export()
+        run.node.close()
+        run.node = Node(pages=run.pages)
+        run.node.ctl("import_definitions", definitions=document)
+    options, run.stream = run.stream.options, Stream()
+    run.link_ids, run.stored_offsets = {}, {}
+    run.disconnect()
+    declare(run)
+    run.stream.options = options
+
+
+OPENING = [publish, consume]
+# Relative frequencies of the steps after the opening.
+WEIGHTS = {
+    publish: 14,
+    consume: 10,
+    settle: 36,
+    recover: 2,
+    cancel: 3,
+    close: 5,
+    peek: 2,
+    change_name: 2,
+    change_retention: 2,
+    wait: 10,
+    restart: 2,
+    start_afresh: 0.5,
+}
