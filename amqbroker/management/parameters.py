@@ -64,7 +64,13 @@ def set_parameter(
 
 
 def import_parameter(
-    broker: Broker, vhost: str, component: str, name: str, value: object, paused: bool = False
+    broker: Broker,
+    vhost: str,
+    component: str,
+    name: str,
+    value: object,
+    paused: bool = False,
+    author: str = "",
 ) -> int:
     """Set a parameter from imported definitions. With `paused`, its links do not start.
 
@@ -79,7 +85,7 @@ def import_parameter(
         return found.last_change_position(definitions.parameter_key(vhost, component, name))
     is_paused = paused or (old is not None and old.is_paused and not old.is_legacy)
     is_legacy = bool(why_link_cannot_run(broker, vhost, component, name, value))
-    return _store(broker, found, component, name, Parameter(text, "", is_paused, is_legacy))
+    return _store(broker, found, component, name, Parameter(text, author, is_paused, is_legacy))
 
 
 def set_paused(

@@ -25,6 +25,7 @@ from amqbroker.exchanges.base import QUEUE
 from amqbroker.exchanges.registry import EVENT_EXCHANGE, PREDECLARED
 from amqbroker.management import parameters, policies, users, vhosts
 from amqbroker.management.listing import destination_kind
+from amqbroker.management.lookup import find_vhost
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.values import table_to_json
 from amqbroker.queues.queue import Queue
@@ -55,6 +56,8 @@ EARLIER_ARGUMENTS_FIELD: Final = "amqbroker_earlier_arguments"
 
 # The export field for a password hash whose algorithm RabbitMQ does not support.
 NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
+# The export field for the user whose rights limit a link. Without it, an import grants all rights.
+AUTHOR_FIELD: Final = "amqbroker_author"
 # The algorithm that is exported for a user without a hash that RabbitMQ supports.
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
 
@@ -175,8 +178,11 @@ def _policies_and_parameters(broker: Broker, vhost: str) -> Iterator[tuple[str, 
         keys = ("pattern", "definition", "priority", "apply-to")
         value = {key: row[key] for key in keys}
         yield "parameters", _parameter_item(vhost, OPERATOR_POLICY, str(row["name"]), value)
-    for row in parameters.list_parameters(broker, vhost):
-        yield "parameters", row
+    for (component, name), stored in sorted(find_vhost(broker, vhost).parameters.items()):
+        item = _parameter_item(vhost, component, name, json.loads(stored.text))
+        if stored.author:
+            item[AUTHOR_FIELD] = stored.author
+        yield "parameters", item
     for row in policies.list_policies(broker, vhost):
         yield "policies", row
 

@@ -23,6 +23,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.errors import AmqpError
 from amqbroker.management.definitions.access import AccessChecker
 from amqbroker.management.definitions.export import (
+    AUTHOR_FIELD,
     EARLIER_ARGUMENTS_FIELD,
     NATIVE_HASH_FIELD,
     PRODUCT,
@@ -69,7 +70,7 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     ),
     "permissions": ("configure", "write", "read"),
     "topic_permissions": ("write", "read"),
-    "parameters": ("value",),
+    "parameters": ("value", AUTHOR_FIELD),
     "global_parameters": ("value",),
     "policies": ("pattern", "apply-to", "priority", "definition"),
     "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),

@@ -5,8 +5,15 @@ from msgspec.structs import replace
 
 from amqbroker.config.model import Links
 from amqbroker.management import users
+from amqbroker.management.definitions.export import export_items
+from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.parameters import import_parameter, list_parameters, parameter_as_seen_by
+from amqbroker.management.parameters import (
+    clear_parameter,
+    import_parameter,
+    list_parameters,
+    parameter_as_seen_by,
+)
 from tests.transfer.relay.sites import LOCAL, shovel_value
 
 # The user `alice` may use only the names that start with `mine-`.
@@ -43,6 +50,20 @@ def test_an_import_of_the_same_value_keeps_the_author(sites, broker):
     sites.push("alice", **WITHIN_HERE)
     import_parameter(broker, "/", "shovel", "s", shovel_value(**WITHIN_HERE))
     assert sites.status.spec.author == "alice"
+
+
+def test_exported_definitions_keep_the_author(sites, broker):
+    sites.here.declare_queue("in")
+    sites.push("alice", dest_uri=LOCAL, dest_queue="mine-out")
+    exported = [item for section, item in export_items(broker) if section == "parameters"]
+    clear_parameter(broker, "/", "shovel", "s")
+    sites.advance(1.1)
+    restore = DefinitionsImport(broker, {"parameters": exported})
+    list(restore.check())
+    list(restore.apply())
+    sites.advance(1.1)
+    assert restore.notes == []
+    assert "access to queue 'in' in vhost '/' refused for user 'alice'" in sites.status.reason
 
 
 @pytest.mark.parametrize(
