@@ -252,14 +252,7 @@ def check_config(file: str) -> None:
 
     config = load_config(file, {})
     load_keyring_or_exit(config, Path(config.data_dir or default_data_dir()))
-    if config.auth.oauth.issuer:
-        from amqbroker.server.listeners import StartConfigError
-        from amqbroker.server.oauth.service import create_provider
-
-        try:
-            create_provider(config.auth.oauth)
-        except StartConfigError as error:
-            fail(EXIT_USAGE, str(error))
+    _check_login_settings(config)
     if config.definitions.file:
         from amqbroker.server.definitions_file import check_file
 
@@ -271,6 +264,24 @@ def check_config(file: str) -> None:
     for problem in unknown_variables(os.environ):
         click.echo(f"amqbroker: {problem}", err=True)
     click.echo(f"{file}: ok")
+
+
+def _check_login_settings(config: Config) -> None:
+    """Exit if the PROXY protocol or a login back end lacks its extra or its CA certificates."""
+    from amqbroker.server.listeners import StartConfigError, check_proxy_extra
+
+    try:
+        check_proxy_extra(config)
+        if config.auth.oauth.issuer:
+            from amqbroker.server.oauth.service import create_provider
+
+            create_provider(config.auth.oauth)
+        if config.auth.http.user_path:
+            from amqbroker.server.http_backend import service_tls_context
+
+            service_tls_context(config.auth.http.ca_certificates)
+    except StartConfigError as error:
+        fail(EXIT_USAGE, str(error))
 
 
 def _serve(config: Config, reread: Callable[[], Config] | None) -> NoReturn:

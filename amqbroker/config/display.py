@@ -23,6 +23,11 @@ def redacted_settings(config: Config) -> dict[str, object]:
     # A command often includes the credentials of a key service.
     for name in ("keys", "key_command"):
         tree["encryption"][name] = tree["encryption"][name] and HIDDEN
+    # The query of a service's URL may hold an API key.
+    for name in ("user_path", "vhost_path", "resource_path", "topic_path"):
+        url, _, query = tree["auth"]["http"][name].partition("?")
+        if query:
+            tree["auth"]["http"][name] = f"{url}?{HIDDEN}"
     redacted = without_secrets(tree)
     assert isinstance(redacted, dict)
     return redacted

@@ -105,7 +105,7 @@ class ServiceClient:
             RESOURCE: settings.resource_path,
             TOPIC: settings.topic_path,
         }
-        self._tls = _tls_context(settings.ca_certificates)
+        self._tls = service_tls_context(settings.ca_certificates)
         # Logins have their own pool, so that a flood of them does not delay connected clients.
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -229,7 +229,8 @@ def parse_response(body: bytes) -> tuple[bool, tuple[str, ...]]:
     return words[0] == "allow", tuple(words[1:])
 
 
-def _tls_context(ca_certificates: str) -> ssl.SSLContext:
+def service_tls_context(ca_certificates: str) -> ssl.SSLContext:
+    """Return the context that verifies the service's certificate. Raises StartConfigError."""
     try:
         return ssl.create_default_context(cafile=ca_certificates or None)
     except OSError as error:

@@ -66,11 +66,7 @@ class Listeners:
 
         Raises StartError if an address is unavailable or the certificates are invalid.
         """
-        if any(each.proxy_protocol for each in (*config.listeners, *config.tls_listeners)):
-            try:
-                require_extra("proxy", "proxy_protocol")
-            except MissingExtraError as error:
-                raise StartConfigError(str(error)) from None
+        check_proxy_extra(config)
         for listener in config.listeners:
             self._plain_listeners += await self._open_listener(listener, None)
         if not config.tls_listeners:
@@ -235,3 +231,12 @@ def describe_socket_error(error: OSError) -> str:
     if error.errno == errno.EADDRNOTAVAIL:
         return f"{reason}: this machine has no such address. Choose a local address with --bind"
     return reason
+
+
+def check_proxy_extra(config: Config) -> None:
+    """Raise StartConfigError if a listener uses the PROXY protocol, but the extra is missing."""
+    if any(each.proxy_protocol for each in (*config.listeners, *config.tls_listeners)):
+        try:
+            require_extra("proxy", "proxy_protocol")
+        except MissingExtraError as error:
+            raise StartConfigError(str(error)) from None

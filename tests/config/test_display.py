@@ -52,3 +52,9 @@ def test_no_secret_is_shown() -> None:
         {"address": "[::1]:5672", "mechanisms": ["PLAIN"]},
         "127.0.0.1:1",
     ]
+
+
+def test_the_query_of_an_authentication_service_is_hidden() -> None:
+    names = ("user_path", "vhost_path", "resource_path", "topic_path")
+    config = load(options={"auth": {"http": dict.fromkeys(names, "https://auth/a?key=s3cret")}})
+    assert json.dumps(redacted_settings(config)).count('"https://auth/a?***"') == len(names)

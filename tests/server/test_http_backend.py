@@ -1,14 +1,18 @@
 """The HTTP back end, with a real service, for AMQP clients."""
 
+import json
 import re
 import ssl
+import sys
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 from msgspec import structs
 from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.auth.logins import REQUESTS_MAX
+from amqbroker.cli.serve import check_config
 from amqbroker.config import load
 from amqbroker.server.http_backend import RESPONSE_BYTES_MAX
 from amqbroker.testing import broker
@@ -180,6 +184,25 @@ def test_the_services_certificate_is_verified(tmp_path, is_trusted):
         with broker(auth={"http": secure.settings("https", ca_certificates=trusted)}) as started:
             assert logs_in(started, "ann") is is_trusted
         assert bool(secure.requests) is is_trusted
+
+
+URLS = dict.fromkeys(("user_path", "vhost_path", "resource_path"), "https://127.0.0.1/")
+
+
+@pytest.mark.parametrize(
+    ("settings", "error"),
+    [
+        ({"auth": {"http": URLS | {"ca_certificates": "missing.pem"}}}, "cannot load missing.pem"),
+        ({"listeners": LISTENERS}, "amqbroker[proxy]"),
+    ],
+)
+def test_check_config_reports_what_would_stop_the_start(tmp_path, monkeypatch, settings, error):
+    monkeypatch.setitem(sys.modules, "proxyprotocol", None)
+    file = tmp_path / "amqbroker.yaml"
+    file.write_text(json.dumps(settings))
+    result = CliRunner().invoke(check_config, [str(file)])
+    assert result.exit_code == 2
+    assert error in result.output
 
 
 def test_the_example_in_the_manual():
