@@ -160,6 +160,12 @@ class Authenticators:
         source = self.backend_name_for(credentials)
         check = self._backends[source].create_check(credentials, connection_id)
         check.source = source
+        if (
+            source == INTERNAL
+            and self.accepts_tokens()
+            and self._users.get(credentials.user) is None
+        ):
+            check.refusal = "no such user, and the password is not a JSON Web Token"
         return check
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:

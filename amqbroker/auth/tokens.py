@@ -29,8 +29,9 @@ NAME_LENGTH_MAX: Final = 255
 # The claims that name the user if none of `preferred_username_claims` does.
 NAME_CLAIMS: Final = ("sub", "client_id")
 
-# Three base64url parts, the first of which encodes a JSON object.
-_TOKEN: Final = re.compile(rb"e[wy][\w-]+\.[\w-]+\.[\w-]*")
+# Three base64url parts, the first of which encodes a JSON object. A token from a file often ends
+# with a line break, and must not be sent to another back end as a password because of that.
+_TOKEN: Final = re.compile(rb"\s*e[wy][\w-]+\.[\w-]+\.[\w-]*\s*")
 _VARIABLE: Final = re.compile(r"\{[^{}]+\}")
 
 

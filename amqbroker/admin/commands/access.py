@@ -167,8 +167,12 @@ class AccessCommands:
         """Check a user's password. Raises CommandError if it is wrong."""
         secret = password.encode("utf-8", "surrogateescape")
         authenticators = self._runner.node.broker.authenticators
-        if await authenticate(authenticators, Credentials(name, secret)) is None:
+        user = await authenticate(authenticators, Credentials(name, secret))
+        if user is None:
             raise CommandError(BAD_DATA, f"user '{name}' - invalid credentials")
+        # A login with a token ignores the name, but this command must not vouch for it.
+        if name and user.name != name:
+            raise CommandError(BAD_DATA, f"user '{name}' - the token belongs to user '{user.name}'")
         return {}
 
     async def set_parameter(

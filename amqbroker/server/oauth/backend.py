@@ -66,7 +66,8 @@ class TokenAuthenticator(Authenticator):
         return self._provider.endpoints
 
     def _verify(self, token: bytes) -> User:
-        return user_from_claims(self._provider.keys.verify(token), self._settings, self._wall_ms())
+        claims = self._provider.keys.verify(token.strip())
+        return user_from_claims(claims, self._settings, self._wall_ms())
 
     async def _verify_with_current_keys(self, token: bytes) -> User:
         try:

@@ -81,6 +81,8 @@ class SigningKeys:
                     return base64url_decode(payload)
         if keys and key_id is not None:
             raise TokenError("the token's signature or algorithm does not match its key")
+        if not self._keys:
+            raise UnknownKeyError("the broker has no signing key: see the auth.oauth warnings")
         raise UnknownKeyError("the token is not signed with a known key of the provider")
 
 

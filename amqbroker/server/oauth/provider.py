@@ -27,6 +27,8 @@ REFRESH_INTERVAL_S: Final = 3600.0
 # The delay after a failed download. It is also the minimum interval between the downloads that
 # tokens can trigger, because anybody can send a token with an invented key id.
 RETRY_INTERVAL_S: Final = 30.0
+# The delay after a failed download while there are no keys, and so every token is refused.
+FIRST_RETRY_INTERVAL_S: Final = 2.0
 # The time limit for one refresh. A login waits for it, so it is shorter than the handshake timeout.
 TIMEOUT_S: Final = 5.0
 DOCUMENT_BYTES_MAX: Final = 1_048_576
@@ -50,6 +52,7 @@ class Provider:
         self._tls = ssl.create_default_context(cafile=settings.ca_certificates or None)
         self._lock = anyio.Lock()
         self._demanded_at = -math.inf
+        self._logged_at = -math.inf
         self._has_failed = False
         self.keys = SigningKeys([])
         self.endpoints: ProviderEndpoints | None = None
@@ -59,7 +62,8 @@ class Provider:
         while True:
             async with self._lock:
                 await self._refresh()
-            await anyio.sleep(RETRY_INTERVAL_S if self._has_failed else REFRESH_INTERVAL_S)
+            retry_s = RETRY_INTERVAL_S if self.keys else FIRST_RETRY_INTERVAL_S
+            await anyio.sleep(retry_s if self._has_failed else REFRESH_INTERVAL_S)
 
     async def refresh_on_demand(self) -> None:
         """Wait for the refresh in progress, or else start one unless the rate limit forbids it."""
@@ -75,17 +79,21 @@ class Provider:
                 await self._download()
         except (ProviderError, TimeoutError) as error:
             self._has_failed = True
-            reason = str(error) or f"no response within {TIMEOUT_S:.0f} s"
-            logger.warning(
-                "auth.oauth: cannot read from the identity provider: %s (%d keys stay in use)",
-                *(reason, len(self.keys)),
-            )
+            self._log_failure(str(error) or f"no response within {TIMEOUT_S:.0f} s")
             return
         if not self.keys:
             logger.warning("auth.oauth: the identity provider publishes no usable signing key")
         elif self._has_failed:
             logger.info("auth.oauth: the identity provider is available again")
         self._has_failed = False
+
+    def _log_failure(self, reason: str) -> None:
+        if self._clock() >= self._logged_at + RETRY_INTERVAL_S:
+            self._logged_at = self._clock()
+            logger.warning(
+                "auth.oauth: cannot read from the identity provider: %s (%d keys stay in use)",
+                *(reason, len(self.keys)),
+            )
 
     async def _download(self) -> None:
         settings = self._settings

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pika
 import pytest
 
+from amqbroker.admin.control import CommandError
 from amqbroker.testing import cluster
 from tests.api.client import Api
 from tests.auth.provider import API_ONLY, EVERYTHING
@@ -31,6 +32,29 @@ def test_a_large_token_is_accepted_everywhere(running, trusted):
 def test_a_token_is_also_a_basic_password(running, trusted):
     header = "Basic " + b64encode(f"guest:{trusted.token('tag:management')}".encode()).decode()
     assert Api(running).ask("GET", "whoami", Authorization=header)[1]["name"] == "svc"
+
+
+def test_whitespace_around_a_token_is_ignored(running, trusted):
+    with connect(running, trusted.token() + "\n") as connection:
+        connection.update_secret(f" {trusted.token()}\r\n", "read from a file")
+
+
+def test_an_opaque_token_is_explained_in_the_log(running, caplog):
+    with pytest.raises(pika.exceptions.ProbableAuthenticationError):
+        connect(running, "opaque")
+    assert "the password is not a JSON Web Token" in caplog.text
+
+
+def test_a_token_is_not_the_password_of_another_user(running, trusted):
+    thread = running._require_thread()
+
+    def authenticate(name):
+        arguments = {"name": name, "password": trusted.token()}
+        return thread.run(lambda: thread.environment.commands.run("authenticate_user", arguments))
+
+    assert authenticate("svc") == authenticate("") == {}
+    with pytest.raises(CommandError, match="the token belongs to user 'svc'"):
+        authenticate("guest")
 
 
 def test_a_renewal_waits_for_a_new_key(running, trusted):

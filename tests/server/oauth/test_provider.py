@@ -70,6 +70,25 @@ def test_the_keys_survive_a_failed_download(issuer, caplog, status, body, reason
     assert reason in caplog.text
 
 
+def test_a_broker_without_keys_retries_soon_and_logs_once(issuer, monkeypatch, caplog):
+    monkeypatch.setattr(provider_module, "FIRST_RETRY_INTERVAL_S", 0.0)
+    issuer.overrides["/jwks_uri"] = (503, "")
+    provider = Follower(issuer).provider
+
+    async def outage():
+        with anyio.fail_after(RETRY_INTERVAL_S / 3):
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(provider.run)
+                while not provider.keys:
+                    if issuer.requested_paths.count("/jwks_uri") >= 3:
+                        issuer.overrides.clear()
+                    await anyio.sleep(0.001)
+                tasks.cancel_scope.cancel()
+
+    anyio.run(outage)
+    assert caplog.text.count("status 503") == 1
+
+
 def test_a_withdrawn_key_is_dropped(issuer, caplog):
     follower = Follower(issuer)
     follower.refresh()

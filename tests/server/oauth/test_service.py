@@ -40,7 +40,7 @@ def test_an_unreadable_ca_file_stops_the_start(trusted, tmp_path):
         pass
 
 
-def test_the_broker_starts_while_the_provider_is_down(trusted):
+def test_the_broker_starts_while_the_provider_is_down(trusted, caplog):
     settings = trusted.settings(jwks_uri=f"{trusted.url}/down")
     trusted.overrides["/down"] = (503, "")
     with broker(auth={"oauth": settings}, management=API_ONLY) as running:
@@ -48,3 +48,4 @@ def test_the_broker_starts_while_the_provider_is_down(trusted):
         header = f"Bearer {trusted.token('tag:management')}"
         assert api.ask("GET", "whoami", Authorization=header)[0] == 401
         assert api.get("whoami")["name"] == "guest"
+    assert "refused a login: the broker has no signing key" in caplog.text
