@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.definitions import encode_short_string
 from amqbroker.exchanges.federation_upstream import RECEIVED_FROM, may_forward
-from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import (
     USER_ID,
@@ -31,10 +31,8 @@ if TYPE_CHECKING:
 
 ORIGINAL_EXCHANGE: Final = "x-original-exchange"
 ORIGINAL_ROUTING_KEY: Final = "x-original-routing-key"
-ORIGINAL_CC: Final = "x-original-cc"
 VISIT_COUNT: Final = "visit-count"
 _RECEIVED_FROM_FIELD: Final = encode_short_string(RECEIVED_FROM)
-_CC_FIELD: Final = encode_short_string("CC")
 
 
 class FederationRewriter(Rewriter):
@@ -112,15 +110,10 @@ class QueueRewriter(FederationRewriter):
         self._first_hop = b""
 
     def rewrite(self, delivery: Delivery) -> bool:
-        header = delivery.header
-        if (
-            delivery.redelivered
-            or may_contain_field(header, _RECEIVED_FROM_FIELD)
-            or may_contain_field(header, _CC_FIELD)
-        ):
+        header = with_renamed_cc(delivery.header)
+        if delivery.redelivered or may_contain_field(header, _RECEIVED_FROM_FIELD):
             changes = self._new_headers(delivery, headers_of(header) or {})
-            # CC is renamed, because the default exchange would route a copy to each queue in it.
-            delivery.header = with_edited_headers(header, changes, ["CC"])
+            delivery.header = with_edited_headers(header, changes, [])
         else:
             if delivery.address != self._cached_address:
                 self._cached_address = delivery.address
@@ -137,8 +130,6 @@ class QueueRewriter(FederationRewriter):
             exchange_end = 1 + delivery.address[0]
             changes[ORIGINAL_EXCHANGE] = delivery.address[1:exchange_end]
             changes[ORIGINAL_ROUTING_KEY] = delivery.address[exchange_end + 1 :]
-        if "CC" in headers:
-            changes[ORIGINAL_CC] = headers["CC"]
         visits = 0
         other_hops: list[FieldValue] = []
         for hop in hops:

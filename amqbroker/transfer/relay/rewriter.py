@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from mypy_extensions import mypyc_attr
 
+from amqbroker.core.definitions import encode_short_string
 from amqbroker.wire.commands import Delivery
+from amqbroker.wire.properties import find_header, may_contain_field, with_first_entries
+from amqbroker.wire.tables import checked_value_end
+
+ORIGINAL_CC: Final = "x-original-cc"
+_CC_FIELD: Final = encode_short_string("CC")
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -25,3 +33,16 @@ class Rewriter:
         however often the message has to be sent.
         """
         return True
+
+
+def with_renamed_cc(header: bytes) -> bytes:
+    """Return the header with `CC` renamed to `x-original-cc`.
+
+    A link that addresses one queue needs this, because the default exchange would route a copy to
+    every queue that `CC` names.
+    """
+    start = find_header(header, "CC") if may_contain_field(header, _CC_FIELD) else -1
+    if start < 0:
+        return header
+    entry = encode_short_string(ORIGINAL_CC) + header[start : checked_value_end(header, start)]
+    return with_first_entries(header, entry, ["CC", ORIGINAL_CC])

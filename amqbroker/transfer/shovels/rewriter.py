@@ -8,7 +8,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.definitions import encode_short_string
 from amqbroker.queues.turn import Turn
-from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.tables import ARRAY, TABLE, checked_value_end, encode_table
@@ -46,6 +46,7 @@ class ShovelRewriter(Rewriter):
         self._exchange = b"" if exchange is None else encode_short_string(exchange)
         self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
         self._address = self._exchange + self._routing_key
+        self._addresses_queue = exchange == "" and routing_key is not None
         self._history_entry = (
             b"" if history_entry is None else bytes([TABLE]) + encode_table(history_entry)
         )
@@ -60,6 +61,8 @@ class ShovelRewriter(Rewriter):
     def rewrite(self, delivery: Delivery) -> bool:
         if len(self._address) > 0:
             delivery.address = self._new_address(delivery.address)
+        if self._addresses_queue:
+            delivery.header = with_renamed_cc(delivery.header)
         if self._edits_header:
             now_s: i64 = 0 if self._clock is None else self._clock.wall_ms() // 1000
             if delivery.header != self._original or now_s != self._edited_at_s:

@@ -43,6 +43,22 @@ def test_keeping_the_address_ignores_exchanges_and_cc(sites):
     assert sites.here.get_bodies("copy") == []
 
 
+def test_cc_does_not_route_copies_past_the_destination_queue(sites):
+    sites.push()
+    sites.far.declare_queue("copy")
+    sites.send(sites.here, [b"m"], headers={"CC": ["copy"], "other": 1})
+    assert sites.far.get_bodies("copy") == []
+    assert sites.far.must_get("out").properties.headers == {"x-original-cc": ["copy"], "other": 1}
+
+
+def test_cc_applies_at_a_destination_exchange(sites):
+    sites.far.declare_queue("copy")
+    sites.far.bind("copy", "amq.direct", "cc")
+    sites.push(dest_queue=None, dest_exchange="amq.direct")
+    sites.send(sites.here, [b"m"], headers={"CC": ["cc"]})
+    assert sites.far.get_bodies("copy") == [b"m"]
+
+
 def test_a_predeclared_queue_is_awaited(sites):
     sites.pull(src_predeclared=True)
     assert "NOT_FOUND - no queue 'in'" in sites.status.reason
