@@ -9,6 +9,10 @@ This is the only part of the engine that runs for every message. Headers and bod
 A message is acknowledged only after its confirm, and is never returned to the source because of
 the destination. It stays in the window and is sent again, so a failing destination does not use up
 the source's delivery limit.
+
+After the destination is lost, sending starts slowly: one message at first, and two more for each
+confirm. A destination that closes the channel because of one message does not confirm the messages
+just before it. If they were always sent together, every attempt would duplicate them.
 """
 
 from __future__ import annotations
@@ -83,6 +87,8 @@ class Window:
         # The publishes since the oldest unanswered one, whose number is `_first_sequence`.
         self._published: list[Slot] = []
         self._first_sequence: i64 = 1
+        # The number of messages that may be in flight. It grows by one with every confirm.
+        self._in_flight_max: i64 = UNLIMITED
 
     def count(self) -> int:
         """Return the number of unacknowledged messages."""
@@ -163,6 +169,8 @@ class Window:
         while self._cursor < len(self._slots) and outbox.size() < OUTBOX_BYTES_MAX:
             slot = self._slots[self._cursor]
             if slot.state == UNSENT:
+                if self.in_flight >= self._in_flight_max:
+                    return
                 if slot.sequence == 0 and self.rejected > 0:
                     return
                 delivery = slot.delivery
@@ -220,6 +228,7 @@ class Window:
             slot.state = DONE
             self.pending -= 1
             self.forwarded += 1
+            self._in_flight_max += 1
             if slot.was_rejected:
                 self.rejected -= 1
         else:
@@ -236,6 +245,8 @@ class Window:
 
     def on_destination_lost(self) -> None:
         """Prepare to send all unconfirmed messages again on a new channel."""
+        if self.in_flight > 0:
+            self._in_flight_max = 1
         for slot in self._published:
             if slot.state == IN_FLIGHT:
                 slot.state = UNSENT

@@ -2,6 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
+from pamqp.commands import Basic
 
 from amqbroker.management.parameters import clear_parameter, set_paused
 from amqbroker.transfer.relay.window import WINDOW_BYTES_MAX
@@ -13,6 +14,11 @@ NO_SECOND_ATTEMPT = {"x-queue-type": "quorum", "x-delivery-limit": 0}
 
 def core(sites, name="here"):
     return sites.sites[name].node.broker
+
+
+def limit_message_size(broker, size):
+    limits = replace(broker.config.limits, message_size_bytes_max=size)
+    broker.config = replace(broker.config, limits=limits)
 
 
 def test_messages_are_acknowledged_only_after_their_confirms(sites):
@@ -115,6 +121,19 @@ def test_a_message_that_is_always_refused_does_not_cause_a_busy_loop(sites):
     assert sites.log().count("has failed") == 1
 
 
+def test_a_refused_message_does_not_repeat_the_messages_before_it_forever(sites):
+    # The destination stores persistent messages, but closes the channel before it confirms them.
+    sites.here.declare_queue("in", durable=True)
+    sites.send(sites.here, numbers(6), properties=Basic.Properties(delivery_mode=2))
+    sites.send(sites.here, [b"much too large"])
+    limit_message_size(core(sites, "far"), 9)
+    sites.push()
+    sites.advance(5)
+    assert set(sites.far.get_bodies("out")) == set(numbers(6))
+    sites.advance(3)
+    assert (sites.far.get_bodies("out"), sites.status.pending) == ([], 1)
+
+
 def test_other_uris_are_tried_at_once(sites):
     sites.push(dest_uri=["amqp://nowhere", FAR])
     assert (sites.status.state, sites.status.destination_uri) == ("running", "amqp://far")
@@ -154,8 +173,7 @@ def test_a_full_window_stops_reading_without_missing_heartbeats(sites):
 
 
 def test_an_oversized_message_blocks_the_link_and_stays_in_its_queue(sites):
-    config = core(sites).config
-    core(sites).config = replace(config, limits=replace(config.limits, message_size_bytes_max=9))
+    limit_message_size(core(sites), 9)
     sites.far.declare_queue("in", durable=True)
     sites.far.fill("in", b"small", b"much too large", b"next")
     sites.pull()
