@@ -24,6 +24,7 @@ from interop.failures.machines import CLIENT_PORT, START_S, FailedError, Machine
 from interop.failures.movers import MOVERS, Mover
 from interop.failures.network import BROKERS
 from interop.failures.record import Key, Record
+from interop.failures.streams import STREAMS
 
 T = TypeVar("T")
 
@@ -94,7 +95,7 @@ class Load:
             # Each kind has one that begins with the first controller, and one that does not.
             for node in (BROKERS[0], BROKERS[1 + number % 2]):
                 self.movers.append(kind(self.record, self.machines, node))
-        for number, kind in enumerate(FEATURES):
+        for number, kind in enumerate((*FEATURES, *STREAMS)):
             self.movers.append(kind(self.record, self.machines, BROKERS[number % 3]))
         self._tasks = [self._loop.create_task(client.run()) for client in self.everybody()]
         self._sender = Sender([self._url(node) for node in BROKERS])
