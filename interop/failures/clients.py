@@ -233,6 +233,8 @@ class _Pika(Client):
 class PikaPublisher(_Pika, Publisher):
     """With pika."""
 
+    exchange = ""
+
     def opened(self, channel: Any) -> None:
         self.begin()
         waiting: dict[int, Key] = {}
@@ -245,7 +247,7 @@ class PikaPublisher(_Pika, Publisher):
         if self.may_send():
             key, queue, body = self.next_message()
             waiting[key[1]] = key
-            channel.basic_publish("", queue, body, pika.BasicProperties(delivery_mode=2))
+            channel.basic_publish(self.exchange, queue, body, pika.BasicProperties(delivery_mode=2))
         self.loop.call_later(PERIOD_S, self._send, channel, waiting, source)
 
     def _confirmed(self, waiting: dict[int, Key], method: Any) -> None:

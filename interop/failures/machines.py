@@ -95,23 +95,31 @@ class Program:
 
 
 class Machines:
-    """All broker and ZooKeeper processes, keyed by host name."""
+    """The broker and ZooKeeper processes of one cluster, keyed by host name."""
 
-    def __init__(self, folder: Path, network: Network) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        network: Network,
+        brokers: Sequence[str] = BROKERS,
+        keepers: Sequence[str] = KEEPERS,
+    ) -> None:
         self.folder = folder
         self.network = network
-        self.brokers = {name: self._broker(name) for name in BROKERS}
-        self.keepers = {name: self._keeper(name) for name in KEEPERS}
+        self.brokers = {name: self._broker(name, keepers) for name in brokers}
+        self.keepers = {name: self._keeper(name, keepers) for name in keepers}
 
-    def _broker(self, name: str) -> Program:
+    def _broker(self, name: str, keepers: Sequence[str]) -> Program:
         data = self.data(name)
         data.mkdir()
         if self.network.can_cut:
             mount_memory(data, DISK_BYTES)
         here = self.network.addresses[name]
+        # Clients use the front address. Links from other clusters use the one that can be cut.
+        hosts = dict.fromkeys((self.network.fronts[name], here))
         settings = {
             "data_dir": str(data / "broker"),
-            "listeners": [f"{self.network.fronts[name]}:{CLIENT_PORT}"],
+            "listeners": [f"{host}:{CLIENT_PORT}" for host in hosts],
             "log": {"level": "debug"},
             "management": {"listeners": [], "metrics_listeners": []},
             "loopback_users": [],
@@ -123,7 +131,7 @@ class Machines:
                 "bind": f"{here}:{PEER_PORT}",
                 "secret": "known to the nodes of this run",
                 "zookeeper": {
-                    "hosts": [f"{self.network.addresses[each]}:{KEEPER_PORT}" for each in KEEPERS]
+                    "hosts": [f"{self.network.addresses[each]}:{KEEPER_PORT}" for each in keepers]
                 },
             },
         }
@@ -132,7 +140,7 @@ class Machines:
         words = [sys.executable, "-m", "amqbroker", "--config", str(file)]
         return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
 
-    def _keeper(self, name: str) -> Program:
+    def _keeper(self, name: str, keepers: Sequence[str]) -> Program:
         home = self.folder / name
         home.mkdir()
         lines = [
@@ -143,11 +151,11 @@ class Machines:
             "admin.enableServer=false",
             "4lw.commands.whitelist=srvr",
         ]
-        for number, each in enumerate(KEEPERS, 1):
+        for number, each in enumerate(keepers, 1):
             address = self.network.addresses[each]
             lines.append(f"server.{number}={address}:{KEEPER_PORT + 1}:{KEEPER_PORT + 2}")
         (home / "zoo.cfg").write_text("\n".join(lines) + "\n")
-        (home / "myid").write_text(f"{KEEPERS.index(name) + 1}\n")
+        (home / "myid").write_text(f"{keepers.index(name) + 1}\n")
         words = ["java", "-Xmx96m", *QUICK]
         words += ["-cp", f"{JARS}/*", MAIN, str(home / "zoo.cfg")]
         return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
@@ -161,13 +169,14 @@ class Machines:
         for keeper in self.keepers.values():
             keeper.start()
         wait_for(self.keeper_that_leads, "ZooKeeper has a leader")
-        self.brokers["a"].start()
-        self.wait_ready("a")
-        for name in BROKERS[1:]:
+        first, *others = self.brokers
+        self.brokers[first].start()
+        self.wait_ready(first)
+        for name in others:
             self.brokers[name].start()
-        for name in BROKERS[1:]:
+        for name in others:
             self.wait_ready(name)
-        wait_for(lambda: len(self.members()) == len(BROKERS), "all brokers are members")
+        wait_for(lambda: len(self.members()) == len(self.brokers), "all brokers are members")
 
     def show_stacks(self) -> None:
         """Terminate the brokers, making each dump its stack to its log."""
@@ -205,9 +214,9 @@ class Machines:
             return None, []
         return answer.get("result"), rows
 
-    def members(self, asked: Sequence[str] = BROKERS) -> dict[str, bool]:
+    def members(self, asked: Sequence[str] = ()) -> dict[str, bool]:
         """Map each running member to whether it is the controller."""
-        for name in asked:
+        for name in asked or self.brokers:
             result, _ = self.ask(name, "cluster_status")
             if result is not None and result["state"] == "ready":
                 return {
@@ -217,9 +226,9 @@ class Machines:
                 }
         return {}
 
-    def queues(self, asked: Sequence[str] = BROKERS) -> dict[str, tuple[str, list[str]]]:
+    def queues(self, asked: Sequence[str] = ()) -> dict[str, tuple[str, list[str]]]:
         """Map each long-lived queue to its leader and its in-sync nodes."""
-        for name in asked:
+        for name in asked or self.brokers:
             columns = ["name", "leader", "in_sync", "durable"]
             _, rows = self.ask(name, "list_queues", columns=columns)
             if rows:
@@ -237,15 +246,15 @@ class Machines:
 
         Every node is queried, because one that has just restarted may have stale information.
         """
-        for name in BROKERS:
+        for name in self.brokers:
             queues = self.queues([name])
-            if len(self.members([name])) < len(BROKERS) or not queues or self.short(queues):
+            if len(self.members([name])) < len(self.brokers) or not queues or self.short(queues):
                 return False
         return True
 
     def short(self, queues: dict[str, tuple[str, list[str]]]) -> dict[str, tuple[str, list[str]]]:
         """Return the queues that are under-replicated."""
-        return {name: found for name, found in queues.items() if len(found[1]) < len(BROKERS)}
+        return {name: found for name, found in queues.items() if len(found[1]) < len(self.brokers)}
 
     def wait_whole(self) -> None:
         """Wait until all nodes are members and in sync for every queue."""
@@ -257,12 +266,12 @@ class Machines:
 
     def keeper_that_leads(self) -> str:
         """Return the host of ZooKeeper's leader, or an empty string if there is none."""
-        for name in KEEPERS:
+        for name in self.keepers:
             try:
                 said = _ask_keeper(self.network.addresses[name])
             except OSError:
                 continue
-            if re.search(r"Mode: leader", said):
+            if re.search(r"Mode: (leader|standalone)", said):
                 return name
         return ""
 

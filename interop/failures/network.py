@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from itertools import combinations
 from pathlib import Path
 from typing import Final
@@ -26,10 +27,11 @@ _NOWHERE: Final = "02:00:00:00:00:ff"
 class Network:
     """The simulated hosts and the connectivity between them."""
 
-    def __init__(self) -> None:
+    def __init__(self, brokers: Sequence[str] = BROKERS, keepers: Sequence[str] = KEEPERS) -> None:
+        self._brokers = brokers
         self.can_cut = bool(os.environ.get(_INSIDE))
         first = "10.77.0" if self.can_cut else "127.77.0"
-        names = (*BROKERS, *KEEPERS)
+        names = (*brokers, *keepers)
         self.addresses = {name: f"{first}.{number}" for number, name in enumerate(names, 1)}
         # The address at which clients reach each broker.
         self.fronts = dict(self.addresses)
@@ -75,7 +77,7 @@ class Network:
             _ip(f"link set s-{name} master switch up")
             _ip(f"-n {name} addr add {address}/24 dev eth0")
             _ip(f"-n {name} link set eth0 up")
-            if name in BROKERS:
+            if name in self._brokers:
                 self.fronts[name] = f"10.78.{number}.2"
                 _ip(f"link add c-{name} type veth peer name eth1 netns {name}")
                 _ip(f"addr add 10.78.{number}.1/24 dev c-{name}")
@@ -91,7 +93,7 @@ class Network:
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return every pair of brokers."""
-        return list(combinations(BROKERS, 2))
+        return list(combinations(self._brokers, 2))
 
 
 def enter_own_namespaces(module: str) -> None:
