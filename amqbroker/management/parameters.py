@@ -59,7 +59,13 @@ def set_parameter(
         return found.last_change_position(definitions.parameter_key(vhost, component, name))
     check_link(broker, vhost, component, name, value, author)
     is_paused = old is not None and old.is_paused and not old.is_legacy
-    new = Parameter(text, author, is_paused, is_legacy=bool(why_links_are_unsupported(broker)))
+    if reason := why_links_are_unsupported(broker):
+        broker.log(
+            log.WARNING,
+            f"{component} '{name}' in vhost '{vhost}' is paused, because {reason}. "
+            "`amqbroker ctl resume_link` starts it after the upgrade",
+        )
+    new = Parameter(text, author, is_paused, is_legacy=bool(reason))
     return _store(broker, found, component, name, new)
 
 
@@ -98,7 +104,7 @@ def set_paused(
     found = find_vhost(broker, vhost)
     old = found.parameters.get((component, name))
     if old is None:
-        raise ManagementError(NOT_FOUND, "Parameter does not exist")
+        raise ManagementError(NOT_FOUND, f"no {component} '{name}' in vhost '{vhost}'")
     if old.is_paused == paused:
         return found.last_change_position(definitions.parameter_key(vhost, component, name))
     if old.is_legacy:

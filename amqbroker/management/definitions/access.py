@@ -20,7 +20,12 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
 from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.management import parameters, users, vhosts
-from amqbroker.management.definitions.export import AUTHOR_FIELD, NATIVE_HASH_FIELD, OPERATOR_POLICY
+from amqbroker.management.definitions.export import (
+    AUTHOR_FIELD,
+    NATIVE_HASH_FIELD,
+    OPERATOR_POLICY,
+    PAUSED_FIELD,
+)
 from amqbroker.management.definitions.losses import RETENTION_OPTIONS
 from amqbroker.management.definitions.plan import ImportPlan
 from amqbroker.management.definitions.reader import EntryReader, Item
@@ -211,7 +216,8 @@ class AccessChecker:
             if reason:
                 plan.add_note(reader, f"{component} '{name}' is stored but paused: {reason}")
             author = reader.text(AUTHOR_FIELD, "")
-            setter = partial(parameters.import_parameter, paused=plan.pauses_links, author=author)
+            paused = reader.flag(PAUSED_FIELD, False) or plan.pauses_links
+            setter = partial(parameters.import_parameter, paused=paused, author=author)
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
             plan.add_note(reader, f"component '{component}' is unknown; '{name}' is skipped")

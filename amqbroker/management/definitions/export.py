@@ -58,6 +58,8 @@ EARLIER_ARGUMENTS_FIELD: Final = "amqbroker_earlier_arguments"
 NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
 # The export field for the user whose rights limit a link. Without it, an import grants all rights.
 AUTHOR_FIELD: Final = "amqbroker_author"
+# The export field of a paused link. Without it, an import starts the link.
+PAUSED_FIELD: Final = "amqbroker_paused"
 # The algorithm that is exported for a user without a hash that RabbitMQ supports.
 DEFAULT_ALGORITHM: Final = "rabbit_password_hashing_sha256"
 
@@ -182,6 +184,8 @@ def _policies_and_parameters(broker: Broker, vhost: str) -> Iterator[tuple[str, 
         item = _parameter_item(vhost, component, name, json.loads(stored.text))
         if stored.author:
             item[AUTHOR_FIELD] = stored.author
+        if stored.is_paused:
+            item[PAUSED_FIELD] = True
         yield "parameters", item
     for row in policies.list_policies(broker, vhost):
         yield "policies", row

@@ -26,6 +26,7 @@ from amqbroker.management.definitions.export import (
     AUTHOR_FIELD,
     EARLIER_ARGUMENTS_FIELD,
     NATIVE_HASH_FIELD,
+    PAUSED_FIELD,
     PRODUCT,
     SECTIONS,
 )
@@ -70,7 +71,7 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     ),
     "permissions": ("configure", "write", "read"),
     "topic_permissions": ("write", "read"),
-    "parameters": ("value", AUTHOR_FIELD),
+    "parameters": ("value", AUTHOR_FIELD, PAUSED_FIELD),
     "global_parameters": ("value",),
     "policies": ("pattern", "apply-to", "priority", "definition"),
     "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),

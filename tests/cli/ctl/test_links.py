@@ -38,7 +38,7 @@ def test_unknown_names_are_errors(running):
     for command, text in (
         (("restart_shovel", "other"), "no shovel 'other' in vhost '/'"),
         (("restart_federation_link", "0"), "no federation link with the id '0'"),
-        (("resume_link", "shovel", "other"), "does not exist"),
+        (("resume_link", "shovel", "other"), "no shovel 'other' in vhost '/'"),
         (("shovel_status", "-p", "other"), "Virtual host 'other' does not exist"),
     ):
         result = invoke(running, *command)

@@ -5,8 +5,15 @@ from pamqp.commands import Basic
 
 from amqbroker.core import definitions
 from amqbroker.management import policies, vhosts
+from amqbroker.management.definitions.export import export_items
+from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.parameters import import_parameter, set_paused
+from amqbroker.management.parameters import (
+    clear_parameter,
+    import_parameter,
+    set_parameter,
+    set_paused,
+)
 from tests.cluster.nodes import MemoryCluster
 from tests.core.test_older_nodes import run_version
 from tests.transfer.relay.sites import FAR, Sites, numbers, shovel_value
@@ -59,6 +66,32 @@ def test_an_import_does_not_resume_a_paused_link(sites):
     import_parameter(broker, "/", "shovel", "s", shovel_value())
     sites.run()
     assert sites.status.state == "paused"
+
+
+def test_exported_definitions_keep_a_link_paused(sites):
+    broker = sites.sites["here"].node.broker
+    import_parameter(broker, "/", "shovel", "s", shovel_value(), paused=True)
+    exported = [item for section, item in export_items(broker) if section == "parameters"]
+    clear_parameter(broker, "/", "shovel", "s")
+    restore = DefinitionsImport(broker, {"parameters": exported})
+    list(restore.check())
+    list(restore.apply())
+    sites.run()
+    assert (sites.status.state, restore.notes) == ("paused", [])
+
+
+def test_the_log_says_why_a_new_link_is_paused_during_an_upgrade():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.3.0")
+    set_parameter(cluster.administered, "/", "shovel", "s", shovel_value())
+    cluster.advance(0.1)
+    log = "\n".join(line for node in cluster.nodes.values() for line in node.log_lines)
+    assert "shovel 's' in vhost '/' is paused, because node 'node-b' runs the older" in log
+
+
+def test_pausing_an_unknown_link_names_it(sites):
+    with pytest.raises(ManagementError, match="no shovel 'typo' in vhost '/'"):
+        set_paused(sites.sites["here"].node.broker, "/", "shovel", "typo", True)
 
 
 def test_a_link_follows_the_leader_through_a_failover_and_duplicates_nothing():
