@@ -1,7 +1,7 @@
 """The failures that runs with streams add to those in features/faults.py."""
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
-from tests.sim.features.faults import TICKS, Faults
+from tests.sim.features.faults import LONG_TICKS, TICKS, Faults
 
 
 class StreamFaults(Faults):
@@ -14,6 +14,10 @@ class StreamFaults(Faults):
         node.disk_is_full = True
         yield from self.wait(self.random.choice((0.5, 2.0, FAILURE_TIMEOUT_S + 1.0)))
         node.disk_is_full = False
+        # The failure lasts until the node has retried its write.
+        yield from self.wait_for(
+            lambda: not node.node.broker.journal.is_disk_full(), 10.0, LONG_TICKS
+        )
 
     def key_rotation(self):
         """A node gets a new encryption key, and rewrites its files."""

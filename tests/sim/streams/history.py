@@ -52,8 +52,10 @@ class History:
         self.subscriptions = []
         # The time at which an offset was first acknowledged or rejected, by (name, offset).
         self.settled_at = {}
-        # The time of the latest forced recovery, or 0. Earlier messages may be lost or repeated.
+        # The time of the latest forced recovery, or 0. Earlier messages may have new offsets.
         self.forced_at = 0
+        # The time of the latest forced recovery that may have lost messages, or 0.
+        self.lost_at = 0
         self._clock = count(1)
 
     # Events.
@@ -87,9 +89,11 @@ class History:
         if subscription.name:
             self.settled_at.setdefault((subscription.name, offset), next(self._clock))
 
-    def forced(self):
-        """Record that an operator has made a replica the leader although it may lack messages."""
+    def forced(self, *, may_lose=True):
+        """Record an operator's recovery, after which the offsets jump."""
         self.forced_at = next(self._clock)
+        if may_lose:
+            self.lost_at = self.forced_at
 
     # Checks.
 
@@ -116,7 +120,7 @@ class History:
     def _check_kept(self, contents):
         """Check that confirmed and delivered messages are kept, unless retention removed them."""
         kept = {self.bodies[offset] for offset in contents}
-        offsets, since, oldest = set(contents), self.forced_at, 0
+        offsets, since, oldest = set(contents), self.lost_at, 0
         if self.has_retention:
             oldest = contents[0] if contents else NEVER
             since = max(since, self._first_delivery_from(oldest))
@@ -176,7 +180,7 @@ class History:
         start = 0 if first.start == FIRST else first.start
         if start == NEXT:
             # A forced leader may not know the name, which then starts again.
-            is_forgotten = first.started_at < self.forced_at
+            is_forgotten = first.started_at < self.lost_at
             since = subscription.started_at if is_forgotten else first.started_at
             start = min(
                 [offset for _, offset in subscription.deliveries[:1]]

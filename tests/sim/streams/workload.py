@@ -118,6 +118,9 @@ class Streams(Part):
 
     def healed(self):
         for history in self.histories.values():
+            if self.cluster.was_emptied:
+                # An operator has renewed the cluster (operators.py).
+                history.forced(may_lose=False)
             self._publish_last(history)
         while any(consumer.catch_up() for consumer in self.consumers):
             self.cluster.run()
@@ -183,5 +186,6 @@ class Streams(Part):
         events, results = self.histories[EVENTS], self.histories[RESULTS]
         found = {results.bodies[offset] for offset in contents[RESULTS]}
         for body in (events.bodies[offset] for offset in contents[EVENTS]):
-            if events.records[body].filter_value == "red" and events.is_safe(body):
+            record = events.records[body]
+            if record.filter_value == "red" and record.published_at > events.lost_at:
                 assert result_of(body) in found, f"{body} was acknowledged without its result"
