@@ -45,6 +45,7 @@ COMPILED = (
     "node.py",
     "queues",
     "server/connection.py",
+    "server/log_text.py",
     "server/runner.py",
     "sessions",
     "store",

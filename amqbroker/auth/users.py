@@ -156,8 +156,9 @@ class User:
         self._password_digest = self._digest_of(password)
 
     def _digest_of(self, password: bytes) -> bytes:
-        salt = (self.password_hash or "").encode()
-        return hmac.digest(salt, password, hashlib.sha256)
+        # Keyed BLAKE2 serves the same purpose as an HMAC, which takes OpenSSL long to set up.
+        key = hashlib.blake2b((self.password_hash or "").encode()).digest()
+        return hashlib.blake2b(password, key=key, digest_size=32).digest()
 
 
 def external_user(name: str, tags: tuple[str, ...], grants: Grants) -> User:

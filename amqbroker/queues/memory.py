@@ -149,6 +149,8 @@ class Memory:
         self.reads: list[ReadRequest] = []
         # Lines with a long backlog on disk and a tail that is worth writing.
         self.backlogged_lines: list[Line] = []
+        # Whether a line with a long backlog on disk has had a tail since the last batch was taken.
+        self.is_backlog_growing = False
         # The lines with segment data in the next journal batch.
         self.next_batch_lines: list[Line] = []
         # The lines with segment data in the batch that is being written.
@@ -202,13 +204,16 @@ class Memory:
         """Schedule a line's tail for paging if it has grown too long."""
         ready = line.ready
         cost = ready.tail_cost()
+        extends_backlog = ready.is_paged and cost > 0 and line.is_far_behind()
+        if extends_backlog:
+            self.is_backlog_growing = True
         if cost > self.eager_spill_bytes:
             count = ready.tail_count()
             if cost > SEGMENT_SIZE_MAX or count > SEGMENT_MESSAGES_MAX:
                 self.spill(line, SEGMENT_SIZE_MAX // 2)
             elif cost > LARGE_TAIL_BYTES_MAX and cost > count * LARGE_MESSAGE_BYTES:
                 self.spill(line, 0)
-            if ready.is_paged and line.is_far_behind():
+            if extends_backlog:
                 self.backlogged_lines.append(line)
 
     def spill(self, line: Line, keep_bytes: i64) -> None:
@@ -331,6 +336,7 @@ class Memory:
         self.writing_lines.extend(self.next_batch_lines)
         self.next_batch_lines = []
         self.next_batch_bytes = 0
+        self.is_backlog_growing = False
 
     def batch_finished(self, is_on_disk: bool) -> None:
         """Handle the end of a batch write. If the disk has failed permanently, the segment data

@@ -3,19 +3,18 @@
 All loggers are children of `amqbroker`. Structured fields go in `extra`, not in the message:
 
     logger.info("client connected", extra={"peer": "10.0.0.1:40000", "user": "ann"})
-
-Client-supplied strings such as names and close reasons end up in the log. Control characters are
-therefore escaped, so that a client cannot split or forge a line.
 """
 
 from __future__ import annotations
 
 import logging
-import re
 import sys
 import time
-from functools import lru_cache
-from typing import Final, TextIO
+from contextlib import suppress
+from typing import Final, TextIO, final
+
+from amqbroker.log import LogLine
+from amqbroker.server.log_text import format_field, format_line, timestamp
 
 ROOT_LOGGER: Final = "amqbroker"
 
@@ -24,16 +23,8 @@ _STANDARD_ATTRIBUTES: Final = frozenset(
     logging.LogRecord("", 0, "", 0, "", (), None).__dict__.keys()
     | {"asctime", "message", "taskName"}
 )
-_ESCAPES: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))} | {
-    0x0A: "\\n",
-    0x0D: "\\r",
-    0x09: "\\t",
-    0x2028: "\\u2028",
-    0x2029: "\\u2029",
-}
 
-# Values that contain one of these characters are quoted.
-_NEEDS_QUOTES: Final = re.compile(r'[ ="\\\t\n\r]')
+_logger: Final = logging.getLogger(ROOT_LOGGER)
 
 
 def configure(level: str, log_format: str, stream: TextIO | None = None) -> None:
@@ -41,17 +32,15 @@ def configure(level: str, log_format: str, stream: TextIO | None = None) -> None
 
     `level` is debug, info, warning or error; `log_format` is text or json.
     """
-    handler = logging.StreamHandler(sys.stderr if stream is None else stream)
-    handler.setFormatter(_json_formatter() if log_format == "json" else TextFormatter())
-    logger = logging.getLogger(ROOT_LOGGER)
-    logger.handlers[:] = [handler]
+    stream = sys.stderr if stream is None else stream
+    _logger.handlers[:] = [_json_handler(stream) if log_format == "json" else TextHandler(stream)]
     set_level(level)
-    logger.propagate = False
+    _logger.propagate = False
 
 
 def set_level(level: str) -> None:
     """Set the minimum level of logged events."""
-    logging.getLogger(ROOT_LOGGER).setLevel(level.upper())
+    _logger.setLevel(level.upper())
 
 
 def disable_caller_info() -> None:
@@ -60,66 +49,47 @@ def disable_caller_info() -> None:
     logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
 
 
-class TextFormatter(logging.Formatter):
-    """The formatter for the text log format.
+def write_line(line: LogLine) -> None:
+    """Log a line from the core.
 
-    Extra fields are appended as key=value, unless the message already contains them:
-
-        2026-01-31T12:00:00.000Z INFO amqbroker.server client connected peer=10.0.0.1:40000
+    Passing a LogRecord through `logging` takes a tenth of the time needed to open a connection, so
+    the line goes directly to the text handler unless another handler could receive it.
     """
+    handlers = _logger.handlers
+    if len(handlers) != 1 or not isinstance(handlers[0], TextHandler) or _logger.propagate:
+        _logger.log(line.level, line.text, extra=line.fields)
+    elif _logger.isEnabledFor(line.level):
+        handlers[0].write_line(line)
+
+
+@final
+class TextHandler(logging.StreamHandler[TextIO]):
+    """The handler for the text log format."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Format a record as a single line, escaping the newlines in any traceback."""
-        message = record.getMessage()
-        words = [
-            _timestamp(record.created),
-            record.levelname,
-            record.name,
-            _escape(message),
-        ]
-        words += [
-            f"{key}={_quote_if_needed(value)}"
-            for key, value in record.__dict__.items()
-            if key not in _STANDARD_ATTRIBUTES and not _is_in_message(key, str(value), message)
-        ]
+        fields = {
+            key: value for key, value in vars(record).items() if key not in _STANDARD_ATTRIBUTES
+        }
+        text = format_line(
+            record.created, record.levelname, record.name, record.getMessage(), fields
+        )
         if record.exc_info:
-            words.append(f"error={_quote_if_needed(self.formatException(record.exc_info))}")
-        return " ".join(words)
+            traceback = logging.Formatter().formatException(record.exc_info)
+            return f"{text} {format_field('error', traceback)}"
+        return text
+
+    def write_line(self, line: LogLine) -> None:
+        """Write a line from the core. As in `emit`, a broken stream does not stop the broker."""
+        level = logging.getLevelName(line.level)
+        text = format_line(time.time(), level, ROOT_LOGGER, line.text, line.fields)
+        assert self.lock is not None
+        with self.lock, suppress(OSError, ValueError):
+            self.stream.write(text + self.terminator)
+            self.stream.flush()
 
 
-def _is_in_message(key: str, value: str, message: str) -> bool:
-    """Return whether the message already contains the field, as in `user 'ann'` or `channel 3`."""
-    if f"{key} '{value}'" in message:
-        return True
-    _, found, rest = message.partition(f"{key} {value}")
-    return found != "" and not rest[:1].isalnum()
-
-
-def _timestamp(created: float) -> str:
-    seconds, milliseconds = divmod(int(created * 1000), 1000)
-    return f"{_format_seconds(seconds)}.{milliseconds:03d}Z"
-
-
-@lru_cache(maxsize=1)
-def _format_seconds(seconds: int) -> str:
-    """Format a timestamp in whole seconds. Cached, because many lines share the same second."""
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-
-
-def _escape(text: str) -> str:
-    # Fast path: a printable string contains nothing to escape.
-    return text if text.isprintable() else text.translate(_ESCAPES)
-
-
-def _quote_if_needed(value: object) -> str:
-    text = str(value)
-    if text and _NEEDS_QUOTES.search(text) is None:
-        return _escape(text)
-    text = _escape(text.replace("\\", "\\\\").replace('"', '\\"'))
-    return f'"{text}"'
-
-
-def _json_formatter() -> logging.Formatter:
+def _json_handler(stream: TextIO) -> logging.Handler:
     # Imported lazily, so that a broker that logs as text starts faster.
     from pythonjsonlogger.json import JsonFormatter
 
@@ -127,9 +97,9 @@ def _json_formatter() -> logging.Formatter:
         """Formats an event as a JSON object with time, level, logger, message and extra fields."""
 
         def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
-            return _timestamp(record.created)
+            return timestamp(record.created)
 
-    return Formatter(
+    formatter = Formatter(
         "%(asctime)s %(levelname)s %(name)s %(message)s",
         rename_fields={
             "asctime": "time",
@@ -138,3 +108,6 @@ def _json_formatter() -> logging.Formatter:
             "exc_info": "error",
         },
     )
+    handler = logging.StreamHandler(stream)
+    handler.setFormatter(formatter)
+    return handler

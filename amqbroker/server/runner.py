@@ -34,6 +34,7 @@ from amqbroker.queues.memory import ReadRequest
 from amqbroker.server.authentication import repeat_until_authorized, run_check
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
+from amqbroker.server.logs import write_line
 from amqbroker.server.outgoing import OutgoingSockets
 from amqbroker.server.tasks import start
 from amqbroker.server.tcp_info import seconds_since_activity
@@ -51,6 +52,8 @@ PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
 READ_THREADS: Final = 4
 # The maximum number of segment reads per turn that try the page cache before using a thread.
 CACHED_READS_PER_TURN: Final = 8
+# A turn with at least this much input is likely to be followed by more. See `_awaits_more_input`.
+BURST_BYTES_MIN: Final = 16_384
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -124,6 +127,9 @@ class Runner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline = 0.0
         self._batch: Batch | None = None
+        # The size of the clients' input in this turn, and since a batch could last be started.
+        self._turn_input_bytes = 0
+        self._batch_input_bytes = 0
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
         self._running_hashes = 0
         self._tasks: TaskGroup | None = None
@@ -175,6 +181,8 @@ class Runner:
 
     def on_data_received(self, connection_id: int, data: bytes) -> None:
         """Pass a client's input to the node."""
+        self._turn_input_bytes += len(data)
+        self._batch_input_bytes += len(data)
         try:
             self.node.client_received(connection_id, data, self.now)
         except Exception:
@@ -317,6 +325,7 @@ class Runner:
         if node.needs_disk_check():
             self.disk_check_requested.set()
         self._start_batch(now)
+        self._turn_input_bytes = 0
         for connection_id in node.outputs():
             connection = self.connections.get(connection_id)
             if connection is not None:
@@ -335,7 +344,7 @@ class Runner:
                 self._running_hashes += 1
             start(self._tasks, self._check_password, check)
         for line in node.take_log_lines():
-            logger.log(line.level, line.text, extra=line.fields)
+            write_line(line)
         if self.paused_connections:
             self._resume_readers(now)
         if node.has_work():
@@ -362,10 +371,29 @@ class Runner:
     # The journal.
 
     def _start_batch(self, now: float) -> None:
-        if self._batch is None:
-            self._batch = self.node.take_batch(now)
-            if self._batch is not None:
-                self._write(self._batch, self._batch_written)
+        if self._batch is not None:
+            return
+        if self._awaits_more_input():
+            self.end_turn()
+            return
+        self._batch_input_bytes = 0
+        self._batch = self.node.take_batch(now)
+        if self._batch is not None:
+            self._write(self._batch, self._batch_written)
+
+    def _awaits_more_input(self) -> bool:
+        """Return whether to postpone the next batch by one turn, because a burst is arriving.
+
+        A burst for a queue with a long backlog goes directly to a segment if it fits into one
+        batch. Otherwise its first part is written to the journal too, with an additional fsync.
+        The next turn does not wait for input, so the delay is only the time to process the burst.
+        """
+        return (
+            self._turn_input_bytes >= BURST_BYTES_MIN
+            and self._batch_input_bytes < READ_BYTES
+            and self.node.broker.memory.is_backlog_growing
+            and not self.is_stopping
+        )
 
     def _batch_written(self, error: Exception | None) -> None:
         batch = self._batch

@@ -37,7 +37,7 @@ def receive_header(client: Client, data: bytes) -> bytes:
         if client.broker.authenticators.accepts_tokens():
             # A token may not fit into the 4096 bytes that a frame may have before tune-ok.
             client.parser.limit_frames(TOKEN_CARRIER_BYTES_MAX)
-        client.send(0, client.handshake.start(cluster_name(client.broker)))
+        client.send_bytes(client.handshake.encoded_start(cluster_name(client.broker)))
         return verdict.rest
     if verdict.verdict == handshake.REFUSED:
         client.log_refusal(verdict.diagnosis)

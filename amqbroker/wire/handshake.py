@@ -34,6 +34,7 @@ from amqbroker.wire.methods import (
     ConnectionStartOk,
     ConnectionTune,
     ConnectionTuneOk,
+    encode_method,
 )
 
 # Handshake states.
@@ -128,6 +129,8 @@ class Offer:
         self.channel_max = channel_max
         self.frame_max = frame_max
         self.heartbeat_s = heartbeat_s
+        # The encoded connection.start frame, by the cluster name in it. At most one is kept.
+        self.start_frames: dict[str, bytes] = {}
 
     def with_mechanisms(self, mechanisms: list[str]) -> Offer:
         """Return a copy of this offer with different SASL mechanisms."""
@@ -194,6 +197,14 @@ class Handshake:
             mechanisms=" ".join(self.offer.mechanisms),
             locales="en_US",
         )
+
+    def encoded_start(self, cluster_name: str) -> bytes:
+        """Return `start()` as a frame, which is encoded only once for all clients."""
+        frame = self.offer.start_frames.get(cluster_name)
+        if frame is None:
+            frame = encode_method(0, self.start(cluster_name))
+            self.offer.start_frames = {cluster_name: frame}
+        return frame
 
     def start_ok_received(self, frame: Frame) -> ClientHello:
         """Handle connection.start-ok. The caller verifies the login, then calls `authenticated`."""

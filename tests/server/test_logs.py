@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from amqbroker.log import LogLine
 from amqbroker.server import logs
 
 
@@ -104,6 +105,23 @@ def test_the_level_decides_what_is_seen(level: str, seen: int) -> None:
     for number in (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR):
         logger.log(number, "event")
     assert len(stream.getvalue().splitlines()) == seen
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+def test_a_line_from_the_core_looks_like_any_other(log_format: str) -> None:
+    stream, _ = configured(log_format)
+    line = LogLine(logging.WARNING, "100% of\nuser 'ann'", {"user": "ann", "vhost": "a b"})
+    logs.write_line(LogLine(logging.DEBUG, "below the level", {}))
+    logs.write_line(line)
+    logging.getLogger(logs.ROOT_LOGGER).log(line.level, line.text, extra=line.fields)
+    from_core, from_logger = re.sub(r"\d{4}-\S+Z", "", stream.getvalue()).splitlines()
+    assert from_core == from_logger
+
+
+def test_a_closed_stream_does_not_stop_the_broker() -> None:
+    stream, _ = configured("text")
+    stream.close()
+    logs.write_line(LogLine(logging.INFO, "event", {}))
 
 
 def test_configuring_again_replaces_the_first_stream() -> None:

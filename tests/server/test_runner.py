@@ -21,6 +21,7 @@ from amqbroker.auth.passwords import verify
 from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
 from amqbroker.server import authentication, runner
+from amqbroker.server.connection import SLICE_BYTES
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
 from amqbroker.wire import methods
@@ -73,6 +74,44 @@ def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None
         written[0](None)
 
     anyio.run(test)
+
+
+@pytest.mark.parametrize(
+    ("has_backlog", "bursts", "turns"), [(False, 2, 1), (True, 2, 3), (True, 9, 4)]
+)
+def test_a_burst_for_a_backlog_postpones_the_batch_briefly(
+    has_backlog: bool, bursts: int, turns: int
+) -> None:
+    """The batch starts once the input pauses, or has reached the size of one socket read."""
+    house = House()
+    house.is_unfinished = True
+    client = house.core_client(house.connect())
+    heartbeats = b"\x08\0\0\0\0\0\0\xce" * (SLICE_BYTES // 8)
+    written: list[runner.WriteCallback] = []
+
+    async def count_turns() -> int:
+        made = runner.Runner(
+            house.node, lambda _, done: written.append(done), read_nothing, lambda *_: None
+        )
+        house.node.broker.journal.define(b"k", b"v")
+        house.node.broker.memory.is_backlog_growing = has_backlog
+        count = 0
+
+        def next_turn() -> None:
+            nonlocal count
+            count += 1
+            if written:
+                made.halt()
+            elif count < bursts:
+                made.on_data_received(client.id, heartbeats)
+
+        made.after_turn_callback = next_turn
+        made.on_data_received(client.id, heartbeats)
+        while not written:
+            await made.wait_turn()
+        return count
+
+    assert anyio.run(count_turns) == turns
 
 
 async def read_nothing(_name: str, _offset: int, _length: int) -> bytes:

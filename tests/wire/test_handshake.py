@@ -42,6 +42,12 @@ def introduction(properties: FieldTable) -> ClientHello:
     return ClientHello(methods.ConnectionStartOk(client_properties=properties))
 
 
+def test_the_encoded_start_follows_the_cluster_name() -> None:
+    handshake = make()
+    for name in ("old", "old", "new"):
+        assert handshake.encoded_start(name) == methods.encode_method(0, handshake.start(name))
+
+
 def test_the_whole_way() -> None:
     handshake = make()
     assert handshake.state_name() == "pre_init"
@@ -111,7 +117,7 @@ def test_server_properties_are_rabbitmqs_in_order() -> None:
         "version",
     ]
     assert properties["capabilities"] == dict.fromkeys(CAPABILITIES, True)
-    assert len(CAPABILITIES) == 10
+    assert len(CAPABILITIES) == 11
 
 
 def test_configured_server_properties_override_and_stay_sorted() -> None:
