@@ -56,6 +56,15 @@ def test_a_workload_end_to_end() -> None:
     assert measured["broker_rss_kib"] > 0
 
 
+@needs_compiler
+def test_realistic_traffic() -> None:
+    workloads = ["R1", "R4", "R6", "R10", "fill", "connect"]
+    sizes = ("--distinct", "1", "--messages", "100", "--connections", "5", "--seconds", "0.01")
+    found = run("realistic.py", "--workloads", ",".join(workloads), "--rounds", "1", *sizes)
+    assert list(found["cpu_us"]) == workloads
+    assert all(each["amqbroker"] >= 0 for each in found["cpu_us"].values())
+
+
 def test_a_shovel() -> None:
     results = run("shovel.py", "--messages", "100", "--runs", "1", "--route", "push")
     assert [result["per_second"] > 0 for result in results] == [True] * 3
