@@ -119,6 +119,7 @@ class Broker:
             queue.consumers, queue.active = [], None
             queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
             self.doubtful_ids += [id for id, known in queue.ids.items() if known[1] == MAYBE]
+            self.doubtful_ids += queue.cleared_ids
             queue.messages = [each for each in queue.messages if self._survives(queue, each, view)]
             for message in queue.messages:
                 if message.content.persistent is not True:

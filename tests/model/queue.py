@@ -105,6 +105,7 @@ class Queue:
     deleted: bool = False
     messages: list[Message] = field(default_factory=list)
     ids: dict = field(default_factory=dict)  # id -> (expiry time, whether it is durable)
+    cleared_ids: list = field(default_factory=list)  # a restart may bring them back
     consumers: list = field(default_factory=list)
     active: object = None  # the single active consumer
     had_consumer: bool = False
@@ -301,6 +302,7 @@ class Queue:
         """Apply changed arguments or policies."""
         before, self.rules = self.rules or rules, rules
         if not rules.deduplicates:
+            self.cleared_ids += self.ids
             self.ids = {}
         for message in self.messages:
             message.has_slot &= rules.has_groups == before.has_groups

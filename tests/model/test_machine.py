@@ -30,7 +30,10 @@ LETTERS_IN_A_BATCH = 6000722
 LETTER_BEFORE_EXPIRY = 6001280
 # Requeued messages of two groups expire in one pass, and both groups must be unblocked.
 EXPIRE_TOGETHER = 12000031
+# A crash brings back the ids that a queue had before its link ids were turned off and on again.
+IDS_RETURN = 624
 RARE_CASES = [
+    IDS_RETURN,
     EXPIRE_TOGETHER,
     LETTER_BEFORE_EXPIRY,
     LETTERS_IN_A_BATCH,
