@@ -99,7 +99,7 @@ class Route:
         return f"federation: {self.name} -> {self.destination}" if is_exchange else self.name
 
     def declare(self, number: int) -> None:
-        """Create the queues, exchanges and link. `number` selects the nodes that lead the queues."""
+        """Create the queues, exchanges and link. `number` selects the queues' leaders."""
         name, quorum = self.name, {"x-queue-type": "quorum"}
         with self.source.connect(number) as connection:
             channel = connection.channel()
