@@ -235,8 +235,10 @@ class Relay:
             spec = self._specs.get(link_id)
             is_wanted = spec == link.spec and self._belongs_here(link.spec)
             if link.phase != FINISHED:
-                if not is_wanted:
+                if spec != link.spec or self._is_shutting_down:
                     link.stop(is_removed=spec is None)
+                elif not is_wanted:
+                    link.hand_over()
             elif not (is_wanted and link.has_given_up):
                 del self._links[link_id]
                 if is_wanted and link.has_reached_limit():

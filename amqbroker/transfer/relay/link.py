@@ -75,6 +75,9 @@ class Link:
         self._has_link_ids = False
         self._needs_source_update = False
         self._needs_clean_up = False
+        # Whether the link may open its destination while it drains, and whether it has tried to.
+        self._may_reconnect = False
+        self._has_reconnected = False
         self._phase_ends_at = math.inf
         self._retry_at = math.inf
         self._retry_delay_s = FIRST_RETRY_DELAY_S
@@ -134,6 +137,16 @@ class Link:
             peer = Peer(self._source.uri, {})
             self._needs_clean_up = is_removed and self.driver.clean_up_source(peer) is not None
             self._enter(DRAINING)
+
+    def hand_over(self) -> None:
+        """Stop because another node now runs the link.
+
+        Deleting a local destination queue moves the link too. To finish its window instead of
+        requeueing it, the link may reconnect once, which declares the queue again.
+        """
+        if self.phase == ACTIVE:
+            self._may_reconnect = self._destination.uri.is_local
+            self.stop()
 
     def abort(self) -> None:
         """Close both ends immediately. The source delivers the window again."""
@@ -405,13 +418,24 @@ class Link:
     def _drain(self) -> bool:
         """Cancel the consumer, and return whether no more confirms can be expected."""
         window, source = self._window, self._source.connection
-        if not self._destination.is_ready or window.awaits_retry:
+        if source is None or source.state != OPEN or window.awaits_retry:
             return window.in_flight == 0
-        if source is None or source.state != OPEN:
+        if not (self._destination.is_ready or self._reconnect_destination()):
             return window.in_flight == 0
         if source.is_idle and source.is_consuming and self._subscription is not None:
             source.run(self._cancel(self._subscription))
         return source.is_idle and window.pending == 0
+
+    def _reconnect_destination(self) -> bool:
+        """Make or continue the one attempt that `hand_over` allows. Return whether there is one."""
+        end = self._destination
+        if not self._may_reconnect or (end.connection is None and self._has_reconnected):
+            return False
+        if end.connection is None:
+            self._has_reconnected = True
+            end.connect()
+        self._tend_destination()
+        return True
 
     def _release_messages(self) -> None:
         """Close the destination, and acknowledge the messages that it has confirmed."""

@@ -147,3 +147,18 @@ def test_a_temporary_link_reaches_a_queue_on_another_node_and_deletes_itself():
     sites.advance(0.5)
     assert (sites.far.get_bodies("out"), sites.here.get_bodies("in")) == (numbers(2), [b"2"])
     assert sites.statuses("here") == []
+
+
+def test_a_link_that_moves_because_its_queue_was_deleted_costs_no_delivery_attempt():
+    cluster = MemoryCluster()
+    sites = Sites(here=cluster)
+    cluster.front = cluster.nodes["b" if cluster.administered.cluster.node_id == "a" else "a"]
+    sites.channel("here").declare_queue("out", durable=True)
+    sites.far.declare_queue("in", durable=True, arguments={"x-delivery-limit": 0})
+    sites.pull(reconnect_delay=60)
+    assert runners(cluster) == [cluster.front.name]
+    sites.far.publish(b"m", key="in")
+    sites.here.delete_queue("out")
+    sites.advance(1.0)
+    assert sites.here.get_bodies("out") == [b"m"]
+    assert runners(cluster) == [cluster.administered.vhosts["/"].queues["out"].leader]
