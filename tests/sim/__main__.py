@@ -13,6 +13,8 @@ The main kinds of run:
     stream-failures, stream-failovers, stream-recoveries
                   streams under overlapping failures, under one failure at a time, and with
                   forced recoveries (streams/); `streams` is the same workload as a part
+    shovels, failing-destinations, federation, homes
+                  two clusters that are joined by links, with faults in and between them (sites/)
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
 code is 1. --break deliberately breaks a rule of the protocol, to check that the simulation detects
@@ -30,6 +32,7 @@ from itertools import count
 
 from tests.sim import breaks, broken_links, hashes, members, messages, mixed, returning_clients
 from tests.sim.features import runs
+from tests.sim.sites import runs as site_runs
 from tests.sim.streams import runs as stream_runs
 
 RUNS = {
@@ -42,6 +45,7 @@ RUNS = {
 RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
+RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
 
 
 def attempt(task):

@@ -18,6 +18,7 @@ from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import members, messages, mixed
 from tests.sim.scripted import SCRIPTED
+from tests.sim.sites import breaks as link_breaks
 from tests.sim.streams import breaks as stream_breaks
 
 
@@ -348,6 +349,7 @@ BREAKS = {
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
     **stream_breaks.BREAKS,
+    **link_breaks.BREAKS,
 }
 # Rules that matter to a part of the simulation (mixed.py).
 PARTS = {
@@ -396,6 +398,8 @@ def find(name, seeds):
         play = partial(mixed.play, PARTS[name])
     elif name in stream_breaks.BREAKS:
         play = stream_breaks.RUNS[name]
+    elif name in link_breaks.BREAKS:
+        play = link_breaks.RUNS[name]
     for seed in seeds:
         with broken(name):
             problem = problem_of(play, seed)

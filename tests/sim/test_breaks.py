@@ -47,6 +47,12 @@ SEEDS = {
     "stream-two-turns": 0,
     "stream-offsets-again": 1,
     "stream-keeps-doubtful": 0,
+    "link-consumes-unchecked": 0,
+    "link-acks-unconfirmed": 0,
+    "link-requeues": 0,
+    "link-not-mandatory": 0,
+    "link-keeps-window": 1,
+    "link-drops-ids": 1,
 }
 RUNS = 1000
 

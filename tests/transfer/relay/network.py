@@ -42,8 +42,7 @@ class Wire:
     def carry(self):
         """Move the bytes that can move, and return whether anything happened."""
         connection, transport = self.connection, self.transport
-        if self.caller.node is not self._node or not getattr(self.caller, "is_up", True):
-            # The caller's process has died.
+        if self.has_caller_died():
             transport.close()
             return False
         self._requests += b"".join(connection.take_output())
@@ -64,6 +63,9 @@ class Wire:
             connection.on_lost("")
             return True
         return is_busy
+
+    def has_caller_died(self):
+        return self.caller.node is not self._node or not getattr(self.caller, "is_up", True)
 
     def is_finished(self):
         """Return whether both sides have noticed that the connection is closed."""
@@ -113,11 +115,15 @@ class Network:
                         self._connect(node, connection)
                         is_busy = True
         for wire in list(self.wires):
-            is_busy = wire.carry() or is_busy
+            is_busy = self.carry(wire) or is_busy
             if wire.is_finished():
                 self.wires.remove(wire)
                 self._known.discard(wire.connection)
         return is_busy
+
+    def carry(self, wire):
+        """Move the bytes of one wire. The simulation overrides this to inject faults."""
+        return wire.carry()
 
     def advance(self, seconds):
         """Advance the clocks of all sites."""

@@ -1,0 +1,1 @@
+"""Simulation of two clusters that are joined by shovels and federation."""
