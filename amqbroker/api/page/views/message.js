@@ -43,7 +43,7 @@ function gist({ task, body }) {
   );
 }
 
-export function messageRow(message, index, vhost, groupHeader) {
+export function messageRow(message, position, vhost, groupHeader) {
   const { task, deaths, headers } = message;
   // Build the details on first use: a page may hold 100 large messages.
   const expand = ({ currentTarget: row }) => {
@@ -56,7 +56,7 @@ export function messageRow(message, index, vhost, groupHeader) {
       "summary",
       {},
       icon("chevron"),
-      h("span", { class: "position" }, index + 1),
+      h("span", { class: "position" }, position),
       h("span", { class: "gist" }, gist(message)),
       badges(
         isString(groupHeader) &&

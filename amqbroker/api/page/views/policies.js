@@ -38,6 +38,7 @@ const TARGETS = new Map([
   ["queues", "Queues"],
   ["classic_queues", "Classic queues"],
   ["quorum_queues", "Quorum queues"],
+  ["streams", "Streams"],
   ["exchanges", "Exchanges"],
   ["all", "Queues and exchanges"],
 ]);

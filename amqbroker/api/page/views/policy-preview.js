@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, plural } from "../lib/format.js";
 import { display } from "../lib/json.js";
 import { path } from "../lib/paths.js";
+import { isStream } from "./stream.js";
 
 const NAMED_MAX = 5;
 const CHECKED_MAX = 100;
@@ -16,6 +17,7 @@ const TYPE_FILTERS = new Map([
   ["queues", ""],
   ["classic_queues", "classic"],
   ["quorum_queues", "quorum"],
+  ["streams", "stream"],
 ]);
 
 function matchingQueues({ vhost, pattern, target }, parameters) {
@@ -25,7 +27,7 @@ function matchingQueues({ vhost, pattern, target }, parameters) {
     name: pattern && `(?-i)${pattern}`,
     use_regex: true,
     type: TYPE_FILTERS.get(target),
-    columns: "name,messages_ready,message_bytes,consumers",
+    columns: "name,type,messages_ready,message_bytes,consumers",
     ...parameters,
   });
   return get(`queues/${path(vhost)}?${query}`);
@@ -69,7 +71,7 @@ const RISKS = [
   {
     key: "max-length",
     sort: "messages_ready",
-    affects: (queue, limit) => queue.messages_ready > limit,
+    affects: (queue, limit) => !isStream(queue) && queue.messages_ready > limit,
     describe: (queues, setting) => `Queues that exceed ${setting}: ${queues}. ${EXCESS}`,
   },
   {
@@ -79,9 +81,16 @@ const RISKS = [
     describe: (queues, setting) => `Queues that exceed ${setting}: ${queues}. ${EXCESS}`,
   },
   {
+    key: "max-age",
+    sort: "messages_ready",
+    affects: (queue) => isStream(queue) && queue.messages_ready > 0,
+    describe: (queues, setting) =>
+      `Streams with messages: ${queues}. With ${setting}, older messages are removed at once.`,
+  },
+  {
     key: "expires",
     sort: "messages_ready",
-    affects: (queue) => queue.messages_ready > 0 && queue.consumers === 0,
+    affects: (queue, limit) => limit >= 0 && !isStream(queue) && queue.messages_ready > 0 && queue.consumers === 0,
     describe: (queues, setting) =>
       `Queues without consumers: ${queues}. With ${setting}, an unused queue is deleted with its messages.`,
   },
@@ -90,7 +99,7 @@ const RISKS = [
 async function warning({ key, sort, affects, describe }, values, definition) {
   const limit = Number(display(definition[key]));
   // The broker refuses an invalid limit when the policy is saved.
-  if (!(limit >= 0)) return "";
+  if (limit < 0) return "";
   const { items } = await matchingQueues(values, { sort, sort_reverse: true, page_size: CHECKED_MAX });
   const names = items
     .filter((queue) => affects(queue, limit))

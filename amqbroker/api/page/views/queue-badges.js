@@ -11,6 +11,7 @@ const FEATURES = [
   ["TTL", "Message TTL", /^message-ttl$/],
   ["Expires", "Deleted when unused", /^expires$/],
   ["Limit", "Length limit", /^max-length/],
+  ["Max age", "Old messages are removed", /^max-age$/],
   ["DLX", "Dead-letter exchange", /^dead-letter-exchange$/],
   ["Retry", "Delayed retries", /^delayed-retry-type$/],
   ["Groups", "Ordered message groups", /^group-header$/],

@@ -1,6 +1,7 @@
 // The Messages tab of a queue. Browsing messages does not change them.
 
 import { button, card, count, emptyState, link, tabs } from "../components/elements.js";
+import { control } from "../components/forms.js";
 import { querySelect } from "../components/list.js";
 import { table } from "../components/table.js";
 import { perform } from "../components/toasts.js";
@@ -8,32 +9,35 @@ import { ApiError, get, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, plural } from "../lib/format.js";
 import { PREVIEW_BYTES } from "../lib/payload.js";
-import { refresh, url } from "../lib/router.js";
+import { refresh, setQuery, url } from "../lib/router.js";
 import { decodeMessage, messageRow } from "./message.js";
 import { STATES, bytesIn, countIn } from "./message-states.js";
+import { isStream } from "./stream.js";
 
 const DEFAULT_COUNT = 20;
 const COUNTS = [
-  ["", `First ${DEFAULT_COUNT}`],
-  ["50", "First 50"],
-  ["100", "First 100"],
+  ["", `${DEFAULT_COUNT} messages`],
+  ["50", "50 messages"],
+  ["100", "100 messages"],
 ];
 const GROUPS_MAX = 10;
 const GROUP_ARGUMENT = "x-group-header";
+
+const offsetOf = (message) => message.headers["x-stream-offset"];
 
 // Polling reuses the fetched messages, so that they do not change while the user reads them.
 // Navigation and every explicit refresh discard them.
 let snapshot = null;
 for (const event of ["hashchange", "refresh"]) addEventListener(event, () => (snapshot = null));
 
-async function fetchMessages(resource, state, limit) {
+// `selection` has either a `state` or, for a stream, an `offset`.
+async function fetchMessages(resource, selection, limit) {
   const messages = await request("POST", `${resource}/get`, {
     count: limit,
     ackmode: "ack_requeue_true",
     encoding: "auto",
     truncate: PREVIEW_BYTES,
-    // Without a state the API returns ready and blocked messages, which matches the ready count.
-    state: state === "ready" ? "" : state,
+    ...selection,
   });
   return Promise.all(messages.map(decodeMessage));
 }
@@ -45,16 +49,18 @@ const orExplanation = (content) =>
     return emptyState(`Not available: ${error.message}`);
   });
 
-async function messageList(queue, resource, state, query) {
-  const limit = Number(COUNTS.find(([value]) => value === query.get("count"))?.[0]) || DEFAULT_COUNT;
-  const id = `${resource} ${state.id} ${limit}`;
+const limitOf = (query) => Number(COUNTS.find(([value]) => value === query.get("count"))?.[0]) || DEFAULT_COUNT;
+
+async function messageList(queue, resource, selection, query, empty) {
+  const limit = limitOf(query);
+  const id = JSON.stringify([resource, selection, limit]);
   if (snapshot?.id !== id || !snapshot.messages.length) {
-    snapshot = { id, key: Symbol(), messages: await fetchMessages(resource, state.id, limit) };
+    snapshot = { id, key: Symbol(), messages: await fetchMessages(resource, selection, limit) };
   }
   const { key, messages } = snapshot;
-  if (!messages.length) return emptyState("No messages in this state.");
+  if (!messages.length) return emptyState(empty);
   const rows = messages.map((message, index) =>
-    messageRow(message, index, queue.vhost, queue.arguments[GROUP_ARGUMENT]),
+    messageRow(message, isStream(queue) ? offsetOf(message) : index + 1, queue.vhost, queue.arguments[GROUP_ARGUMENT]),
   );
   return h("div", { key, frozen: true }, rows);
 }
@@ -97,7 +103,50 @@ function retryButton(resource) {
   return button("Retry all now", () => perform(retry), { icon: "play" });
 }
 
+const listControls = (query) => [
+  querySelect("count", "Number of messages", COUNTS, query),
+  button("Refresh", refresh, { icon: "refresh" }),
+];
+
+async function streamMessages(stream, resource, query) {
+  const offset = query.get("offset") ?? "";
+  const selection = { offset: offset || 0 };
+  const empty = "No messages from this offset.";
+  const messages = await orExplanation(messageList(stream, resource, selection, query, empty));
+  const [first, last, limit] = [stream.first_offset ?? 0, stream.last_offset ?? 0, limitOf(query)];
+  const start = Math.max(Number(offset) || 0, first);
+  // Offsets can have gaps, so the next page starts after the last message that is shown.
+  const lastShown = snapshot?.messages.at(-1);
+  const next = lastShown ? offsetOf(lastShown) + 1 : start;
+  const goTo = (label, target) => button(label, () => setQuery({ offset: target > first && String(target) }));
+  const navigation = [
+    goTo("Oldest", first),
+    goTo("Previous", start - limit),
+    goTo("Next", next > last ? start : next),
+    goTo("Newest", last - limit + 1),
+    control({
+      key: `offset ${offset}`,
+      type: "number",
+      min: 0,
+      value: offset,
+      placeholder: "Start at offset",
+      "aria-label": "Start at offset",
+      onchange: (event) => setQuery({ offset: event.currentTarget.value }),
+    }),
+  ];
+  return [
+    h(
+      "div",
+      { class: "page-header" },
+      h("div", { class: "actions" }, navigation),
+      h("div", { class: "actions" }, listControls(query)),
+    ),
+    card("", messages),
+  ];
+}
+
 export async function messagesTab(queue, resource, query) {
+  if (isStream(queue)) return streamMessages(queue, resource, query);
   const state = STATES.find(({ id }) => id === query.get("state")) ?? STATES[0];
   const total = countIn(queue, state.id);
   const links = STATES.map(({ id, label }) => ({
@@ -106,17 +155,15 @@ export async function messagesTab(queue, resource, query) {
     total: countIn(queue, id) ?? undefined,
     href: url(["queues", queue.vhost, queue.name], { tab: "messages", state: id }),
   }));
+  // Without a state the API returns ready and blocked messages, which matches the ready count.
+  const selection = { state: state.id === "ready" ? "" : state.id };
   const [messages, groups, held] = await Promise.all([
-    orExplanation(messageList(queue, resource, state, query)),
+    orExplanation(messageList(queue, resource, selection, query, "No messages in this state.")),
     state.id === "blocked" && total > 0 && orExplanation(blockedGroups(resource)),
     state.id === "unacknowledged" && total > 0 && orExplanation(deliveries(resource)),
   ]);
   const size = total > 0 && bytes(bytesIn(queue, state.id));
-  const controls = [
-    state.id === "delayed" && total > 0 && retryButton(resource),
-    querySelect("count", "Number of messages", COUNTS, query),
-    button("Refresh", refresh, { icon: "refresh" }),
-  ];
+  const controls = [state.id === "delayed" && total > 0 && retryButton(resource), listControls(query)];
   return [
     h(
       "div",

@@ -18,16 +18,19 @@ import { featureBadges, queueStatus } from "./queue-badges.js";
 import { messagesTab } from "./queue-messages.js";
 import { settingsTab } from "./queue-settings.js";
 import { replicasTab } from "./replicas.js";
+import { isStream, namesCard, streamStats } from "./stream.js";
 
-// `render` receives the queue, its API path and the route's query.
+// `render` receives the queue, its API path and the route's query. A tab with `showsNames` starts with
+// the consumer names of a stream.
 const TABS = [
   {
     id: "overview",
     label: "Overview",
     render: (data, _resource, query) => trafficCharts(data.message_stats, data, query, { isQueue: true }),
+    showsNames: true,
   },
   { id: "messages", label: "Messages", render: messagesTab, total: (data) => data.messages },
-  { id: "consumers", label: "Consumers", render: consumersTab, total: (data) => data.consumers },
+  { id: "consumers", label: "Consumers", render: consumersTab, total: (data) => data.consumers, showsNames: true },
   { id: "bindings", label: "Bindings", render: queueBindings },
   { id: "replicas", label: "Replicas", render: replicasTab },
   { id: "settings", label: "Settings", render: settingsTab },
@@ -46,15 +49,19 @@ export async function queue([vhost, name], query) {
     total: total?.(data),
     href: url(["queues", vhost, name], { tab: id }),
   }));
+  const [names, content] = await Promise.all([
+    tab.showsNames && isStream(data) && data.state !== "down" && namesCard(resource),
+    tab.render(data, resource, query),
+  ]);
   return {
     title: name,
     badges: badges(queueStatus(data), badge(capitalize(data.type)), featureBadges(data)),
     description: `Virtual host: ${vhost} · ${data.in_sync ? "Leader" : "Node"}: ${data.node}`,
     actions: [
       publishButton(`exchanges/${path(vhost, "amq.default")}`, name),
-      moveButton(data, resource),
+      !isStream(data) && moveButton(data, resource),
       pauseButton(data, resource),
-      button("Purge", () => confirmPurge(data, resource), { icon: "purge", variant: "danger" }),
+      !isStream(data) && button("Purge", () => confirmPurge(data, resource), { icon: "purge", variant: "danger" }),
       button("Delete", () => confirmDelete(data, resource), { icon: "trash", variant: "danger" }),
     ],
     body: [
@@ -67,7 +74,7 @@ export async function queue([vhost, name], query) {
         resource,
       ),
       tabs("Queue", links, tab.id),
-      h("div", { class: "stack", key: `tab ${tab.id}` }, await tab.render(data, resource, query)),
+      h("div", { class: "stack", key: `tab ${tab.id}` }, names, content),
     ],
   };
 }
@@ -76,8 +83,8 @@ function queueStats(data) {
   // Nodes of version 0.3 report no consumer capacity.
   const hasCapacity = data.consumers > 0 && typeof data.consumer_capacity === "number";
   return stats([
-    ...stateStats(data),
-    ["Size", bytes(data.message_bytes), "Ready messages only"],
+    ...(isStream(data) ? streamStats(data) : stateStats(data)),
+    ["Size", bytes(data.message_bytes), !isStream(data) && "Ready messages only"],
     [
       "Consumers",
       number(data.consumers),

@@ -4,7 +4,7 @@ import { badge, card, status } from "../components/elements.js";
 import { table } from "../components/table.js";
 import { h } from "../lib/dom.js";
 
-// Quorum queues list all members. Classic queues list only the mirrors that are running.
+// Quorum queues and streams list all members. Classic queues list only the mirrors that are running.
 export function replicasOf({ node, state, members, online, slave_nodes: mirrors = [], in_sync: inSync }) {
   return [...new Set([node, ...(members ?? mirrors)])].map((name) => ({
     name,
@@ -35,7 +35,7 @@ const COLUMNS = [
 ];
 
 function hintFor(queue) {
-  if (queue.type === "quorum") return null;
+  if (queue.members) return null;
   if (queue.in_sync) return "Mirrors of a classic queue are listed only while their nodes are running.";
   return "This queue is not replicated. To replicate it in a cluster, use a quorum queue or an ha-mode policy.";
 }
