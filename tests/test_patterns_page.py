@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
 import sys
 
 from amqbroker.testing import broker
 
-from .test_documents import ROOT, blocks
+from .cli.commands import invoke
+from .test_documents import ROOT, blocks, commands
 
 PAGE = ROOT / "docs" / "PATTERNS.md"
 # The output of each program.
@@ -24,6 +26,11 @@ PRINTED = {
     "priorities": "password reset\ninvoice\nnewsletter\n",
     "message-groups": "ann 0\nbob 0\nann 1\nbob 1\nann 2\nbob 2\n",
     "partitioned-queues": "['ann 0', 'ann 1', 'ann 2']\n",
+    "event-log": "".join(
+        f"{reader}: {event}\n"
+        for reader in ("billing", "search", "search, rebuilding its index")
+        for event in ("0 ordered", "1 paid", "2 shipped")
+    ),
     "request-and-reply": "49\n",
 }
 
@@ -43,6 +50,15 @@ def test_the_programs_run_one_after_another_on_one_broker() -> None:
         for (name, printed), program in zip(PRINTED.items(), blocks(PAGE, "python"), strict=True):
             done = run(program, running.url)
             assert done.stdout == printed, f"{name}: {done.stderr}"
+
+
+def test_the_commands_of_the_streams_page_work_on_the_event_log() -> None:
+    program = blocks(PAGE, "python")[list(PRINTED).index("event-log")]
+    with broker() as running:
+        assert run(program, running.url).returncode == 0
+        for _ctl, *words in commands(ROOT / "docs" / "STREAMS.md"):
+            assert invoke(running, *words).exit_code == 0, shlex.join(words)
+        assert running.stream_offsets("events") == {"billing": 3}
 
 
 def test_stopping_the_retry_worker_does_not_count_against_the_backlog() -> None:
