@@ -32,7 +32,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
 from amqbroker.queues.dead_letters import has_dead_letter_marker
-from amqbroker.queues.link_ids import received_link_id
+from amqbroker.queues.link_ids import may_be_returning, received_link_id
 from amqbroker.queues.message_ids import (
     NO_ID,
     NUMBER_TYPES,
@@ -286,7 +286,10 @@ class DeduplicationCache(TimerTarget):
         """
         if header is not self._header:
             message_id = read_id(header, self._header_names) if self._header_names else NO_ID
-            self._is_link_id = not message_id and self._queue.rules.has_link_ids
+            # By its publisher's id, a returning message would be a duplicate of itself.
+            self._is_link_id = self._queue.rules.has_link_ids and (
+                not message_id or may_be_returning(header)
+            )
             if self._is_link_id:
                 message_id = received_link_id(header)
             self._header = header

@@ -46,6 +46,9 @@ ENTRY_BYTES: Final = 32
 RECEIVED: Final = 1
 # Set if the message was published without a headers table, so that consumers receive none.
 TABLE_ADDED: Final = 2
+# Set by the link of a federated queue or a home. Such links move messages in both directions, so
+# the destination may remember the publisher's id of a message that it no longer has.
+FEDERATED: Final = 4
 
 
 @final
@@ -103,6 +106,21 @@ def with_outgoing_link_id(header: bytes, queue_id: i64) -> bytes:
     digest = blake2b(material, digest_size=ID_BYTES).digest()
     flags = i64(header[start + FLAGS_OFFSET]) | RECEIVED
     return header[:start] + _encode_entry(flags, digest) + header[end:]
+
+
+def with_federated_flag(header: bytes) -> bytes:
+    """Return the header with the flag FEDERATED set in its link id, if it has one."""
+    start = _find_entry(header)
+    if start < 0:
+        return header
+    flags = i64(header[start + FLAGS_OFFSET]) | FEDERATED
+    return header[: start + FLAGS_OFFSET] + bytes([flags]) + header[start + ID_OFFSET :]
+
+
+def may_be_returning(header: bytes) -> bool:
+    """Return whether federation may have brought the message back to a queue that it has left."""
+    start = _find_entry(header)
+    return start >= 0 and i64(header[start + FLAGS_OFFSET]) & FEDERATED != 0
 
 
 def without_link_id(header: bytes) -> bytes:

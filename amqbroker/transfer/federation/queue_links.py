@@ -27,7 +27,7 @@ from amqbroker.transfer.federation.declarations import (
     declare_queue_like,
     queue_exists,
 )
-from amqbroker.transfer.federation.rewriters import FederationRewriter, QueueRewriter
+from amqbroker.transfer.federation.rewriters import HomeRewriter, QueueRewriter
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE, QUEUE, FederationSpec
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_queue
@@ -143,7 +143,7 @@ class HomeLink(_LinkToQueue):
         spec = self._spec
         yield from self._declare_partitions()
         yield from self._ensure_upstream_queue()
-        rewriter = FederationRewriter(True, spec.settings.trusts_user_id)
+        rewriter = HomeRewriter(spec.settings.trusts_user_id)
         return Subscription(
             spec.upstream_name, rewriter, {HOME_ARGUMENT: spec.cluster}, spec.consumer_tag
         )

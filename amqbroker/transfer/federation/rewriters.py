@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.definitions import encode_short_string
 from amqbroker.exchanges.federation_upstream import RECEIVED_FROM, may_forward
+from amqbroker.queues.link_ids import with_federated_flag
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import (
@@ -36,7 +37,7 @@ _RECEIVED_FROM_FIELD: Final = encode_short_string(RECEIVED_FROM)
 
 
 class FederationRewriter(Rewriter):
-    """Removes `user_id` unless the upstream is trusted. The link of a home changes nothing else."""
+    """Removes `user_id` unless the upstream is trusted."""
 
     def __init__(self, is_mandatory: bool, trusts_user_id: bool) -> None:
         super().__init__(is_mandatory)
@@ -46,6 +47,18 @@ class FederationRewriter(Rewriter):
         if not self._trusts_user_id and flags_of(delivery.header) & USER_ID != 0:
             delivery.header = without_property(delivery.header, USER_ID)
         return True
+
+
+@final
+class HomeRewriter(FederationRewriter):
+    """Sets a flag in the hidden link id, and leaves the address and headers unchanged."""
+
+    def __init__(self, trusts_user_id: bool) -> None:
+        super().__init__(True, trusts_user_id)
+
+    def rewrite(self, delivery: Delivery) -> bool:
+        delivery.header = with_federated_flag(delivery.header)
+        return super().rewrite(delivery)
 
 
 @final
@@ -110,7 +123,7 @@ class QueueRewriter(FederationRewriter):
         self._first_hop = b""
 
     def rewrite(self, delivery: Delivery) -> bool:
-        header = with_renamed_cc(delivery.header)
+        header = with_federated_flag(with_renamed_cc(delivery.header))
         if delivery.redelivered or may_contain_field(header, _RECEIVED_FROM_FIELD):
             changes = self._new_headers(delivery, headers_of(header) or {})
             delivery.header = with_edited_headers(header, changes, [])

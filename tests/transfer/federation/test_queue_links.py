@@ -230,3 +230,18 @@ def test_a_failover_of_a_home_or_an_outbox_keeps_every_message_once_and_in_order
     received = sites.drain("east", "orders-0") + sites.drain("west", "orders-1")
     assert by_stream(received) == by_stream(sent)
     assert sites.states("east") == sites.states("west") == ["running"]
+
+
+def test_a_deduplicating_queue_takes_back_its_own_message_when_it_becomes_the_home():
+    sites = Sites(east=NodeBroker(), west=NodeBroker())
+    for name, other in (("east", "west"), ("west", "east")):
+        arguments = {"x-message-deduplication": True}
+        sites.channel(name).declare_queue("orders", durable=True, arguments=arguments)
+        sites.add_upstream(name, other)
+        set_homes(sites, name, "east")
+    for _ in range(2):
+        sites.channel("east").publish(b"m", key="orders", headers={"x-deduplication-header": "1"})
+    for home in ("west", "east", "west"):
+        for name in sites.sites:
+            set_homes(sites, name, home)
+        assert sites.ready_count(home, "orders") == 1
