@@ -10,7 +10,8 @@ long  Fills one stream with 100-byte messages (200 bytes each on disk), then mea
       time to restart after SIGKILL and SIGTERM, and the time from basic.consume to the first
       delivery at random offsets and times. The page cache is not dropped.
 idle  Gives many streams a few messages each, then passes 1 KiB messages through a durable queue.
-      The journal and the memory must not grow with the rounds.
+      Memory must level off. The journal grows until it has more than four files, and is then
+      compacted, so use enough traffic to see it shrink.
 """
 
 from __future__ import annotations
