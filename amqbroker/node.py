@@ -148,7 +148,7 @@ class Node:
         """Register a newly accepted connection."""
         self._broker.now = now
         client = Client(self._broker, connection_id, str(peer), peer.host, now, peer.tls)
-        client.load_balancer = peer.load_balancer
+        client.login.load_balancer = peer.load_balancer
         if peer.mechanisms:
             client.set_mechanisms(
                 offered_mechanisms(

@@ -56,7 +56,9 @@ def publish(
 class Client:
     """One connection with channel 1 open, over a blocking socket."""
 
-    def __init__(self, port: int, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None) -> None:
+    def __init__(
+        self, port: int, host: str = "127.0.0.1", tls: ssl.SSLContext | None = None
+    ) -> None:
         # The sequence number of the last confirm that `await_confirms` has read.
         self.confirmed = 0
         self._socket = socket.create_connection((host, port), timeout=TIMEOUT_S)

@@ -132,7 +132,7 @@ FILE_LINES_MAX = 900
 ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 36,
     "store/journal.py:Journal": 50,
-    "sessions/client.py:Client": 49,
+    "sessions/client.py:Client": 47,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
 }
@@ -167,6 +167,7 @@ TESTED_BY = {
     "queues/streams/storage.py": "queues/streams/test_reader.py",
     "queues/streams/subscription.py": "semantics/test_streams.py",
     "core/streams.py": "semantics/test_streams.py",
+    "sessions/login.py": "sessions/test_renewal.py",
     "sessions/stream_consumers.py": "semantics/test_streams.py",
     "store/local_records.py": "queues/streams/test_checkpoint.py",
     "queues/watermark.py": "cluster/test_watermark.py",

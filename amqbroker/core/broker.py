@@ -114,8 +114,7 @@ class Broker:
         self.closing_channels: dict[int, Channel] = {}
         # Channels that cannot send a reply until the journal is durable.
         self.channels_awaiting_journal: list[Channel] = []
-        # Clients whose close-ok is delayed until all nodes have deleted the client's exclusive
-        # queues.
+        # Clients whose close-ok waits until all nodes have deleted their exclusive queues.
         self.closing_clients: list[Client] = []
         # Channels whose command waits for another node of the cluster.
         self.channels_awaiting_remote: list[Channel] = []

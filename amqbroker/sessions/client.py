@@ -23,7 +23,6 @@ from pamqp.base import Frame
 from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.decisions import AuthorizationPending, Decision
-from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Redirect
@@ -50,6 +49,7 @@ from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.error_source import cause_suffix, channel_of, set_failing_method
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.heartbeat import Heartbeat
+from amqbroker.sessions.login import Login
 from amqbroker.sessions.pending_commands import PendingCommands
 from amqbroker.sessions.publish_limits import throttle_if_needed
 from amqbroker.sessions.publishing import publish
@@ -97,7 +97,7 @@ class Client(TimerTarget):
     """An AMQP client connection.
 
     `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
-    and `host` come from the header, and `load_balancer` is the address that sent it.
+    and `host` come from the header, and `login` names the address that sent it.
     `authorization` is set only for users of the HTTP back end.
     """
 
@@ -121,10 +121,8 @@ class Client(TimerTarget):
         self.remote_sessions: dict[str, RemoteSession] = {}
         self.name = name
         self.host = host
-        self.load_balancer = ""
         self.tls = tls
-        # The expiry time of the certificate or token used to log in; 0 for other logins.
-        self.credential_expires_at = 0.0
+        self.login = Login()
         self.handshake = Handshake(broker.handshake_offer)
         self.hello: ClientHello | None = None
         # Until tune-ok, frames are limited to the protocol's minimum frame size.
@@ -133,7 +131,6 @@ class Client(TimerTarget):
         self.user = User("", None, (), {})
         self.authorization: Authorization | None = None
         self.vhost_name = ""
-        self.credentials: Credentials | None = None
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
         # The numbers of channels closed by the broker. Late acks and nacks on them are ignored.
@@ -254,7 +251,7 @@ class Client(TimerTarget):
         """
         if self.reading_blocked or self.output.reply_bytes > UNREAD_REPLY_BYTES_MAX:
             return True
-        if self.credentials is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
+        if self.login.pending is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
         if self.last_publish_node and not self.broker.alarm_reason:
             cluster = self.broker.cluster
@@ -280,7 +277,7 @@ class Client(TimerTarget):
                 return
         if self.read_ahead is not None:
             self.read_ahead.add(data)
-        elif self.credentials is not None or self.pending_commands.commands:
+        elif self.login.pending is not None or self.pending_commands.commands:
             self.pending_commands.commands.extend(self.parse(data))
         else:
             self.run(self.parse(data))
@@ -332,7 +329,7 @@ class Client(TimerTarget):
                 self._handle_connection_error(fatal, CLOSE_OK_TIMEOUT_S)
             if self.state == DONE:
                 return
-            if self.credentials is not None:
+            if self.login.pending is not None:
                 self.pending_commands.prepend(commands[done:])
                 return
 
@@ -351,7 +348,7 @@ class Client(TimerTarget):
         """Return whether pending commands can be executed now."""
         if self.state != RUNNING:
             return True
-        if self.credentials is not None or self.awaits_authorization():
+        if self.login.pending is not None or self.awaits_authorization():
             return False
         return not self.reading_blocked and not self.is_throttled
 
@@ -569,7 +566,7 @@ class Client(TimerTarget):
         if self.read_ahead is not None and self.state == RUNNING:
             self.read_ahead.log_discard()
         # Abandon a token renewal that is being checked, which would hold back close-ok.
-        self.credentials = None
+        self.login.pending = None
         self.tear_down()
         self.send(
             0, m.ConnectionClose(error.code, error.reply_text, error.class_id, error.method_id)
@@ -769,11 +766,11 @@ class Client(TimerTarget):
         broker = self.broker
         if self.user.expires_at_ms:
             remaining_ms = self.user.expires_at_ms - int(broker.wall_ms())
-            self.credential_expires_at = broker.now + remaining_ms / 1000
-        if self.credential_expires_at:
+            self.login.expires_at = broker.now + remaining_ms / 1000
+        if self.login.expires_at:
             if self._timer is not None:
                 broker.timers.cancel(self._timer)
-            self._timer = broker.timers.set(self.credential_expires_at, self, EXPIRY_TIMER)
+            self._timer = broker.timers.set(self.login.expires_at, self, EXPIRY_TIMER)
 
     def add_memory_usage(self, usage: MemoryUsage) -> None:
         """Add this connection's memory use to `usage`."""

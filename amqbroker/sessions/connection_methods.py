@@ -85,7 +85,7 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
         if user is not None:
             _accept_login(client, user)
             return
-    client.credentials = credentials
+    client.login.pending = credentials
     check = authenticators.create_check(credentials, client.id)
     authenticators.pending_checks.add(client.host, credentials.user, check)
 
@@ -96,7 +96,7 @@ def _host_for_access_control(client: Client) -> str:
     A loopback address in a PROXY protocol header refers to the load balancer's machine. A header
     without addresses leaves the socket's address, which is loopback if the balancer runs here.
     """
-    return UNKNOWN_HOST if client.load_balancer and is_loopback(client.host) else client.host
+    return UNKNOWN_HOST if client.login.load_balancer and is_loopback(client.host) else client.host
 
 
 def _log_in_by_certificate(client: Client) -> None:
@@ -113,7 +113,7 @@ def _log_in_by_certificate(client: Client) -> None:
     elif user is None:
         _refuse_login(client, credentials, f"user '{credentials.user}' does not exist")
     else:
-        client.credential_expires_at = client.broker.now + client.tls.valid_s
+        client.login.expires_at = client.broker.now + client.tls.valid_s
         _accept_login(client, user)
 
 
@@ -123,15 +123,15 @@ def _loopback_only_error(user: str) -> str:
 
 def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None:
     """Continue a login or a token renewal with the result of its check."""
-    credentials = client.credentials
-    client.credentials = None
+    credentials = client.login.pending
+    client.login.pending = None
     if credentials is None or client.is_closing():
         return
     may_connect = client.broker.users.may_connect_from(credentials.user, credentials.host)
     if check.request is not None and not (passed and may_connect):
         # An external refusal also costs one hash, so that timing does not reveal which names belong
         # to internal users. The hash waits its turn like any other.
-        client.credentials = credentials
+        client.login.pending = credentials
         check.request = None
         client.broker.authenticators.pending_checks.add(client.host, credentials.user, check)
         return
@@ -198,7 +198,11 @@ def _handle_open(client: Client, frame: Frame) -> None:
         f"client {hello.product or 'unknown'} {hello.version}".rstrip()
         + (f", name '{hello.connection_name}'" if hello.connection_name else "")
         + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else "")
-        + (f", through load balancer {client.load_balancer}" if client.load_balancer else ""),
+        + (
+            f", through load balancer {client.login.load_balancer}"
+            if client.login.load_balancer
+            else ""
+        ),
         connection=client.name,
         user=client.user.name,
         vhost=vhost.name,

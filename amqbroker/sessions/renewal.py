@@ -52,7 +52,7 @@ def update_secret(client: Client, secret: bytes) -> None:
             _renew(client, user, "")
             return
         # The token may be signed with a new key. The connection waits, as it does during a login.
-        client.credentials = credentials
+        client.login.pending = credentials
         check = authenticators.create_check(credentials, client.id)
         authenticators.pending_checks.add(client.host, client.user.name, check)
 
