@@ -191,6 +191,7 @@ def _handle_open(client: Client, frame: Frame) -> None:
     client.send(0, m.ConnectionOpenOk())
     hello = client.hello
     assert hello is not None
+    balancer = client.login.load_balancer
     fields = {} if client.tls is None else {"tls": client.tls.version, "cipher": client.tls.cipher}
     client.broker.log(
         log.INFO,
@@ -198,11 +199,7 @@ def _handle_open(client: Client, frame: Frame) -> None:
         f"client {hello.product or 'unknown'} {hello.version}".rstrip()
         + (f", name '{hello.connection_name}'" if hello.connection_name else "")
         + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else "")
-        + (
-            f", through load balancer {client.login.load_balancer}"
-            if client.login.load_balancer
-            else ""
-        ),
+        + (f", through load balancer {balancer}" if balancer else ""),
         connection=client.name,
         user=client.user.name,
         vhost=vhost.name,

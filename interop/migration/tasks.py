@@ -19,9 +19,9 @@ from kombu.transport import native_delayed_delivery as delays
 
 #: Names the file to which the worker appends the number of each task.
 DONE_VARIABLE: Final = "MIGRATION_CELERY_DONE"
-#: Tasks are delayed by 8 to 11 s, so all of them first wait in the queue with a TTL of 8 s.
-FIRST_DELAY_QUEUE: Final = delays.level_name(3)
-_COUNTDOWNS_S: Final = (8, 9, 10, 11)
+#: Tasks are delayed by 16 to 19 s, so all of them first wait in the queue with a TTL of 16 s.
+FIRST_DELAY_QUEUE: Final = delays.level_name(4)
+_COUNTDOWNS_S: Final = (16, 17, 18, 19)
 
 app = celery.Celery("migration")
 app.conf.update(

@@ -18,6 +18,10 @@ from amqbroker.cli.migration.target import Target, shovel_name
 
 # A running shovel is idle if it has had nothing to forward for this long.
 IDLE_S: Final = 2.0
+# A failing shovel makes way for waiting queues once it has existed for this long.
+FAILURE_PATIENCE_S: Final = 10.0
+# The words with which both brokers refuse a connection because of a limit.
+CONNECTION_LIMIT_TEXT: Final = "connection limit"
 
 
 @dataclass
@@ -38,6 +42,7 @@ class QueueProgress:
     is_at_end: bool = False
     # The time at which a shovel last started or had work.
     busy_at: float = 0.0
+    started_at: float = 0.0
     # The shovel's counters at the last poll. `forwarded` is None until this run sets up a shovel.
     forwarded: int | None = None
     pending: int = 0
@@ -67,6 +72,11 @@ class QueueProgress:
     def _needs_check(self) -> bool:
         """Whether a shovel must still confirm that the queue is empty."""
         return not (self.source.has_exact_counts or self.is_at_end or self.obstacle)
+
+    def is_stuck(self, now: float) -> bool:
+        """Return whether the shovel is failing, and can be deleted without requeuing messages."""
+        is_failing = bool(self.error) and self.pending == 0
+        return is_failing and now - self.started_at >= FAILURE_PATIENCE_S
 
     def problem(self) -> str:
         """Return the reason why messages remain in the source, or "" if none remain."""
@@ -147,19 +157,10 @@ class Mover:
     def poll(self, now: float) -> None:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
-        waiting = [queue for queue in self.queues.values() if queue.needs_shovel]
-        waiting.sort(key=lambda queue: queue.busy_at)
-        active = [queue for queue in self.queues.values() if queue.has_shovel]
-        replaceable = [queue for queue in active if queue.has_caught_up]
-        free_count = self._shovels_max - len(active)
-        for queue in waiting:
-            if free_count > 0:
-                free_count -= 1
-            elif replaceable:
-                self._stop(replaceable.pop())
-            else:
-                break
-            self._start(queue, now, forwarded=0)
+        # A stream with publishers never catches up, so streams must not take the queues' shovels.
+        queues = self.queues.values()
+        self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
+        self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
 
     def finish(self, now: float) -> None:
         """Record the last progress of the shovels, and delete them."""
@@ -172,6 +173,21 @@ class Mover:
 
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
+
+    def _assign_shovels(self, queues: list[QueueProgress], now: float) -> None:
+        waiting = [queue for queue in queues if queue.needs_shovel]
+        waiting.sort(key=lambda queue: queue.busy_at)
+        active = [queue for queue in queues if queue.has_shovel]
+        replaceable = [queue for queue in active if queue.has_caught_up]
+        free_count = self._shovels_max - len(active)
+        for queue in waiting:
+            if free_count > 0:
+                free_count -= 1
+            elif replaceable:
+                self._stop(replaceable.pop())
+            else:
+                break
+            self._start(queue, now, forwarded=0)
 
     def _observe(self, now: float) -> None:
         shovels = self._target.shovels()
@@ -191,16 +207,26 @@ class Mover:
         for vhost, name in shovels:
             if self._vhost in ("", vhost):
                 self._target.delete_shovel(vhost, name)
+        self._stop_obstructing_shovels(now)
         if is_connected and not self._has_checked_source:
             self._has_checked_source = True
             if self._target.is_own_source():
                 text = "the source's AMQP address leads to this broker: correct it with --amqp"
                 raise BrokerError("bad-argument", EXIT_USAGE, text)
 
+    def _stop_obstructing_shovels(self, now: float) -> None:
+        """Stop the shovels that move nothing, if other queues need their places or connections."""
+        active = [queue for queue in self.queues.values() if queue.has_shovel]
+        lacks_places = any(queue.needs_shovel for queue in self.queues.values())
+        lacks_connections = any(CONNECTION_LIMIT_TEXT in queue.error for queue in active)
+        for queue in active:
+            if (lacks_places and queue.is_stuck(now)) or (lacks_connections and queue.is_idle):
+                self._stop(queue)
+
     def _start(self, queue: QueueProgress, now: float, forwarded: int) -> None:
         self._target.start_shovel(queue.key, queue.offset)
         queue.has_shovel, queue.forwarded, queue.busy_at = True, forwarded, now
-        queue.is_idle = False
+        queue.is_idle, queue.started_at = False, now
 
     def _stop(self, queue: QueueProgress) -> None:
         self._target.delete_shovel(queue.key.vhost, shovel_name(queue.key))

@@ -14,11 +14,13 @@ from tests.cli.commands import invoke
 def short_intervals(monkeypatch):
     monkeypatch.setattr(run, "POLL_S", 0.02)
     monkeypatch.setattr(mover, "IDLE_S", 0.5)
+    monkeypatch.setattr(mover, "FAILURE_PATIENCE_S", 0.3)
 
 
 @pytest.fixture
 def source(tmp_path):
-    with broker(data_dir=str(tmp_path / "old"), management={"listeners": ["127.0.0.1:0"]}) as old:
+    management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
+    with broker(data_dir=str(tmp_path / "old"), management=management) as old:
         yield old
 
 
@@ -91,6 +93,25 @@ def test_messages_that_are_left_fail_the_command_until_it_is_repeated(running, s
     channel.queue_declare("held", passive=True)
     assert migrate(running, source, "--force")[0].exit_code == 0
     assert running.queues() == {"held": 3, "expiring": 3}
+
+
+def test_a_failing_shovel_makes_way_for_other_queues(running, source, channel):
+    for name in "ab":
+        fill(channel, name)
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_consume("a", lambda *_: None, exclusive=True)
+    result, rows = migrate(running, source, "--parallel=1", "--give-up=2")
+    assert result.exit_code == 70, result.output
+    assert (rows["a"]["left"], rows["b"]["left"]) == (3, 0)
+
+
+def test_idle_shovels_do_not_use_up_a_connection_limit(running, source, channel):
+    for name in "ab":
+        fill(channel, name)
+    channel.connection.close()
+    invoke(source, "set_vhost_limits", '{"max-connections": 1}')
+    result, _ = migrate(running, source, "--give-up=5")
+    assert (result.exit_code, running.queues()) == (0, {"a": 3, "b": 3}), result.output
 
 
 def test_follow_moves_new_queues_until_it_is_interrupted(running, source, channel, monkeypatch):
