@@ -35,6 +35,7 @@ from amqbroker.errors import ChannelException
 from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.queues.streams.stamps import OFFSET_HEADER
+from amqbroker.queues.streams.subscription import FIRST
 from amqbroker.sessions.access import TOPIC
 from amqbroker.sessions.publish_limits import may_publish
 
@@ -179,7 +180,7 @@ def _peek_selection(api: Api, request: Request, fields: JsonFields) -> Item:
     selection: Item = {"state": fields.text("state")} if fields.text("state") else {}
     queue = api.broker.vhosts[vhost].queues.get(name)
     if fields.has("offset"):
-        selection["offset"] = fields.number("offset", 0)
+        selection["offset"] = 0 if fields.data["offset"] == FIRST else fields.number("offset", 0)
     elif queue is not None and queue.stream is not None:
         raise bad_request(
             f"basic.get not supported by stream queues {queue_resource(name, vhost)}: "

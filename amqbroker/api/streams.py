@@ -5,7 +5,6 @@ from __future__ import annotations
 from amqbroker.api import access
 from amqbroker.api.api import Api
 from amqbroker.api.http import Request, Response, no_content
-from amqbroker.queues.streams.subscription import FIRST, NEXT
 
 
 async def offsets(api: Api, request: Request) -> Response:
@@ -21,7 +20,7 @@ async def set_offset(api: Api, request: Request) -> Response:
     fields = request.document()
     fields.require("offset")
     offset = fields.data["offset"]
-    if offset not in (FIRST, NEXT, None):
+    if isinstance(offset, str) and offset.removeprefix("-").isdigit():
         offset = fields.number("offset", 0)
     await api.run("set_stream_offset", offset=offset, **target)
     return no_content()

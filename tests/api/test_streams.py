@@ -78,7 +78,7 @@ def test_a_queue_has_no_offsets(api):
         ("POST", "move", {"destination": ""}, "cannot be moved out of stream"),
         ("PUT", "arguments", {"x-queue-type": "quorum", "x-max-age": None}, "cannot change"),
         ("PUT", "offsets/audit", {"offset": 6}, "between 0 and 5, not 6"),
-        ("PUT", "offsets/audit", {"offset": "soon"}, "whole number"),
+        ("PUT", "offsets/audit", {"offset": "soon"}, "a number, first or next"),
         ("PUT", "offsets/audit", {"offset": None}, "a number, first or next"),
         ("PUT", f"offsets/{'n' * 256}", {"offset": 0}, "more than 255"),
     ],
@@ -99,6 +99,7 @@ def test_messages_are_browsed_from_any_offset_even_during_a_pause(api, channel):
 
     api.put(f"{LOG}/pause", {})
     assert browse(2) == [("2", 2), ("3", 1)]
+    assert browse("first") == [("0", 4), ("1", 3)]
     assert browse("4") == [("4", 0)]
     assert browse(5) == browse(2**70) == []
 
