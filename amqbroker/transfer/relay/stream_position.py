@@ -30,14 +30,28 @@ class StreamPosition:
         self._start = start
         # The first offset that the destination has not confirmed.
         self.offset = offset
+        self._initial_offset = offset
+        self._has_subscribed = False
 
     def subscribe(self, wall_ms: int) -> FieldTable:
         """Return the consumer arguments for a new subscription."""
+        self._has_subscribed = True
         start = self._start if self.offset is None else self.offset
         if start == "next":
             # Until a delivery reveals an offset, only the time can mark this place.
             self._start = EPOCH + timedelta(seconds=wall_ms // 1000)
         return {STREAM_OFFSET: start}
+
+    def rewind(self) -> None:
+        """Return to the configured start, and forget the offsets of earlier deliveries."""
+        self.offset = self._initial_offset
+
+    def on_stream_missing(self) -> None:
+        """Read the next stream with this name from its beginning, if the link has read its
+        predecessor. The new stream counts from 0 again, so the old offset would skip messages.
+        """
+        if self._has_subscribed:
+            self.offset = 0
 
     def move_to(self, header: bytes, is_confirmed: bool) -> None:
         """Move to the message with this content header, or past it if it is confirmed."""

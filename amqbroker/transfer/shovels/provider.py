@@ -15,7 +15,15 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.transfer.relay.scripts import Script, check_exchange, check_queue, ensure_queue
+from amqbroker.errors import NOT_FOUND
+from amqbroker.queues.streams.subscription import NAME_ARGUMENT
+from amqbroker.transfer.relay.scripts import (
+    RefusedError,
+    Script,
+    check_exchange,
+    check_queue,
+    ensure_queue,
+)
 from amqbroker.transfer.relay.spec import (
     EndSpec,
     InvalidLinkError,
@@ -37,6 +45,7 @@ from amqbroker.transfer.shovels.settings import (
     read_settings,
 )
 from amqbroker.wire import methods as m
+from amqbroker.wire.handshake import LINK_IDS_CAPABILITY
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -82,7 +91,8 @@ def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
         is_paused=parameter.is_paused,
         is_temporary=settings.delete_after != NEVER,
         connection_name=f"Shovel {link_id.name}",
-        prefetch_count=settings.prefetch_count,
+        # A stream refuses a consumer with the prefetch count 0, which means unlimited.
+        prefetch_count=settings.prefetch_count or (0xFFFF if settings.reads_stream() else 0),
         reconnect_delay_s=settings.reconnect_delay_s,
         details={key.replace("-", "_"): value for key, value in settings.addresses().items()},
         settings=settings,
@@ -112,7 +122,7 @@ class ShovelDriver(LinkDriver):
     def prepare_destination(self, destination: Peer) -> Script[None]:
         end = self._settings.destination
         if end.spec.queue:
-            yield from _prepare_queue(end)
+            yield from _prepare_queue(end, {})
         elif end.exchange is not None:
             yield from check_exchange(end.exchange)
 
@@ -120,7 +130,9 @@ class ShovelDriver(LinkDriver):
         settings, end = self._settings, self._settings.source
         queue, length = end.spec.queue, 0
         if end.exchange is None:
-            length = yield from _prepare_queue(end)
+            yield from self._check_stream_position(source)
+            defaults: FieldTable = {"x-queue-type": "stream"} if settings.reads_stream() else {}
+            length = yield from _prepare_queue(end, defaults)
         else:
             queue = (yield m.QueueDeclare(exclusive=True, arguments=end.queue_arguments)).queue
             yield m.QueueBind(queue=queue, exchange=end.exchange, routing_key=end.routing_key or "")
@@ -132,6 +144,25 @@ class ShovelDriver(LinkDriver):
             settings.consumer_tag,
             limit if isinstance(limit, int) else None,
         )
+
+    def _check_stream_position(self, source: Peer) -> Script[None]:
+        """Discard an offset that may belong to a deleted stream with the same name."""
+        position = self.stream_position
+        if position is None:
+            return
+        is_named = NAME_ARGUMENT in self._settings.consumer_arguments
+        if is_named and source.has_capability(LINK_IDS_CAPABILITY):
+            # An amqbroker uses the offset only if it does not know the name, as in a new stream.
+            position.rewind()
+            return
+        try:
+            yield from check_queue(self._settings.source.spec.queue)
+        except RefusedError as error:
+            if error.code != NOT_FOUND:
+                raise
+            # A stream whose nodes are down has the same reply code, but keeps its offsets.
+            if str(error).startswith("NOT_FOUND - no queue"):
+                position.on_stream_missing()
 
     def _rewriter(self, source: Peer, destination: Peer) -> ShovelRewriter:
         settings, end = self._settings, self._settings.destination
@@ -159,7 +190,7 @@ class ShovelDriver(LinkDriver):
         }
 
 
-def _prepare_queue(end: ShovelEnd) -> Script[int]:
+def _prepare_queue(end: ShovelEnd, default_arguments: FieldTable) -> Script[int]:
     if end.is_predeclared:
         return check_queue(end.spec.queue)
-    return ensure_queue(end.spec.queue, end.queue_arguments)
+    return ensure_queue(end.spec.queue, default_arguments | end.queue_arguments)

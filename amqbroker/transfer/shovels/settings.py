@@ -74,6 +74,10 @@ class ShovelSettings:
     # can be saved in the parameter without restarting the shovel.
     resume_offset: int | None = field(compare=False)
 
+    def reads_stream(self) -> bool:
+        """Return whether the consumer arguments show that the source is a stream."""
+        return any(key.startswith("x-stream-") for key in self.consumer_arguments)
+
     def addresses(self) -> dict[str, str]:
         """Return the queues, exchanges and routing keys that are set, by parameter key."""
         found: dict[str, str | None] = {}

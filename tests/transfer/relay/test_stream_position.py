@@ -11,6 +11,9 @@ from amqbroker.wire.outbox import Outbox
 from amqbroker.wire.properties import encode_header
 from tests.transfer.relay.sites import numbers
 
+STREAM = {"x-queue-type": "stream"}
+FIRST = {"x-stream-offset": "first"}
+
 
 @pytest.mark.parametrize(
     ("confirmed", "resumes_at"), [([], 10), ([2], 10), ([1, 3], 20), ([1, 2, 3], 31)]
@@ -39,9 +42,9 @@ def test_next_means_the_time_of_the_first_subscription():
 
 
 def test_a_saved_offset_applies_only_when_the_shovel_starts(sites):
-    sites.far.declare_queue("in", durable=True, arguments={"x-queue-type": "stream"})
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
     sites.send(sites.far, numbers(4))
-    keys = {"src_consumer_args": {"x-stream-offset": "first"}}
+    keys = {"src_consumer_args": FIRST}
     sites.pull(src_resume_offset=1, **keys)
     sites.pull(src_resume_offset=3, **keys)
     sites.cut()
@@ -50,3 +53,44 @@ def test_a_saved_offset_applies_only_when_the_shovel_starts(sites):
     sites.pull(src_resume_offset=3, src_prefetch_count=5, **keys)
     sites.advance(1.1)
     assert sites.here.get_bodies("out") == [b"3"]
+
+
+def test_a_named_shovel_reads_a_replaced_stream_from_its_start(sites):
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.pull(src_consumer_args={**FIRST, "x-stream-consumer-name": "copy"})
+    sites.send(sites.far, numbers(3))
+    sites.cut()
+    sites.far.delete_queue("in")
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.send(sites.far, [b"new"])
+    sites.advance(1.1)
+    assert sites.here.get_bodies("out") == [*numbers(3), b"new"]
+
+
+@pytest.mark.parametrize("is_predeclared", [False, True])
+def test_a_shovel_that_finds_its_stream_deleted_reads_all_of_the_next_one(sites, is_predeclared):
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.pull(src_consumer_args={"x-stream-offset": 1}, src_predeclared=is_predeclared)
+    sites.send(sites.far, numbers(3))
+    sites.far.delete_queue("in")
+    sites.run()
+    sites.advance(1.1)
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.send(sites.far, [b"new"])
+    sites.advance(1.1)
+    assert sites.here.get_bodies("out") == [b"1", b"2", b"new"]
+
+
+def test_a_shovel_that_waits_for_its_stream_starts_at_the_configured_offset(sites):
+    sites.pull(src_consumer_args={"x-stream-offset": 1}, src_predeclared=True)
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.send(sites.far, numbers(3))
+    sites.advance(1.1)
+    assert sites.here.get_bodies("out") == [b"1", b"2"]
+
+
+def test_a_shovel_without_a_prefetch_limit_reads_a_stream(sites):
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.pull(src_consumer_args=FIRST, src_prefetch_count=0)
+    sites.send(sites.far, numbers(3))
+    assert sites.here.get_bodies("out") == numbers(3)
