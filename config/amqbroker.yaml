@@ -205,6 +205,9 @@ encryption:
   key_file: ""
   # A command that prints the keys within 30 seconds. It runs without a shell.
   key_command: ""
+  # stop or skip. Damaged data may have been tampered with, so by default it stops the start or its queue. Use skip, temporarily,
+  # to continue without that data, as an unencrypted broker does.
+  on_damage: stop
 
 memory:
   # Memory usage at which the memory alarm blocks publishers (connection.blocked, "low on memory"). Either a size, such as

@@ -17,7 +17,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.memory import ReadRequest
-from amqbroker.store.keyring import TAMPERED_BLOCK
+from amqbroker.store.keyring import SKIP_ADVICE, TAMPERED_BLOCK
 from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
 from amqbroker.timers import TimerTarget
 
@@ -49,16 +49,20 @@ class ReadRetry(TimerTarget):
 def retry_if_tampered(
     turn: Turn, request: ReadRequest, segment: Segment, reader: SegmentReader
 ) -> bool:
-    """Repeat a read later if its first block failed authentication. Return whether it did."""
-    if not reader.is_tampered or reader.offset > request.offset:
+    """Repeat a read later if it stopped at its first block. Return whether it did."""
+    if not reader.stop_reason or reader.offset > request.offset:
         if segment.tampered_offset == request.offset:
             segment.tampered_offset = -1
         return False
     if segment.tampered_offset != request.offset:
         segment.tampered_offset = request.offset
-        advice = "The queue cannot deliver past it: restore the file, or purge the queue"
-        problem = f"{TAMPERED_BLOCK}. {advice}"
-        _log_problem(turn, request.line.queue, request.name, request.offset, problem)
+        queue = request.line.queue
+        discard = "purge the queue" if queue.stream is None else "delete the stream"
+        advice = f"The queue cannot deliver past it: restore the file, or {discard}"
+        if reader.stop_reason != TAMPERED_BLOCK:
+            advice += f", or {SKIP_ADVICE}"
+        problem = f"{reader.stop_reason}. {advice}"
+        _log_problem(turn, queue, request.name, request.offset, problem)
     request.attempts = 0
     turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
     return True

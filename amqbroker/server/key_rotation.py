@@ -46,11 +46,14 @@ class KeyRotation:
             await self._check_unused(set(keyring.key_ids) - set(map(key_id, keys)))
         return keys
 
-    def apply(self, keys: list[bytes]) -> bool:
+    def apply(self, keys: list[bytes], encryption: Encryption) -> bool:
         """Start using the keys that `prepare` returned. Return whether they have changed."""
         journal = self._broker.journal
         keyring = journal.format.keyring
-        if keyring is None or list(map(key_id, keys)) == keyring.key_ids:
+        if keyring is None:
+            return False
+        keyring.skips_damage = encryption.on_damage == "skip"
+        if list(map(key_id, keys)) == keyring.key_ids:
             return False
         old_id = keyring.key_ids[0]
         keyring.replace_keys(keys)

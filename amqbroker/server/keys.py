@@ -36,7 +36,7 @@ def load_keyring(encryption: Encryption, data_dir: Path) -> Keyring | None:
         return None
     from amqbroker.server.aes import AesPrimitives
 
-    return Keyring(keys, AesPrimitives())
+    return Keyring(keys, AesPrimitives(), encryption.on_damage == "skip")
 
 
 def load_keys(

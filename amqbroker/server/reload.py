@@ -118,7 +118,7 @@ class ConfigReloader:
         problem = self._listeners.reload_certificates(tls)
         if problem:
             raise ManagementError(REFUSED, problem)
-        sources = key_sources(encryption) if self._keys.apply(keys) else []
+        sources = key_sources(encryption) if self._keys.apply(keys, encryption) else []
         return self._listeners.renewed_certificates() + [f"encryption.{key}" for key in sources]
 
     def _apply(self, before: Config, config: Config) -> int:

@@ -444,7 +444,7 @@ class Backlog:
         return self._segment_being_read is not None and self._segment_being_read.is_damaged
 
     def is_tampered(self) -> bool:
-        """Return whether reading has stopped at a block that fails authentication."""
+        """Return whether reading has stopped at a block that may have been modified."""
         segment = self._segment_being_read
         return segment is not None and segment.tampered_offset == self._cursor_offset
 

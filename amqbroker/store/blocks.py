@@ -22,6 +22,8 @@ from amqbroker.store.records import (
 
 # The problem description for a block that extends beyond the end of its file.
 INCOMPLETE_BLOCK: Final = "a block is incomplete"
+DAMAGED_HEADER: Final = "the header of a block is damaged"
+DAMAGED_RECORDS: Final = "the records of a block are damaged"
 
 
 def guess_header_crc(data: bytes, magic: bytes, number: int) -> int | None:
@@ -83,14 +85,14 @@ class BlockReader:
         while self.offset < size:
             offset = self.offset
             if not self._header_is_valid(offset):
-                description = "the header of a block is damaged"
+                description = DAMAGED_HEADER
                 search_from = offset + 1
             else:
                 search_from = offset + BLOCK_HEADER_BYTES + i64(read_i32_be(self._data, offset + 4))
                 if search_from > size:
                     description = INCOMPLETE_BLOCK
                 elif not self._records_are_intact(offset, search_from):
-                    description = "the records of a block are damaged"
+                    description = DAMAGED_RECORDS
                 else:
                     self.sequence = read_i64_be(self._data, offset + 8)
                     self.start = offset + BLOCK_HEADER_BYTES

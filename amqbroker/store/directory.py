@@ -48,7 +48,7 @@ from amqbroker.store.records import (
     journal_name,
     journal_number,
 )
-from amqbroker.store.recovery import Problem, Recovered, Recovery
+from amqbroker.store.recovery import Problem, Recovered, Recovery, refuse_damage
 from amqbroker.store.reserve import (
     FREE_BYTES_MIN,
     LAST_RESERVE_NAME,
@@ -433,6 +433,8 @@ def _open_directory(
         # so that recovery reads only data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
     recovered = read_directory(disk, keyring)
+    refuse_damage(recovered, keyring)
+    is_damaged = bool(recovered.problems)
     number = max([recovered.marked_number, *existing]) + 1
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
@@ -464,7 +466,9 @@ def _open_directory(
                 file.close()
                 raise
     journal = Journal(recovered, number, seed, file_bytes_max, keyring=keyring)
-    if keyring is not None and recovered.key_ids - {keyring.key_ids[0]}:
+    if keyring is not None and (is_damaged or recovered.key_ids - {keyring.key_ids[0]}):
+        # Replace the old files soon, so that the next start needs neither an old key nor
+        # permission to skip damage.
         journal.rotate_key()
     damaged = frozenset(problem.file for problem in recovered.problems)
     return recovered, journal, JournalFiles(disk, file, [*numbers, number], header, damaged)

@@ -52,7 +52,7 @@ from amqbroker.store.records import (
     read_records,
     snapshot_label,
 )
-from amqbroker.store.recovery import Problem, Recovered, Recovery
+from amqbroker.store.recovery import Problem, Recovered, Recovery, refuse_damage
 from amqbroker.store.reserve import RESERVE_NAMES
 from amqbroker.store.segment import Segment, describe_truncation
 from amqbroker.store.segments import (
@@ -276,6 +276,7 @@ class _Inspection:
             each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
         ]
         self._count_queues(recovered)
+        refuse_damage(recovered, self._keyring)
 
     def _cipher(self, label: str, header: FileHeader | None) -> FileCipher | None:
         """Return the cipher for a file, or None if the file is plain or its key is missing."""
@@ -493,7 +494,7 @@ class _Inspection:
                 break
         if len(data) < segment.size:
             self._add_problem(name, len(data), describe_truncation(segment))
-        reader = segment.reader(data[FILE_HEADER_BYTES:], FILE_HEADER_BYTES, len(data))
+        reader = segment.salvage_reader(data[FILE_HEADER_BYTES:])
         damaged = False
         for offset, description in self._check_segment_blocks(reader, segment, report):
             if offset < segment.size:
@@ -643,9 +644,7 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
     delivery_counts = recovered.deliveries.get(queue_id, {})
     at = 0
     for segment in recovered.segments.get(queue_id, []):
-        data = _read_valid_part(disk, segment, recovered.problems)
-        end = FILE_HEADER_BYTES + len(data)
-        reader = segment.reader(data, FILE_HEADER_BYTES, end)
+        reader = segment.salvage_reader(_read_valid_part(disk, segment, recovered.problems))
         while reader.next_block():
             while True:
                 message = reader.next_record()

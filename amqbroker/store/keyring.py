@@ -29,6 +29,8 @@ BLOCKS_PER_SALT: Final = 1 << 28
 
 # The problem description for a block whose CRCs are valid but whose tag is not.
 TAMPERED_BLOCK: Final = "a block fails authentication, so it was modified or moved"
+# The advice for damage in an encrypted directory.
+SKIP_ADVICE: Final = "set encryption.on_damage to 'skip' to continue without the damaged data"
 
 
 class DataKey(Protocol):
@@ -63,9 +65,16 @@ def key_id_in(seed: bytes) -> str:
 
 @final
 class Keyring:
-    """The operator's keys. The first key encrypts, and all keys decrypt."""
+    """The operator's keys. The first key encrypts, and all keys decrypt.
 
-    def __init__(self, keys: list[bytes], primitives: Primitives) -> None:
+    A wrong CRC may be the work of an attacker as well as of a faulty disk. The node therefore reads
+    past damage only if the operator has allowed it, which `skips_damage` records.
+    """
+
+    def __init__(
+        self, keys: list[bytes], primitives: Primitives, skips_damage: bool = False
+    ) -> None:
+        self.skips_damage = skips_damage
         self._primitives = primitives
         self._keys: list[bytes] = []
         self.key_ids: list[str] = []

@@ -14,7 +14,8 @@ intact block of the last file are the `torn_tail`, which the caller truncates.
 Three conditions abort startup with a DiskError. With damaged definitions, the node would drop the
 messages of queues that it no longer knows. With renamed or mismatched journal files, settled
 messages would reappear. A missing key or a block that fails authentication is not damage, so no
-data may be skipped because of it.
+data may be skipped because of it. In an encrypted directory, `refuse_damage` also aborts startup
+because of any `Problem`.
 
 After a crash, every recovered entry is flagged as redelivered. After a clean shutdown, where the
 last record is STOPPED, only entries that had actually been delivered are.
@@ -31,7 +32,7 @@ from amqbroker.message import WRITTEN, Entry, Message, index_of
 from amqbroker.store.blocks import BlockReader, guess_header_crc
 from amqbroker.store.file_index import FileIndex, remove_range
 from amqbroker.store.key_usage import check_encryption, check_key
-from amqbroker.store.keyring import TAMPERED_BLOCK, Keyring, file_cipher, key_id_in
+from amqbroker.store.keyring import SKIP_ADVICE, TAMPERED_BLOCK, Keyring, file_cipher, key_id_in
 from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.records import (
@@ -573,6 +574,23 @@ class Recovery(RecordVisitor):
             self._result.torn_tail = Problem(name, offset, description)
         else:
             self._report_problem(name, offset, description)
+
+
+def refuse_damage(recovered: Recovered, keyring: Keyring | None) -> None:
+    """Raise DiskError if an encrypted directory has damage that the operator has not accepted.
+
+    A torn tail is not damage, unless the mark shows that its blocks had been synced.
+    """
+    if keyring is None or keyring.skips_damage or not recovered.problems:
+        return
+    torn = recovered.torn_tail
+    problem = recovered.problems[0]
+    if torn is not None and recovered.has_missing_blocks():
+        problem = Problem(torn.file, torn.offset, "blocks that had been synced are unreadable")
+    raise DiskError(
+        f"{problem}. A crash is not the cause, so the disk is faulty or somebody has changed the"
+        f" encrypted data. Restore the data directory from a backup, or {SKIP_ADVICE}"
+    )
 
 
 def live_by_file(entries: list[Entry]) -> dict[int, int]:

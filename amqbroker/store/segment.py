@@ -31,7 +31,7 @@ class Segment:
       durable message lies beyond `durable_size`.
     - `expires_from` is the earliest expiry time, or 0 if no message expires. `expires_until` is the
       latest, or 0 if some message never expires.
-    - `tampered_offset` is the offset of a block that failed authentication, or -1.
+    - `tampered_offset` is the offset of a possibly modified block that stops reading, or -1.
     - In a stream, `first_offset` is the offset of message `first`, and `newest_ms` the arrival time
       of message `last`. In other queues, `first_offset` is -1.
 
@@ -128,7 +128,13 @@ class Segment:
 
     def reader(self, data: bytes, base: i64, end: i64, searching: bool = False) -> SegmentReader:
         """Return a cursor over `data`, which was read from this segment at offset `base`."""
-        return SegmentReader(data, base, end, self.crc, searching, self.cipher())
+        stops_at_damage = self.keyring is not None and not self.keyring.skips_damage
+        return SegmentReader(data, base, end, self.crc, searching, self.cipher(), stops_at_damage)
+
+    def salvage_reader(self, data: bytes) -> SegmentReader:
+        """Return a cursor that always skips damage. `data` is the content after the file header."""
+        end = FILE_HEADER_BYTES + len(data)
+        return SegmentReader(data, FILE_HEADER_BYTES, end, self.crc, False, self.cipher())
 
     def to_record(self, added_from: i64) -> SegmentRecord:
         """Build the SEGMENT record that describes the current state."""

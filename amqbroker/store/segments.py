@@ -23,7 +23,7 @@ from librt.strings import (
 from mypy_extensions import i16, i32, i64
 
 from amqbroker.message import PENDING, WRITTEN, Entry, Message
-from amqbroker.store.blocks import INCOMPLETE_BLOCK
+from amqbroker.store.blocks import DAMAGED_HEADER, DAMAGED_RECORDS, INCOMPLETE_BLOCK
 from amqbroker.store.checksum import crc32
 from amqbroker.store.keyring import TAMPERED_BLOCK, FileCipher
 from amqbroker.store.records import (
@@ -219,8 +219,8 @@ class SegmentReader:
     Damaged regions are skipped and listed in `problems` as (offset, description). `searching` is
     set if the search for an intact block must continue in the next read.
 
-    A block that fails authentication is not skipped: the cursor stays before it and sets
-    `is_tampered`.
+    A block that fails authentication is not skipped, nor is a damaged one if `stops_at_damage` is
+    set. The cursor stays before such a block, and describes it in `stop_reason`.
     """
 
     def __init__(
@@ -231,11 +231,13 @@ class SegmentReader:
         file_crc: int,
         searching: bool = False,
         cipher: FileCipher | None = None,
+        stops_at_damage: bool = False,
     ) -> None:
         self._data = data
+        self._stops_at_damage = stops_at_damage
         self._cipher = cipher
         self._plaintext = data  # the buffer that contains the current block's records
-        self.is_tampered = False
+        self.stop_reason = ""
         self._base_offset: i64 = base
         self._end_offset: i64 = end
         self._file_crc = file_crc
@@ -272,6 +274,8 @@ class SegmentReader:
             if at + SEGMENT_BLOCK_HEADER_BYTES > size:
                 return self._request_more_data(SEGMENT_BLOCK_HEADER_BYTES)
             if not self._header_is_valid(at):
+                if self._stops_at_damage and not self.is_searching_for_block:
+                    return self._stop(DAMAGED_HEADER)
                 if not self._find_header(at):
                     return False
                 continue
@@ -282,8 +286,9 @@ class SegmentReader:
                 return self._request_more_data(end - at)
             is_intact = read_i32_be(data, at + 28) == as_i32(crc32(memoryview(data)[start:end]))
             if is_intact and not self._open_block(start, end):
-                self.is_tampered = True
-                return False
+                return self._stop(TAMPERED_BLOCK)
+            if not is_intact and self._stops_at_damage:
+                return self._stop(DAMAGED_RECORDS)
             self._next_block_offset = end
             self.offset = self._base_offset + end
             self.count = i64(read_i32_be(data, at + 8))
@@ -293,6 +298,10 @@ class SegmentReader:
                 return True
             description = f"a block of {self.count} messages is damaged"
             self.problems.append((self._base_offset + at, description))
+
+    def _stop(self, reason: str) -> bool:
+        self.stop_reason = reason
+        return False
 
     def _open_block(self, start: i64, end: i64) -> bool:
         """Prepare to decode the block's records. Return False if it fails authentication."""
@@ -310,10 +319,10 @@ class SegmentReader:
         return True
 
     def findings(self) -> list[tuple[int, str]]:
-        """Return `problems`, and the block that failed authentication if there is one."""
-        return (
-            [*self.problems, (self.offset, TAMPERED_BLOCK)] if self.is_tampered else self.problems
-        )
+        """Return `problems`, and the block at which the cursor has stopped if there is one."""
+        if self.stop_reason:
+            return [*self.problems, (self.offset, self.stop_reason)]
+        return self.problems
 
     def remaining_records(self) -> bytes:
         """Return the current block's records that `next_record` has not decoded yet."""
@@ -366,7 +375,7 @@ class SegmentReader:
     def _find_header(self, at: i64) -> bool:
         """Search for the next block header after damage. Return False if `data` contains none."""
         if not self.is_searching_for_block:
-            self.problems.append((self._base_offset + at, "the header of a block is damaged"))
+            self.problems.append((self._base_offset + at, DAMAGED_HEADER))
             self.is_searching_for_block = True
         found: i64 = self._data.find(SEGMENT_MARKER, at + 1)
         while found >= 0:

@@ -1,4 +1,4 @@
-"""A segment block that fails authentication stops its queue, and nothing is lost or skipped."""
+"""A segment block that was modified stops its queue, and nothing is lost or skipped."""
 
 from __future__ import annotations
 
@@ -51,6 +51,22 @@ def test_a_tampered_segment_stops_only_its_queue(read_bytes: int) -> None:
     restore()
     house.advance(READ_RETRY_DELAY_S)
     assert channel.get_bodies("q") == [b"2", b"3", b"4"]
+
+
+@pytest.mark.parametrize("position", [0, 10, 50], ids=["marker", "header", "records"])
+def test_one_flipped_byte_stops_a_queue_until_damage_may_be_skipped(position: int) -> None:
+    house = SmallHouse()
+    channel = house.channel()
+    fill(channel, b"1", b"2", b"3")
+    segments, name = house._disk.segments, segment_of(house)
+    segments[name][keys.blocks_of(bytes(segments[name]))[1][0] + position] ^= 1
+    assert channel.get_bodies("q") == [b"1"]
+    house.advance(LONG_S)
+    assert house.queue("q").ready_count() == 2
+    assert len([line for line in house.log_lines if "encryption.on_damage" in line]) == 1
+    core(house.node).journal.format.keyring.skips_damage = True
+    house.advance(READ_RETRY_DELAY_S)
+    assert channel.get_bodies("q") == [b"3"]
 
 
 def test_a_purge_restarts_a_queue_with_a_tampered_segment() -> None:

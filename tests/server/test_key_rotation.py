@@ -8,10 +8,11 @@ from pathlib import Path
 
 from amqbroker.cli.control import status_rows
 from amqbroker.store.keyring import key_id
+from amqbroker.store.records import journal_name
 from tests.admin.commands.test_queues import ask
 from tests.core.house import PERSISTENT
 from tests.server.process import BrokerProcess, broker_process, wait_until
-from tests.store.keys import make_key
+from tests.store.keys import blocks_of, flipped, make_key
 
 ONE, TWO = make_key(1), make_key(2)
 
@@ -76,6 +77,24 @@ def test_a_key_is_replaced_without_a_restart(tmp_path: Path) -> None:
         assert ask(process, "reload")["result"]["changed"] == ["encryption.key_command"]
     with broker_process(tmp_path / "data", encryption={"key_file": str(file)}) as process:
         assert process.channel().get_bodies("q") == [b"old"]
+
+
+def test_the_operator_decides_whether_damaged_data_is_skipped(tmp_path: Path) -> None:
+    data, encryption = tmp_path / "data", {"keys": ONE.hex()}
+    with broker_process(data, encryption=encryption) as process:
+        channel = process.channel()
+        channel.declare_queue("q", durable=True)
+        channel.fill("q", b"kept", properties=PERSISTENT)
+    file = data / journal_name(1)
+    content = file.read_bytes()
+    file.write_bytes(flipped(content, blocks_of(content)[1][1]))
+    with broker_process(data, encryption=encryption) as refused:
+        assert refused.wait() == 1
+        assert refused.find_log("set encryption.on_damage")
+    with broker_process(data, encryption=encryption | {"on_damage": "skip"}) as process:
+        wait_until(lambda: not file.exists(), "the damaged file is set aside")
+    with broker_process(data, encryption=encryption) as process:
+        assert process.channel().get_bodies("q") == [b"kept"]
 
 
 def test_a_reload_does_not_turn_encryption_on(tmp_path: Path) -> None:

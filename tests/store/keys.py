@@ -35,13 +35,14 @@ class DiskKeys:
 
     def __init__(self, is_encrypted: bool = False) -> None:
         self.all = [make_key(1)] if is_encrypted or ALWAYS_ENCRYPTED else []
+        self.skips_damage = False
         self._starts = 0
 
     def keyring(self) -> Keyring | None:
         """Return the keyring for a start. Its nonces are reproducible, unlike a real node's."""
         self._starts += 1
         primitives = AesPrimitives(Random(self._starts).randbytes)
-        return Keyring(self.all, primitives) if self.all else None
+        return Keyring(self.all, primitives, self.skips_damage) if self.all else None
 
     def rotate(self, journal: Journal | None = None) -> None:
         """Put a new key first, and reload a running node's `journal`. A plain disk stays plain."""
@@ -84,8 +85,13 @@ def with_valid_crcs(content: bytes) -> bytes:
     return bytes(data)
 
 
+def flipped(content: bytes, offset: int) -> bytes:
+    """Flip one bit of a file, and leave its CRCs as they are."""
+    data = bytearray(content)
+    data[offset] ^= 1
+    return bytes(data)
+
+
 def tampered(content: bytes, block: int = 0) -> bytes:
     """Flip the last bit of a block, and correct its CRCs."""
-    data = bytearray(content)
-    data[blocks_of(content)[block][2] - 1] ^= 1
-    return with_valid_crcs(bytes(data))
+    return with_valid_crcs(flipped(content, blocks_of(content)[block][2] - 1))

@@ -18,10 +18,11 @@ from amqbroker.store.keyring import (
     Keyring,
     key_id,
 )
+from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_name
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import SEED, Store, bodies
-from tests.store.keys import blocks_of, make_key, make_keyring, tampered, with_valid_crcs
+from tests.store.keys import blocks_of, flipped, make_key, make_keyring, tampered, with_valid_crcs
 from tests.store.test_backlog import SegmentStore
 
 SEGMENT = "queues/1-1.seg"
@@ -131,6 +132,43 @@ def test_a_tampered_block_stops_the_start(name: str) -> None:
     assert refusal(disk, make_keyring(1)).startswith(f"{name}, offset 32: {TAMPERED_BLOCK}")
     report = inspect_directory(disk, make_keyring(1))
     assert [str(each) for each in report.problems] == [f"{name}, offset 32: {TAMPERED_BLOCK}"]
+
+
+@pytest.mark.parametrize("name", [SNAPSHOT_NAME, MARK_NAME, journal_name(2), journal_name(3)])
+def test_one_flipped_byte_stops_the_start(name: str) -> None:
+    disk = filled_disk()
+    content = disk.content(name)
+    for offset in range(0, len(content), 3):
+        disk.put(name, flipped(content, offset))
+        reason = refusal(disk, make_keyring(1))
+        assert name in reason
+        assert inspect_directory(disk, make_keyring(1)).refusal == reason
+        assert ("encryption.on_damage" in reason) == (name != SNAPSHOT_NAME)
+
+
+def test_a_write_that_a_crash_may_have_torn_does_not_stop_the_start() -> None:
+    disk = filled_disk()
+    store = Store(disk)
+    mark = disk.content(MARK_NAME)
+    store.publish(b"unconfirmed", 2)
+    store.commit()
+    disk.put(MARK_NAME, mark)
+    disk.put(journal_name(4), flipped(disk.content(journal_name(4)), -1))
+    assert bodies(Store(disk).recovered) == {2: [b"secret one", b"secret two"]}
+
+
+def test_tampering_is_not_skipped_as_damage() -> None:
+    disk = filled_disk()
+    disk.put(journal_name(2), tampered(disk.content(journal_name(2))))
+    disk.keys.skips_damage = True
+    assert TAMPERED_BLOCK in refusal(disk, disk.keys.keyring())
+
+
+def test_inspection_reads_past_a_damaged_segment_block() -> None:
+    disk = filled_disk()
+    disk.put(SEGMENT, flipped(disk.content(SEGMENT), 80))
+    recovered = read_directory(disk, make_keyring(1))
+    assert [each.message.body for each in stored_messages(disk, recovered, 1)] == [b"3"]
 
 
 def test_a_block_from_another_file_stops_the_start() -> None:
