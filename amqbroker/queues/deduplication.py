@@ -194,7 +194,7 @@ class DeduplicationCache(TimerTarget):
         """Return the message's deduplication id, normalized so that equal ids have equal bytes.
 
         The result is empty for messages that are never dropped: messages without an id, dead
-        letters, and messages moved by an administrator.
+        letters, and messages that an administrator or federation has moved without a link id.
         """
         message_id = self._id_to_check(message)
         return normalize_id(message_id) if message_id else NO_ID
@@ -286,12 +286,12 @@ class DeduplicationCache(TimerTarget):
         """
         if header is not self._header:
             message_id = read_id(header, self._header_names) if self._header_names else NO_ID
-            # By its publisher's id, a returning message would be a duplicate of itself.
-            self._is_link_id = self._queue.rules.has_link_ids and (
-                not message_id or may_be_returning(header)
-            )
-            if self._is_link_id:
-                message_id = received_link_id(header)
+            self._is_link_id = False
+            if self._queue.rules.has_link_ids and (not message_id or may_be_returning(header)):
+                link_id = received_link_id(header)
+                if link_id:
+                    self._is_link_id = True
+                    message_id = link_id
             self._header = header
             self._header_id = message_id
             if message_id:
@@ -639,8 +639,11 @@ class DeduplicationCache(TimerTarget):
 
 
 def _is_exempt_from_deduplication(message: Message) -> bool:
-    """Return whether this is a dead letter or a message moved by an administrator."""
-    return message.bits & MOVED != 0 or has_dead_letter_marker(message.header)
+    """Return whether the publisher's id must not be checked, because the queue may remember it from
+    this very message: a dead letter, or a message moved by an administrator or by federation.
+    """
+    header = message.header
+    return message.bits & MOVED != 0 or has_dead_letter_marker(header) or may_be_returning(header)
 
 
 def _ranges_of(ranges: list[tuple[int, int]]) -> Ranges:

@@ -46,8 +46,9 @@ ENTRY_BYTES: Final = 32
 RECEIVED: Final = 1
 # Set if the message was published without a headers table, so that consumers receive none.
 TABLE_ADDED: Final = 2
-# Set by the link of a federated queue or a home. Such links move messages in both directions, so
-# the destination may remember the publisher's id of a message that it no longer has.
+# Set by the link of a federated queue or a home, for one hop. Such links move messages in both
+# directions, so the destination may remember the publisher's id of a message that it no longer has.
+# To carry this flag, the link adds an id even if neither queue has the option `link-ids`.
 FEDERATED: Final = 4
 
 
@@ -65,18 +66,30 @@ class LinkIdGenerator:
 
     def stamp(self, message: Message) -> Message:
         """Return a copy of the message with a new id, or the message itself if it has an id."""
-        header = message.header
-        if _find_entry(header) >= 0:
+        if _find_entry(message.header) >= 0:
             return message
+        return message.with_header(self._with_new_id(message.header, 0))
+
+    def mark_as_federated(self, header: bytes) -> bytes:
+        """Return the header with the flag FEDERATED in its link id, which is added if necessary."""
+        if properties.flags_of(header) & properties.HEADERS == 0:
+            # The message has no publisher's id, so no queue can mistake it for a duplicate.
+            return header
+        start = _find_entry(header)
+        if start < 0:
+            return self._with_new_id(header, FEDERATED)
+        flags = i64(header[start + FLAGS_OFFSET]) | FEDERATED
+        return header[: start + FLAGS_OFFSET] + bytes([flags]) + header[start + ID_OFFSET :]
+
+    def _with_new_id(self, header: bytes, flags: i64) -> bytes:
         if not self._prefix:
             self._prefix = bytes(8) if self._random is None else self._random.randbytes(8)
         self._count += 1
-        has_table = properties.flags_of(header) & properties.HEADERS != 0
-        entry = _encode_entry(
-            0 if has_table else TABLE_ADDED, self._prefix + self._count.to_bytes(8, "big")
-        )
+        if properties.flags_of(header) & properties.HEADERS == 0:
+            flags |= TABLE_ADDED
+        entry = _encode_entry(flags, self._prefix + self._count.to_bytes(8, "big"))
         # The entry is appended, because the first header marks a dead letter (dead_letters.py).
-        return message.with_header(properties.with_appended_entries(header, entry))
+        return properties.with_appended_entries(header, entry)
 
 
 def may_have_link_id(header: bytes) -> bool:
@@ -104,17 +117,8 @@ def with_outgoing_link_id(header: bytes, queue_id: i64) -> bytes:
     end = start + ENTRY_BYTES
     material = header[start + ID_OFFSET : end] + int(queue_id).to_bytes(8, "big")
     digest = blake2b(material, digest_size=ID_BYTES).digest()
-    flags = i64(header[start + FLAGS_OFFSET]) | RECEIVED
+    flags = (i64(header[start + FLAGS_OFFSET]) & TABLE_ADDED) | RECEIVED
     return header[:start] + _encode_entry(flags, digest) + header[end:]
-
-
-def with_federated_flag(header: bytes) -> bytes:
-    """Return the header with the flag FEDERATED set in its link id, if it has one."""
-    start = _find_entry(header)
-    if start < 0:
-        return header
-    flags = i64(header[start + FLAGS_OFFSET]) | FEDERATED
-    return header[: start + FLAGS_OFFSET] + bytes([flags]) + header[start + ID_OFFSET :]
 
 
 def may_be_returning(header: bytes) -> bool:

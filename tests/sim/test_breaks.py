@@ -53,6 +53,7 @@ SEEDS = {
     "link-not-mandatory": 0,
     "link-keeps-window": 1,
     "link-drops-ids": 1,
+    "link-return-dropped": 8,
 }
 RUNS = 1000
 

@@ -120,7 +120,10 @@ class QueueLink(_LinkToQueue):
             yield from self._declare_partitions()
             yield from self._ensure_upstream_queue()
         rewriter = QueueRewriter(
-            trusts_user_id=spec.settings.trusts_user_id, uri=str(source.uri), queue=spec.name
+            trusts_user_id=spec.settings.trusts_user_id,
+            link_ids=self._broker.turn.link_ids,
+            uri=str(source.uri),
+            queue=spec.name,
         )
         return Subscription(
             spec.upstream_name, rewriter, {"x-priority": LINK_PRIORITY}, spec.consumer_tag
@@ -143,7 +146,7 @@ class HomeLink(_LinkToQueue):
         spec = self._spec
         yield from self._declare_partitions()
         yield from self._ensure_upstream_queue()
-        rewriter = HomeRewriter(spec.settings.trusts_user_id)
+        rewriter = HomeRewriter(spec.settings.trusts_user_id, self._broker.turn.link_ids)
         return Subscription(
             spec.upstream_name, rewriter, {HOME_ARGUMENT: spec.cluster}, spec.consumer_tag
         )

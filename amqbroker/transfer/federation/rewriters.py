@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.definitions import encode_short_string
 from amqbroker.exchanges.federation_upstream import RECEIVED_FROM, may_forward
-from amqbroker.queues.link_ids import with_federated_flag
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import (
@@ -51,13 +51,14 @@ class FederationRewriter(Rewriter):
 
 @final
 class HomeRewriter(FederationRewriter):
-    """Sets a flag in the hidden link id, and leaves the address and headers unchanged."""
+    """Marks a message as federated, and leaves its address and visible headers unchanged."""
 
-    def __init__(self, trusts_user_id: bool) -> None:
+    def __init__(self, trusts_user_id: bool, link_ids: LinkIdGenerator) -> None:
         super().__init__(True, trusts_user_id)
+        self._link_ids = link_ids
 
     def rewrite(self, delivery: Delivery) -> bool:
-        delivery.header = with_federated_flag(delivery.header)
+        delivery.header = self._link_ids.mark_as_federated(delivery.header)
         return super().rewrite(delivery)
 
 
@@ -113,8 +114,11 @@ class QueueRewriter(FederationRewriter):
     repeated hop replaces the earlier one and increments `visit-count`.
     """
 
-    def __init__(self, *, trusts_user_id: bool, uri: str, queue: str) -> None:
+    def __init__(
+        self, *, trusts_user_id: bool, link_ids: LinkIdGenerator, uri: str, queue: str
+    ) -> None:
         super().__init__(True, trusts_user_id)
+        self._link_ids = link_ids
         self._uri = uri
         self._queue = queue
         self._address = encode_short_string("") + encode_short_string(queue)
@@ -123,7 +127,7 @@ class QueueRewriter(FederationRewriter):
         self._first_hop = b""
 
     def rewrite(self, delivery: Delivery) -> bool:
-        header = with_federated_flag(with_renamed_cc(delivery.header))
+        header = self._link_ids.mark_as_federated(with_renamed_cc(delivery.header))
         if delivery.redelivered or may_contain_field(header, _RECEIVED_FROM_FIELD):
             changes = self._new_headers(delivery, headers_of(header) or {})
             delivery.header = with_edited_headers(header, changes, [])

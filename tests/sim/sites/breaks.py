@@ -3,7 +3,7 @@
 from contextlib import suppress
 from functools import partial
 
-from amqbroker.queues import link_ids
+from amqbroker.queues import deduplication, link_ids
 from amqbroker.transfer.relay import link, window
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.shovels.provider import ShovelDriver
@@ -71,6 +71,11 @@ def _drop_link_ids(patch):
     patch(window, "write_publish", write_without_id)
 
 
+def _deduplicate_returning(patch):
+    """A queue checks the publisher's id of a message that federation has brought back."""
+    patch(deduplication, "may_be_returning", lambda header: False)
+
+
 _DESTINATION_BREAKS = {
     "link-consumes-unchecked": _consume_unchecked,
     "link-acks-unconfirmed": _ack_unconfirmed,
@@ -78,7 +83,9 @@ _DESTINATION_BREAKS = {
     "link-not-mandatory": _publish_optional,
 }
 _SHOVEL_BREAKS = {"link-keeps-window": _keep_window, "link-drops-ids": _drop_link_ids}
-BREAKS = _DESTINATION_BREAKS | _SHOVEL_BREAKS
+_HOME_BREAKS = {"link-return-dropped": _deduplicate_returning}
+BREAKS = _DESTINATION_BREAKS | _SHOVEL_BREAKS | _HOME_BREAKS
 # The kind of run that detects each violation.
 RUNS = dict.fromkeys(_DESTINATION_BREAKS, partial(runs.play, "failing-destinations"))
 RUNS |= dict.fromkeys(_SHOVEL_BREAKS, partial(runs.play, "shovels"))
+RUNS |= dict.fromkeys(_HOME_BREAKS, partial(runs.play, "homes"))

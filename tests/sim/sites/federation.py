@@ -20,7 +20,7 @@ class Federation(Scenario):
         exchange_type = self.random.choice(("direct", "topic"))
         for site in both:
             site.declare(self.draw_queue("subscriber", has_ids, ("deduplication", "groups")))
-            work = self.draw_queue("work", has_ids, ["deduplication"] if has_ids else [])
+            work = self.draw_queue("work", has_ids, ["deduplication"])
             work.policy |= FEDERATED
             site.declare(work)
             channel = site.channel()
@@ -82,7 +82,7 @@ class Homes(Scenario):
             "x-partitions": len(PARTITIONS),
             "x-partition-arguments": {
                 "x-queue-type": "quorum",
-                "x-message-deduplication": self._has_ids and self.random.random() < 0.5,
+                "x-message-deduplication": self.random.random() < 0.5,
                 "x-single-active-consumer": self.random.random() < 0.5,
             },
         }

@@ -232,16 +232,49 @@ def test_a_failover_of_a_home_or_an_outbox_keeps_every_message_once_and_in_order
     assert sites.states("east") == sites.states("west") == ["running"]
 
 
-def test_a_deduplicating_queue_takes_back_its_own_message_when_it_becomes_the_home():
+def deduplicating_sites(definition):
+    """Return two sites whose deduplicating queues `q` have each other as their upstream."""
     sites = Sites(east=NodeBroker(), west=NodeBroker())
     for name, other in (("east", "west"), ("west", "east")):
-        arguments = {"x-message-deduplication": True}
-        sites.channel(name).declare_queue("orders", durable=True, arguments=arguments)
+        arguments = {"x-message-deduplication": True, "x-deduplication-header": "id"}
+        sites.channel(name).declare_queue("q", durable=True, arguments=arguments)
         sites.add_upstream(name, other)
-        set_homes(sites, name, "east")
+        sites.set_policy(name, "^q$", ALL_UPSTREAMS | definition)
+    return sites
+
+
+@pytest.mark.parametrize("has_ids", [False, True])
+def test_a_deduplicating_queue_takes_back_its_own_message_when_it_becomes_the_home(has_ids):
+    sites = deduplicating_sites({"link-ids": has_ids, "partition-homes": ["east"]})
     for _ in range(2):
-        sites.channel("east").publish(b"m", key="orders", headers={"x-deduplication-header": "1"})
+        sites.channel("east").publish(b"m", key="q", headers={"id": "1"})
     for home in ("west", "east", "west"):
+        definition = ALL_UPSTREAMS | {"link-ids": has_ids, "partition-homes": [home]}
         for name in sites.sites:
-            set_homes(sites, name, home)
-        assert sites.ready_count(home, "orders") == 1
+            sites.set_policy(name, "^q$", definition)
+        assert sites.ready_count(home, "q") == 1
+    [message] = sites.received(consumer(sites, "west"))
+    assert message.headers == {"id": "1"}
+
+
+@pytest.mark.parametrize("has_ids", [False, True])
+def test_a_deduplicating_queue_takes_back_its_own_message_from_a_federated_queue(has_ids):
+    sites = deduplicating_sites({"link-ids": has_ids})
+    sites.channel("east").publish(b"m", key="q", headers={"id": "1"})
+    for name in ("west", "east", "west"):
+        ch = consumer(sites, name)
+        [message] = sites.received(ch)
+        assert "x-link-id" not in message.headers
+        ch.peer.drop()
+        sites.run()
+
+
+def test_a_federated_message_is_deduplicated_again_after_a_shovel():
+    sites = deduplicating_sites({"partition-homes": ["west"]})
+    west = sites.channel("west")
+    west.declare_queue("out", durable=True, arguments={"x-message-deduplication": True})
+    shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "out"}
+    sites.set_parameter("west", "shovel", "s", shovel)
+    for name, queue in (("west", "out"), ("east", "q")):
+        sites.channel(name).publish(b"m", key=queue, headers={"x-deduplication-header": "1"})
+    assert sites.drain("west", "out") == [b"m"]

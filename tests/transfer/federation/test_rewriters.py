@@ -2,6 +2,7 @@
 
 import pytest
 
+from amqbroker.queues.link_ids import LinkIdGenerator, without_link_id
 from amqbroker.transfer.federation.rewriters import (
     ExchangeRewriter,
     FederationRewriter,
@@ -26,7 +27,7 @@ def exchange_rewriter():
 
 
 def queue_rewriter(uri="amqp://east"):
-    return QueueRewriter(trusts_user_id=False, uri=uri, queue="q")
+    return QueueRewriter(trusts_user_id=False, link_ids=LinkIdGenerator(None), uri=uri, queue="q")
 
 
 @pytest.mark.parametrize("redelivered", [False, True])
@@ -54,7 +55,7 @@ def test_a_queue_link_records_the_address_of_each_message():
         assert rewriter.rewrite(message)
         assert message.address == b"\x00\x01q"
         assert b"stale" not in message.header
-        assert headers_of(message.header) == {
+        assert headers_of(without_link_id(message.header)) == {
             "x-original-exchange": exchange,
             "x-original-routing-key": key,
             "x-received-from": [
@@ -67,7 +68,7 @@ def test_the_headers_of_a_message_that_keeps_moving_between_queues_do_not_grow()
     message = delivery(headers={"CC": ["other"]})
     for uri in ["amqp://east", "amqp://west"] * 3:
         queue_rewriter(uri).rewrite(message)
-    headers = headers_of(message.header)
+    headers = headers_of(without_link_id(message.header))
     hops = [(hop["uri"], hop["visit-count"]) for hop in headers.pop("x-received-from")]
     assert hops == [("amqp://west", 3), ("amqp://east", 3)]
     assert headers == {
@@ -82,7 +83,7 @@ def test_an_unusable_visit_count_starts_again(count):
     hop = {"uri": "amqp://east", "queue": "q", "visit-count": count}
     message = delivery(headers={"x-received-from": [hop]})
     queue_rewriter().rewrite(message)
-    assert headers_of(message.header)["x-received-from"][0]["visit-count"] == 1
+    assert headers_of(without_link_id(message.header))["x-received-from"][0]["visit-count"] == 1
 
 
 @pytest.mark.parametrize(
