@@ -30,9 +30,10 @@ TICK_S: Final = 0.5
 # A node that is cut off for this long closes its links, because other nodes take them over.
 CUT_OFF_PATIENCE_S: Final = 1.0
 # The pause between two scans of the definitions that are caused by topology changes. It grows with
-# the number of queues, so that scanning takes a bounded share of the CPU time.
+# the number of queues, exchanges and links, so that scanning takes a bounded share of the CPU time.
 SCAN_PAUSE_S: Final = 0.02
-SCAN_PAUSE_PER_QUEUE_S: Final = 50e-6
+SCAN_PAUSE_PER_OBJECT_S: Final = 50e-6
+SCAN_PAUSE_PER_LINK_S: Final = 500e-6
 
 
 @final
@@ -177,13 +178,17 @@ class Relay:
             self.abort()
 
     def _on_deadline(self, now: float) -> None:
-        is_tick = now >= self._next_tick_at
-        if is_tick:
+        if now >= self._next_tick_at:
             self._next_tick_at = now + TICK_S
             self._place_links()
+            for link in self._links.values():
+                link.tick(TICK_S)
         self.deadline = self._next_tick_at
         for link in self._links.values():
-            link.tick(TICK_S if is_tick else 0.0)
+            if now >= link.deadline:
+                link.wake()
+            else:
+                self.deadline = min(self.deadline, link.deadline)
 
     def _step_links(self) -> None:
         links, self._awake = self._awake, {}
@@ -191,7 +196,7 @@ class Relay:
         for link in links:
             if link.phase != FINISHED:
                 link.step()
-                self.deadline = min(self.deadline, link.next_deadline())
+                self.deadline = min(self.deadline, link.deadline)
             has_finished_links = has_finished_links or link.phase == FINISHED
         if has_finished_links:
             self._place_links()
@@ -221,9 +226,10 @@ class Relay:
             self._versions,
             {each.name: each.routing_version for each in vhosts},
         )
-        queue_count = sum(len(vhost.queues) for vhost in vhosts)
-        self._next_scan_at = now + SCAN_PAUSE_S + queue_count * SCAN_PAUSE_PER_QUEUE_S
         self._specs = {spec.id: spec for spec in self.specs()}
+        object_count = sum(len(vhost.queues) + len(vhost.exchanges) for vhost in vhosts)
+        pause_s = object_count * SCAN_PAUSE_PER_OBJECT_S + len(self._specs) * SCAN_PAUSE_PER_LINK_S
+        self._next_scan_at = now + SCAN_PAUSE_S + pause_s
         self._place_links()
         for link_id, link in self._links.items():
             if before.get(link_id.vhost) != self._versions.get(link_id.vhost):

@@ -63,6 +63,8 @@ class Link:
         self.phase = ACTIVE
         # Whether the link has stopped by itself because an end failed and must not reconnect.
         self.has_given_up = False
+        # The time at which the link needs a step even if no input arrives.
+        self.deadline = math.inf
         self.wake = partial(wake, self)
         self._broker = broker = transports.broker
         self.driver = spec.create_driver(broker)
@@ -111,6 +113,8 @@ class Link:
             self._continue_stopping()
         self._destination.flush()
         self._source.flush()
+        times = (self._retry_at, self._source.retry_at, self._destination.retry_at)
+        self.deadline = min((time for time in times if time > self._broker.now), default=math.inf)
 
     def tick(self, seconds: float) -> None:
         """Advance the clocks of the connections, and schedule a step."""
@@ -118,12 +122,6 @@ class Link:
             if end.connection is not None:
                 end.connection.tick(seconds)
         self.wake()
-
-    def next_deadline(self) -> float:
-        """Return when the link needs a step even if no input arrives."""
-        now = self._broker.now
-        times = (self._retry_at, self._source.retry_at, self._destination.retry_at)
-        return min((time for time in times if time > now), default=math.inf)
 
     def on_topology_changed(self) -> None:
         """Let the driver adapt the source to the local bindings."""
@@ -390,6 +388,7 @@ class Link:
 
     def _enter(self, phase: str) -> None:
         self.phase = phase
+        self.deadline = math.inf
         self._phase_ends_at = self._broker.now + PHASE_TIMEOUTS_S.get(phase, math.inf)
         self.wake()
 

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 
 URIS_MAX: Final = 64
 QUOTED_LENGTH_MAX: Final = 100
+# With a shorter reconnect delay, a failing link would keep its node busy.
+SECONDS_MIN: Final = 0.1
 
 
 class Fields:
@@ -78,11 +80,11 @@ class Fields:
         return cast("int", value)
 
     def seconds(self, key: str, default: float) -> float:
-        """Return a duration, which may have a fraction."""
+        """Return a duration. One between 0 and SECONDS_MIN is rounded up."""
         value = self._values.get(key, default)
         if type(value) not in (int, float) or not 0 <= cast("float", value) <= INT32_MAX:
             raise self.invalid(key, "a number of seconds")
-        return float(cast("float", value))
+        return max(float(cast("float", value)), SECONDS_MIN) if value else 0.0
 
     def choice(self, key: str, choices: tuple[str, ...]) -> str:
         """Return one of `choices`. The first is the default."""

@@ -162,3 +162,29 @@ def test_a_link_that_moves_because_its_queue_was_deleted_costs_no_delivery_attem
     sites.advance(1.0)
     assert sites.here.get_bodies("out") == [b"m"]
     assert runners(cluster) == [cluster.administered.vhosts["/"].queues["out"].leader]
+
+
+def test_a_tiny_reconnect_delay_does_not_make_the_node_spin(sites):
+    sites.unreachable.add("far")
+    sites.push(reconnect_delay=1e-300)
+    node = sites.sites["here"].node
+    assert sites.status.state == "terminated"
+    assert node.relay.deadline > node.broker.now + 0.01
+
+
+def test_the_retry_of_one_link_does_not_wake_the_others(sites):
+    sites.push()
+    failing = shovel_value(dest_uri="amqp://nowhere", reconnect_delay=0.1)
+    sites.set_parameter("here", "shovel", "failing", failing)
+    sites.advance(1)
+    node = sites.sites["here"].node
+    hosts = []
+    for _ in range(20):
+        node.broker.now = node.relay.deadline
+        node.relay.run_turn()
+        for connection in node.relay.take_connections():
+            hosts.append(connection.uri.host)
+            if connection.uri.host == "nowhere":
+                connection.on_lost("refused")
+        node.relay.run_turn()
+    assert hosts.count("far") < hosts.count("nowhere") / 2
