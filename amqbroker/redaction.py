@@ -16,9 +16,10 @@ _URL_PASSWORD: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
 _NAMED_SECRET: Final = re.compile(
     r"""(?:(?<!\.)|(?!\w+: ))((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
-# Matches the same two passwords in a string that is a single AMQP URI. The end of the URI is known,
-# so the passwords may contain quotes and spaces.
-_AMQP_URI_PASSWORDS: Final = re.compile(r"(?s)(^amqps?://[^:/]*:).*(?=@)|([?&]password=)[^&]*")
+# These match the same two passwords in a string that is a single AMQP URI. The end of the URI is
+# known, so the passwords may contain quotes and spaces.
+_AMQP_LOGIN_PASSWORD: Final = re.compile(r"(?s)(^amqps?://[^:/]*:).*(?=@)")
+_AMQP_KEY_PASSWORD: Final = re.compile(r"([?&]password=)[^&]*")
 
 
 def without_secrets(value: object) -> object:
@@ -28,7 +29,10 @@ def without_secrets(value: object) -> object:
     """
     if isinstance(value, str):
         if value.startswith(("amqp://", "amqps://")):
-            return _AMQP_URI_PASSWORDS.sub(rf"\1\2{HIDDEN}", value)
+            # Hide the key's password first, because an @ in it would seem to end the login.
+            address, mark, query = value.partition("?")
+            options = _AMQP_KEY_PASSWORD.sub(rf"\1{HIDDEN}", mark + query)
+            return _AMQP_LOGIN_PASSWORD.sub(rf"\1{HIDDEN}", address + options)
         return text_without_secrets(value)
     if isinstance(value, dict):
         return {

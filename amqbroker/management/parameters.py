@@ -14,7 +14,7 @@ import json
 from typing import Final
 
 from amqbroker import log
-from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, User, parse_qualified_name
+from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, User
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import CLUSTER_NAME_PARAMETER, DEFAULT_CLUSTER_NAME, cluster_name
@@ -27,7 +27,7 @@ from amqbroker.management.values import DEPTH_MAX, is_too_deep
 from amqbroker.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
 from amqbroker.transfer.link_providers import PROVIDERS
-from amqbroker.transfer.relay.rights import check_uri
+from amqbroker.transfer.relay.rights import check_uri, is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import InvalidLinkError
 from amqbroker.transfer.relay.uris import Uri
 
@@ -99,7 +99,8 @@ def set_paused(
 ) -> int:
     """Pause or resume the links that a parameter defines.
 
-    Nobody knows who set a legacy parameter, so the user who resumes it becomes its author.
+    Nobody knows who set a legacy parameter, so the user who resumes it becomes its author. The
+    author can read its passwords, so only an administrator may resume one that has any.
     """
     found = find_vhost(broker, vhost)
     old = found.parameters.get((component, name))
@@ -110,7 +111,14 @@ def set_paused(
     if old.is_legacy:
         if reason := why_links_are_unsupported(broker):
             raise ManagementError(BAD_ARGUMENT, f"{component} '{name}' cannot run: {reason}")
-        check_link(broker, vhost, component, name, json.loads(old.text), author)
+        value = json.loads(old.text)
+        if not is_administrator(author) and without_secrets(value) != value:
+            raise ManagementError(
+                BAD_ARGUMENT,
+                f"{component} '{name}' has a password and no author, so only an administrator may "
+                "resume it: set it again to run it as your own",
+            )
+        check_link(broker, vhost, component, name, value, author)
     new = Parameter(old.text, author if old.is_legacy else old.author, paused)
     return _store(broker, found, component, name, new)
 
@@ -223,12 +231,7 @@ def parameter_as_seen_by(broker: Broker, user: User, row: dict[str, object]) -> 
     """
     vhost = broker.vhosts.get(str(row["vhost"]))
     stored = vhost and vhost.parameters.get((str(row["component"]), str(row["name"])))
-    # The qualified name of an external user changes with the grants, so compare only the identity.
-    is_author = (
-        stored is not None
-        and stored.author != ""
-        and parse_qualified_name(stored.author)[:2] == (user.source, user.name)
-    )
+    is_author = stored is not None and is_same_user(stored.author, user.qualified_name())
     if is_author or ADMINISTRATOR in user.tags:
         return row
     return {**row, "value": without_secrets(row["value"])}

@@ -15,6 +15,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.patterns import Pattern, PatternError
 from amqbroker.queue_options import CLASSIC, QUORUM, TIME_MS_MAX
 from amqbroker.queues.policies import Policy
+from amqbroker.transfer.relay.rights import is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import (
     DEFAULT_PREFETCH_COUNT,
     DEFAULT_RECONNECT_DELAY_S,
@@ -183,15 +184,25 @@ class Upstreams:
             if upstream is None:
                 continue
             settings = _read_settings(member, upstream.settings)
-            if settings != upstream.settings:
-                # A policymaker must not redirect an administrator's upstream to other queues and
-                # keep the administrator's rights.
-                author = parameter.author or upstream.author
-                upstream = replace(upstream, settings=settings, author=author)
+            if settings != upstream.settings and not _may_override(parameter.author, upstream):
+                reason = (
+                    f"the set '{set_name}' may not change the settings of another user's upstream"
+                )
+                upstream = replace(upstream, error=reason)
+            upstream = replace(upstream, settings=settings)
             if parameter.is_paused:
                 upstream = replace(upstream, parameter=key, is_paused=True)
             selected.append(upstream)
         return selected
+
+
+def _may_override(author: str, upstream: Upstream) -> bool:
+    """Return whether a set by this author may change the upstream's settings.
+
+    A link has the rights and credentials of its upstream, so another user must not be able to point
+    it at other queues or exchanges.
+    """
+    return is_administrator(author) or is_same_user(author, upstream.author)
 
 
 def _stored_upstream(vhost: str, name: str, parameter: Parameter) -> Upstream:

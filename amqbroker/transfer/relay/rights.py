@@ -62,6 +62,11 @@ def is_administrator(author: str) -> bool:
     return not author or ADMINISTRATOR in parse_qualified_name(author)[2]
 
 
+def is_same_user(author: str, other: str) -> bool:
+    """Return whether two authors are one user, whose grants may have changed in between."""
+    return author != "" and parse_qualified_name(author)[:2] == parse_qualified_name(other)[:2]
+
+
 def logs_in(uri: Uri, author: str) -> bool:
     """Return whether a local end must log in with the URI's password.
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from amqbroker.auth.users import SOURCE_SEPARATOR
 from amqbroker.core.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.policies import Policy
@@ -118,14 +119,28 @@ def test_a_policy_selects_upstreams(definition, expected):
     assert [(up.name, up.settings.exchange, up.settings.max_hops) for up in selected] == expected
 
 
-@pytest.mark.parametrize(("overrides", "author"), [({}, ""), ({"queue": "secret"}, "eve")])
-def test_a_set_that_changes_an_upstream_has_only_the_rights_of_its_own_author(overrides, author):
+EXTERNAL_ADMINISTRATOR = "oauth" + SOURCE_SEPARATOR + '["ann", ["administrator"], ""]'
+
+
+@pytest.mark.parametrize(
+    ("upstream_author", "set_author", "overrides", "is_allowed"),
+    [
+        ("", "eve", {}, True),
+        ("", "eve", {"queue": "secret"}, False),
+        ("bob", "eve", {"queue": "secret"}, False),
+        ("eve", "eve", {"queue": "other"}, True),
+        ("eve", "", {"queue": "other"}, True),
+        ("eve", EXTERNAL_ADMINISTRATOR, {"queue": "other"}, True),
+    ],
+)
+def test_a_set_neither_borrows_nor_lends_rights(upstream_author, set_author, overrides, is_allowed):
     parameters = {
-        (UPSTREAM, "up"): stored({"uri": "amqp://"}),
-        (UPSTREAM_SET, "some"): stored([{"upstream": "up", **overrides}], author="eve"),
+        (UPSTREAM, "up"): stored({"uri": URI}, author=upstream_author),
+        (UPSTREAM_SET, "some"): stored([{"upstream": "up", **overrides}], author=set_author),
     }
     [upstream] = select(parameters, {UPSTREAM_SET: "some"})
-    assert upstream.author == author
+    assert upstream.author == upstream_author
+    assert (upstream.error == "") == is_allowed
 
 
 def test_parameters_of_older_releases_are_paused_and_may_be_invalid():

@@ -1,9 +1,12 @@
 """A link can do no more than its author."""
 
+import json
+
 import pytest
 from msgspec.structs import replace
 
 from amqbroker.config.model import Links
+from amqbroker.core.parameters import Parameter
 from amqbroker.management import users
 from amqbroker.management.definitions.export import export_items
 from amqbroker.management.definitions.importer import DefinitionsImport
@@ -13,6 +16,7 @@ from amqbroker.management.parameters import (
     import_parameter,
     list_parameters,
     parameter_as_seen_by,
+    set_paused,
 )
 from tests.transfer.relay.sites import LOCAL, shovel_value
 
@@ -113,3 +117,11 @@ def test_only_administrators_and_the_author_read_passwords(sites, broker):
     assert readers == ["guest", "alice"]
     assert "ACCESS_REFUSED" in sites.status.reason
     assert "s3cret" not in f"{sites.status} {sites.log()}"
+
+
+def test_resuming_a_legacy_parameter_does_not_reveal_its_password(broker):
+    value = shovel_value(**WITHIN_HERE | {"src_uri": "amqp://guest:s3cret@"})
+    broker.vhosts["/"].parameters["shovel", "s"] = Parameter(json.dumps(value), is_legacy=True)
+    with pytest.raises(ManagementError, match="only an administrator may resume it"):
+        set_paused(broker, "/", "shovel", "s", False, "alice")
+    set_paused(broker, "/", "shovel", "s", False)

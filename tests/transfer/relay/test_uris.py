@@ -36,7 +36,7 @@ def test_options():
 
 @pytest.mark.parametrize("credentials", ["ann:s3cret", "a@b:s3cret", "ann:a 'b\"s3cret"])
 def test_no_form_for_display_has_a_password(credentials):
-    text = f"amqps://{credentials}@h:1/v?password=s3cret"
+    text = f"amqps://{credentials}@h:1/v?password=s3cret@s3cret"
     assert str(parse_uri(text)) == "amqps://h:1/v"
     assert "s3cret" not in f"{parse_uri(text)!r} {without_secrets(text)}"
 
