@@ -229,8 +229,10 @@ class Segment:
 
     def mark_new_as_read(self, writer: SegmentWriter) -> None:
         """Mark a new segment as fully read, because its messages are unacknowledged."""
-        self._seek_indexes = writer.block_first_indexes
-        self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
+        # A stream keeps no seek points, which would take 2.5 MB of memory for each GB on disk.
+        if self.first_offset < 0:
+            self._seek_indexes = writer.block_first_indexes
+            self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
         self.durable_read_count += writer.durable_count
         self.next_read_index = self.last + 1
         self.offset = self.size

@@ -45,6 +45,7 @@ SEGMENT_BLOCK_HEADER_BYTES: Final = 36
 # Size of a record's fixed fields. The short form omits the address and header lengths.
 RECORD_FIXED_BYTES: Final = 30
 SHORT_RECORD_FIXED_BYTES: Final = 24
+RECORD_LENGTHS_BYTES: Final = RECORD_FIXED_BYTES - SHORT_RECORD_FIXED_BYTES
 
 FLAG_DURABLE: Final = 1
 FLAG_REDELIVERED: Final = 2
@@ -327,6 +328,24 @@ class SegmentReader:
     def remaining_records(self) -> bytes:
         """Return the current block's records that `next_record` has not decoded yet."""
         return self._plaintext[self._next_record_offset : self._block_end]
+
+    def last_header(self) -> bytes:
+        """Return the content header of the current block's last record, which is much faster than
+        decoding the block. Call it before the block's first `next_record`.
+        """
+        data = self._plaintext
+        at = self._next_record_offset
+        header_at: i64 = 0
+        header_end: i64 = 0
+        while at < self._block_end:
+            rest = read_i64_be(data, at + 16)
+            at += SHORT_RECORD_FIXED_BYTES
+            if rest >> FLAGS_SHIFT & FLAG_SAME_HEADER == 0:
+                header_at = at + RECORD_LENGTHS_BYTES + i64(read_i16_be(data, at))
+                header_end = header_at + i64(read_i32_be(data, at + 2))
+                at = header_end
+            at += rest & BODY_MASK
+        return data[header_at:header_end]
 
     def next_record(self) -> Message | None:
         """Decode the next record and return its message, or None at the end of the block."""

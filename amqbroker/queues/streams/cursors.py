@@ -1,15 +1,16 @@
 """Delivers a stream's messages to its consumers, each from its own position.
 
-A delivery is an entry of its own, whose index is the offset and which does not keep the message.
-Settling it only gives the consumer credit, and advances the offset of a named consumer.
+Each delivery gets a new queue entry, which has the offset as its index and holds no message.
+Settling it removes nothing: it gives the consumer credit, and advances a named consumer's offset.
 
 As in RabbitMQ, a requeued message is not delivered again, unless the consumer has a name. Of the
-consumers with the same name, only one receives messages. When it leaves, the next one continues at
-the name's first unacknowledged offset.
+consumers with the same name, only one is active and receives messages. When it leaves, the next one
+continues at the name's first unacknowledged offset.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from heapq import heappop, heappush
 from typing import Final, final
 
@@ -23,7 +24,7 @@ from amqbroker.queues.streams.checkpoint import Bookmark, Checkpoint
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.stamps import time_of
-from amqbroker.queues.streams.storage import Storage
+from amqbroker.queues.streams.storage import NO_OFFSET, Storage
 from amqbroker.queues.streams.subscription import Subscription
 
 # The maximum number of messages that a stream's cursors examine in one turn, including the messages
@@ -43,6 +44,7 @@ class Cursor:
         self.progress = progress
         self.subscription = Subscription(consumer.arguments)
         self.reader = Reader(storage, progress.next_offset)
+        self.reader.since_ms = progress.since_ms
         # False while a named consumer waits for its turn, and after the consumer has left.
         self.is_active = not progress.is_named
         # Messages below this offset have been delivered under the consumer's name before.
@@ -50,17 +52,19 @@ class Cursor:
         # A heap of the offsets to deliver again, and the reader that fetches their messages.
         self._requeued: list[int] = []
         self._requeued_reader = Reader(storage, 0)
+        # The requeued offset for which that reader is waiting for the disk.
+        self._awaited_offset: i64 = NO_OFFSET
         self._warned_at = -WARNING_INTERVAL_S
 
-    def take_turn(self, bookmark: Bookmark) -> None:
-        """Become the active consumer of a name, and continue where the name has got to.
+    def activate(self, bookmark: Bookmark) -> None:
+        """Become the active consumer of a name, and continue at the name's offset.
 
         After a failover, the consumer's own progress is usually ahead of the stored one.
         """
         progress, stored = self.progress, bookmark.progress
         self._repeats_until = max(progress.next_offset, stored.next_offset)
         progress.restart(max(progress.resume_offset(), stored.resume_offset()))
-        progress.since_ms = stored.since_ms
+        progress.since_ms = self.reader.since_ms = stored.since_ms
         progress.is_active = self.is_active = True
         bookmark.progress = progress
         self.reader.seek(progress.next_offset)
@@ -97,8 +101,8 @@ class Cursor:
         return self.reader.awaits_write or self._requeued_reader.awaits_write
 
     def take_overtaken_count(self) -> i64:
-        """Return and log the number of messages that retention has removed before the consumer got
-        them, since the last call.
+        """Return the number of messages that the consumer has missed because of retention since the
+        last call, and log a warning if there are any.
         """
         count, self.reader.overtaken_count = self.reader.overtaken_count, 0
         queue = self.consumer.queue
@@ -125,26 +129,38 @@ class Cursor:
             if time_of(message) < progress.since_ms:
                 return False
             # Arrival times never decrease, so the offset is now a sufficient position.
-            progress.since_ms = 0
+            progress.since_ms = self.reader.since_ms = 0
         return not self.subscription.has_filter or self.subscription.matches(message)
 
     def _redeliver(self) -> bool:
         """Deliver the oldest requeued message. Return False if it must first be read from disk."""
         reader = self._requeued_reader
         offset: i64 = self._requeued[0]
-        reader.seek(offset)
+        # A reader that has given up on a file is past the offset, and must not be sent back.
+        if offset != self._awaited_offset:
+            reader.seek(offset)
         message = reader.next_message(offset + 1)
         if reader.offset <= offset:
+            self._awaited_offset = offset
             return False
-        heappop(self._requeued)
+        self._awaited_offset = NO_OFFSET
+        if message is None:
+            self._settle_missing()
+        else:
+            heappop(self._requeued)
+            self._send(message, offset, True)
         if not self._requeued:
             reader.close()
-        if message is None:
-            self.reader.overtaken_count += 1
-            self.progress.settled(offset)
-        else:
-            self._send(message, offset, True)
         return True
+
+    def _settle_missing(self) -> None:
+        """Settle the requeued messages that their reader has found to be removed or unreadable."""
+        reader = self._requeued_reader
+        while self._requeued and self._requeued[0] < reader.offset:
+            self.progress.settled(heappop(self._requeued))
+            if reader.overtaken_count > 0:
+                self.reader.overtaken_count += 1
+        reader.overtaken_count = 0
 
     def _send(self, message: Message, offset: i64, redelivered: bool) -> None:
         entry = QueueEntry(message, self._storage.line, offset)
@@ -168,21 +184,21 @@ class Cursors:
         # The position in that order at which the next delivery pass starts.
         self._rotation: i64 = 0
         # Whether a name may have consumers of which none is active.
-        self._must_assign_turns = False
+        self._must_activate = False
         # The number of messages that retention has removed before a consumer got them.
         self.overtaken_count: i64 = 0
 
     def add(self, consumer: Consumer, progress: Progress) -> None:
-        """Add a consumer. A named one gets its turn in the next delivery pass at the earliest."""
+        """Add a consumer. A named one becomes active in the next delivery pass at the earliest."""
         self._by_consumer[consumer] = Cursor(self._storage, consumer, progress)
-        self._must_assign_turns = self._must_assign_turns or progress.is_named
+        self._must_activate = self._must_activate or progress.is_named
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a consumer, if it has a cursor."""
         cursor = self._by_consumer.pop(consumer, None)
         if cursor is not None:
             cursor.close()
-            self._must_assign_turns = self._must_assign_turns or cursor.progress.is_named
+            self._must_activate = self._must_activate or cursor.progress.is_named
 
     def clear(self) -> None:
         """Remove all consumers."""
@@ -190,9 +206,9 @@ class Cursors:
             cursor.close()
         self._by_consumer = {}
 
-    def count_named(self, name: str) -> int:
-        """Return the number of consumers with this name."""
-        return len([each for each in self._by_consumer.values() if each.subscription.name == name])
+    def count_by_name(self) -> Counter[str]:
+        """Return the number of consumers with each name."""
+        return Counter([cursor.subscription.name for cursor in self._by_consumer.values()])
 
     def is_active(self, consumer: Consumer) -> bool:
         """Return whether a consumer receives messages, as opposed to waiting for its turn."""
@@ -205,7 +221,7 @@ class Cursors:
         if cursor is not None:
             cursor.requeue(entry.index)
 
-    def await_write(self) -> bool:
+    def any_awaits_write(self) -> bool:
         """Return whether any cursor is waiting for a segment to be written."""
         return any(cursor.awaits_write() for cursor in self._by_consumer.values())
 
@@ -213,8 +229,8 @@ class Cursors:
         """Serve the consumers in rotation, with messages below offset `end`. Return the number of
         messages examined, which reaches MESSAGES_PER_TURN if work remains.
         """
-        if self._must_assign_turns:
-            self._assign_turns()
+        if self._must_activate:
+            self._activate_named_consumers()
         cursors = list(self._by_consumer.values())
         count: i64 = 0
         remaining: i64 = len(cursors)
@@ -228,11 +244,11 @@ class Cursors:
                 self.overtaken_count += cursor.take_overtaken_count()
         return count
 
-    def _assign_turns(self) -> None:
+    def _activate_named_consumers(self) -> None:
         """Give every name an active consumer: the one that was active before a failover, or else
         the oldest.
         """
-        self._must_assign_turns = False
+        self._must_activate = False
         self._checkpoint.apply_transactional_acks()
         chosen: dict[str, Cursor] = {}
         for cursor in self._by_consumer.values():
@@ -242,8 +258,9 @@ class Cursors:
                     chosen[cursor.subscription.name] = cursor
         for name, cursor in chosen.items():
             if not cursor.is_active:
-                cursor.take_turn(self._checkpoint.bookmarks[name])
+                cursor.activate(self._checkpoint.bookmarks[name])
 
 
 def _precedence(cursor: Cursor) -> int:
+    """Rank a claim to a name: active on this leader, active on the previous one, or waiting."""
     return 2 if cursor.is_active else 1 if cursor.progress.is_active else 0

@@ -20,7 +20,8 @@ from amqbroker.queues.types import QUORUM_REPLICAS, QUORUM_TYPE, QueueType
 
 REPLICAS_ARGUMENT: Final = "x-initial-cluster-size"
 SEGMENT_SIZE_ARGUMENT: Final = "x-stream-max-segment-size-bytes"
-SEGMENT_SIZE_MAX: Final = 3_000_000_000
+# The limit that RabbitMQ sets on this argument, which has no effect here.
+SEGMENT_SIZE_ARGUMENT_MAX: Final = 3_000_000_000
 FILTER_SIZE_KEY: Final = "stream-filter-size-bytes"
 
 
@@ -47,7 +48,7 @@ class _StreamType(QueueType):
                 f"{resource}: {REPLICAS_ARGUMENT} must be at least 1",
             )
         segment_size = arguments.get(SEGMENT_SIZE_ARGUMENT)
-        if isinstance(segment_size, int) and segment_size > SEGMENT_SIZE_MAX:
+        if isinstance(segment_size, int) and segment_size > SEGMENT_SIZE_ARGUMENT_MAX:
             raise precondition_failed(f"Exceeded max value for {SEGMENT_SIZE_ARGUMENT}")
         # Other queue types ignore this argument, so queue_options.py lists only the policy key.
         key = f"x-{FILTER_SIZE_KEY}"

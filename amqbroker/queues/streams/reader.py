@@ -19,7 +19,7 @@ from amqbroker import log
 from amqbroker.message import Message
 from amqbroker.queues.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.paging import retry_if_tampered
-from amqbroker.queues.streams.stamps import offset_of
+from amqbroker.queues.streams.stamps import offset_of, time_in
 from amqbroker.queues.streams.storage import Storage, offset_in
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.records import FILE_HEADER_BYTES
@@ -38,6 +38,9 @@ class Reader(ReadHandler):
         self._storage = storage
         # The lowest offset that the next message may have.
         self.offset: i64 = offset
+        # If not 0, the reader skips the blocks whose messages all arrived before this time. It may
+        # still return some older messages.
+        self.since_ms: i64 = 0
         # The number of messages that retention removed before this reader reached them.
         self.overtaken_count: i64 = 0
         # Whether the next message is in a segment that has not been written yet.
@@ -123,7 +126,7 @@ class Reader(ReadHandler):
         """Return the next message in the current piece, or None after leaving the piece."""
         message = piece.next_record()
         while message is None or piece.index < self._index:
-            if message is None and not self._next_block(piece):
+            if message is None and not self._next_block(piece, end):
                 self._finish_piece(segment, piece)
                 return None
             message = piece.next_record()
@@ -137,14 +140,32 @@ class Reader(ReadHandler):
         self.offset += 1
         if self._index > self._last_index:
             self.close()
+        elif self._piece_bytes > READ_BYTES and piece.index == piece.last:
+            # The piece is one block that ends with a large message. Do not keep it in memory while
+            # the consumer processes that message.
+            self._finish_piece(segment, piece)
         return message
 
-    def _next_block(self, piece: SegmentReader) -> bool:
+    def _next_block(self, piece: SegmentReader, end: i64) -> bool:
         """Advance to the next block that is not wholly before the reader's position."""
         while piece.next_block():
+            if self.since_ms != 0:
+                self._skip_block_if_older(piece, end)
             if piece.last >= self._index:
                 return True
         return False
+
+    def _skip_block_if_older(self, piece: SegmentReader, end: i64) -> None:
+        """Move the position past the current block if all its messages are before `since_ms`.
+
+        A block that follows damage, or that reaches the end of the readable range, is decoded
+        instead.
+        """
+        count = piece.last + 1 - self._index
+        is_inside = piece.first <= self._index <= piece.last < self._last_index
+        if is_inside and self.offset + count < end and time_in(piece.last_header()) < self.since_ms:
+            self._index += count
+            self.offset += count
 
     def _finish_piece(self, segment: Segment, piece: SegmentReader) -> None:
         """Prepare the next read, or give up the segment if the rest of it is unreadable."""

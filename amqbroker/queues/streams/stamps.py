@@ -80,7 +80,11 @@ def offset_of(message: Message) -> i64:
 
 def time_of(message: Message) -> i64:
     """Return the arrival time of a stamped message, in Unix milliseconds."""
-    header = message.header
+    return time_in(message.header)
+
+
+def time_in(header: bytes) -> i64:
+    """Return the arrival time in the content header of a stamped message."""
     return read_i64_be(header, properties.offset_of(header, properties.HEADERS) + _TIME_AT)
 
 

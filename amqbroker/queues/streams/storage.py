@@ -89,17 +89,24 @@ class Storage:
             count += segment.live()
         return count
 
-    def count_from(self, offset: i64) -> i64:
-        """Return the number of messages whose offset is at least `offset`."""
-        indexes = sorted(self.entries())
-        count = len(indexes) - self._bisect_journal(indexes, offset, False)
-        for segment in self.segments():
-            if segment.first_offset >= offset:
-                count += segment.live()
-            elif offset_in(segment, segment.last) >= offset:
-                for first, last in _live_ranges(segment, offset):
+    def counts_from(self, offsets: list[int]) -> dict[int, int]:
+        """Return, for each offset, the number of messages from that offset onward."""
+        indexes, segments = sorted(self.entries()), self.segments()
+        counts: dict[int, int] = {}
+        # The segments from `position` onward lie wholly after the offset, and have `later_count`
+        # messages.
+        position = len(segments)
+        later_count: i64 = 0
+        for offset in sorted(offsets, reverse=True):
+            while position > 0 and segments[position - 1].first_offset >= offset:
+                position -= 1
+                later_count += segments[position].live()
+            count = later_count + len(indexes) - self._bisect_journal(indexes, offset, False)
+            if position > 0:
+                for first, last in _live_ranges(segments[position - 1], offset):
                     count += last - first + 1
-        return count
+            counts[offset] = int(count)
+        return counts
 
     def body_bytes(self) -> i64:
         """Return the total body size. It is an estimate for a partly settled segment."""
@@ -178,6 +185,12 @@ class Storage:
 
     def _locate_in_journal(self, offset: i64) -> Location | None:
         entries = self.entries()
+        # Within a term, indexes and offsets advance together, so sorting is rarely necessary.
+        newest = entries.get(self.line.next_index - 1)
+        if newest is not None:
+            guess = entries.get(newest.index - (offset_of(newest.message) - offset))
+            if guess is not None and offset_of(guess.message) == offset:
+                return Location(offset, guess.index, None, guess.index)
         indexes = sorted(entries)
         position = self._bisect_journal(indexes, offset, False)
         if position == len(indexes):

@@ -236,12 +236,10 @@ class Stream(TimerTarget):
         if bookmark is not None:
             return bookmark.progress.snapshot()
         start, end = subscription.start, self.end_offset()
-        now_ms = self._queue.turn.wall_ms()
-        since_ms = subscription.start_time_ms(now_ms)
+        since_ms = subscription.start_time_ms(self._queue.turn.wall_ms())
+        # NO_OFFSET selects the next message, as for `next` or a time in the future.
         offset: i64 = NO_OFFSET
-        if since_ms > now_ms:
-            since_ms = 0
-        elif since_ms > 0:
+        if since_ms > 0:
             offset = self.storage.offset_before(since_ms)
         elif start == LAST:
             offset = min(self.storage.last_offset(), end - 1)
@@ -313,13 +311,17 @@ class Stream(TimerTarget):
     def named_offsets(self) -> list[NamedOffset]:
         """Return all consumer names, sorted."""
         self.checkpoint.apply_transactional_acks()
-        uncommitted = self.watermark().count
-        rows: list[NamedOffset] = []
-        for name in sorted(self.checkpoint.bookmarks):
-            offset = self.checkpoint.bookmarks[name].progress.resume_offset()
-            lag = max(self.storage.count_from(offset) - uncommitted, 0)
-            rows.append(NamedOffset(name, offset, lag, self.cursors.count_named(name)))
-        return rows
+        marks = self.checkpoint.bookmarks
+        if not marks:
+            return []
+        offsets = {name: int(marks[name].progress.resume_offset()) for name in sorted(marks)}
+        counts = self.storage.counts_from(list(offsets.values()))
+        uncommitted = int(self.watermark().count)
+        consumers = self.cursors.count_by_name()
+        return [
+            NamedOffset(name, offset, max(counts[offset] - uncommitted, 0), consumers[name])
+            for name, offset in offsets.items()
+        ]
 
     def set_named_offset(self, name: str, offset: int) -> int:
         """Make a name continue at `offset`, and return the journal position to wait for.
@@ -355,7 +357,7 @@ class Stream(TimerTarget):
         self._queue.wake()
 
     def _require_unused(self, name: str) -> None:
-        if self.cursors.count_named(name) > 0:
+        if name in self.cursors.count_by_name():
             raise StreamError(f"the name '{name}' is in use: stop its consumers first")
 
     def _set_bookmark(self, name: str, progress: Progress) -> i64:
@@ -391,13 +393,13 @@ class Stream(TimerTarget):
         queue = self._queue
         if queue.role == REMOTE_LEADER:
             return
-        # The checkpoint comes first, because it carries on the numbering if retention removes all
-        # messages.
+        # The checkpoint comes first, because the numbering continues from it if retention removes
+        # all messages.
         self._save_checkpoint()
         self._apply_retention()
         if self._renew_reservation() or self.checkpoint.apply_transactional_acks():
             self._schedule_upkeep()
-        if self._peeks or self._reissue is not None or self.cursors.await_write():
+        if self._peeks or self._reissue is not None or self.cursors.any_awaits_write():
             # No event announces that a segment can be read from memory because the disk is full.
             queue.wake()
 

@@ -15,6 +15,7 @@ from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 from amqbroker.queue_options import age_ms
+from amqbroker.values import LateTimestamp
 from amqbroker.wire.properties import find_header
 
 OFFSET_ARGUMENT: Final = "x-stream-offset"
@@ -48,10 +49,11 @@ class Subscription:
         self.has_filter = bool(self._values)
 
     def start_time_ms(self, now_ms: i64) -> i64:
-        """Return the arrival time from which to start, or 0 if the start is not a time."""
+        """Return the arrival time from which to start, or 0 if the start is not a past time."""
         start = self.start
         if isinstance(start, datetime):
-            return max(i64(int(start.timestamp()) * 1000), 1)
+            time_ms = i64(int(start.timestamp()) * 1000)
+            return max(time_ms, 1) if time_ms <= now_ms else 0
         age = age_ms(start)
         return max(now_ms - age, 1) if age > 0 else 0
 
@@ -80,8 +82,9 @@ def is_valid_name(name: object) -> bool:
 def check_subscription(resource: str, arguments: Table) -> None:
     """Raise 406 for the first invalid stream argument of a consumer."""
     start = arguments.get(OFFSET_ARGUMENT, NEXT)
-    is_number_or_time = isinstance(start, (int, datetime)) and not isinstance(start, bool)
-    if not is_number_or_time and start not in (FIRST, LAST, NEXT) and age_ms(start) == 0:
+    is_number = isinstance(start, int) and not isinstance(start, bool)
+    is_time = isinstance(start, (datetime, LateTimestamp)) or age_ms(start) > 0
+    if not is_number and not is_time and start not in (FIRST, LAST, NEXT):
         expected = "first, last, next, a number, a timestamp or an age such as 1h"
         raise _invalid(resource, OFFSET_ARGUMENT, expected)
     if FILTER_ARGUMENT in arguments and not _filter_values(arguments):

@@ -5,6 +5,7 @@ from pamqp.commands import Basic
 
 from amqbroker.errors import DiskFullError
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
+from amqbroker.queues.streams.reader import Reader as StreamReader
 from tests.core.at_end import check_accounts
 from tests.core.house import core, items
 
@@ -45,6 +46,16 @@ def test_a_consumer_can_start_at_any_offset_or_time(house, stream, restarts):
     assert Reader(house.channel(), prefetch=7).drain() == list(range(COUNT))
 
 
+def test_a_seek_by_time_skips_whole_blocks(house, stream):
+    reader = StreamReader(stream.storage, 0)
+    reader.since_ms = Reader(house.channel(), 9, prefetch=1).receive()[0].headers["x-stream-time"]
+    while (message := reader.next_message(COUNT)) is None:
+        house.queue("s").wake()
+        house.run()
+    reader.close()
+    assert (int(message.body), reader.offset) == (8, 9)
+
+
 def test_a_consumer_at_the_end_of_the_stream_needs_no_disk_read(house, stream):
     reader = Reader(house.channel(), "next")
     house._disk.read_at = None
@@ -71,6 +82,16 @@ def test_buffered_data_counts_as_memory_until_the_consumer_leaves(house, stream)
     check_accounts(core(house.node))
 
 
+def test_a_large_message_is_not_buffered_after_its_delivery(house):
+    memory = core(house.node).memory
+    publish(declare(house.channel()), range(2), 40 * SIZE)
+    house.queue("s").stream.storage.replica().move_to_segments(0)
+    house.advance(1.1)
+    assert Reader(house.channel(), prefetch=1).numbers() == [0]
+    assert memory.bytes == 0
+    assert Reader(house.channel(), prefetch=1).drain() == [0, 1]
+
+
 def test_a_message_larger_than_the_journal_limit_is_delivered(house, stream):
     reader = Reader(house.channel(), "next")
     publish(house.channel(), [7], 40 * SIZE)
@@ -84,6 +105,24 @@ def test_requeued_messages_are_read_again_from_their_segments(house, stream):
         for offset in (68, 3, 40, 4):
             reader.ch.nack(offset + 1)
     assert reader.offsets()[COUNT:] == [3, 4, 40, 68]
+
+
+def test_requeued_messages_that_cannot_be_read_are_skipped_once(house, stream):
+    reader = Reader(house.channel(), arguments=BILLING)
+    reader.receive()
+    del house._disk.segments[stream.storage.segments()[0].name]
+    reader.ch.nack(20, multiple=True)
+    house.advance(READ_ATTEMPTS_MAX)
+    assert reader.offsets()[COUNT:] == [18, 19]
+    assert len(errors(house)) == 1
+    assert (stream.named_offsets()[0].offset, stream.cursors.overtaken_count) == (18, 0)
+
+
+def test_lag_counts_messages_in_segments_and_in_the_journal(stream):
+    offsets = [70, 0, 18, 1, 53, 17, 54, 18, 69]
+    for number, offset in enumerate(offsets):
+        stream.set_named_offset(str(number), offset)
+    assert [row.lag for row in stream.named_offsets()] == [COUNT - offset for offset in offsets]
 
 
 def test_a_peek_reads_from_any_offset_up_to_its_limits(house, stream):
@@ -151,6 +190,16 @@ def test_committed_messages_are_delivered_while_the_disk_is_full(house, stream):
     house.advance(6.0)
     assert [item.name for item in items(publisher)] == [Basic.Ack.name]
     assert reader.drain() == list(range(COUNT + 1))
+
+
+def test_only_committed_messages_are_delivered_after_the_disk_has_failed(house, stream):
+    house.disk_is_slow = True
+    publish(house.channel(), [COUNT], 40 * SIZE)
+    house.break_disk()
+    house.disk_is_slow = False
+    reader = Reader(house.channel())
+    house.advance(2.0)
+    assert reader.drain() == list(range(COUNT))
 
 
 def test_a_filter_that_matches_nothing_yields_to_other_work(house):

@@ -91,12 +91,13 @@ def test_a_name_that_was_overtaken_while_unused_is_reported(house, ch):
     assert "consumer 'billing' missed 3 messages" in line
 
 
-def test_a_requeued_message_that_was_removed_does_not_hold_back_its_name(house, ch):
+def test_requeued_messages_that_were_removed_do_not_hold_back_their_name(house, ch):
     publish(declare(ch), range(3), SIZE)
     reader = Reader(house.channel(), arguments=BILLING)
     limit(house, {"max-length-bytes": SIZE})
-    reader.ch.nack(1)
-    assert reader.drain() == [0, 1, 2]
+    reader.ch.nack(3, multiple=True)
+    assert reader.drain() == [0, 1, 2, 2]
+    assert house.queue("s").stream.cursors.overtaken_count == 2
     assert house.queue("s").stream.named_offsets()[0].offset == 3
 
 

@@ -11,10 +11,12 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.streams.subscription import Subscription, check_subscription
 from amqbroker.store.directory import open_directory
 from amqbroker.store.features import STREAMS
 from amqbroker.store.records import BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
 from amqbroker.transfer.leases import Leases
+from amqbroker.values import LateTimestamp
 from tests.core.house import PERSISTENT, core, items
 from tests.core.test_power_cuts import CutHouse
 from tests.store.helpers import SEED
@@ -40,6 +42,14 @@ def test_arrival_times_never_decrease(house):
     publish(house.channel(), [1])
     first, second = Reader(house.channel()).receive()
     assert first.headers["x-stream-time"] == second.headers["x-stream-time"]
+
+
+def test_a_timestamp_after_the_year_9999_starts_at_the_next_message(house):
+    publish(declare(house.channel()), range(2))
+    arguments = {OFFSET: LateTimestamp(1_700_000_000_000)}
+    check_subscription("queue 's'", arguments)
+    start = house.queue("s").stream.starting_point(Subscription(arguments))
+    assert (start.next_offset, start.since_ms) == (2, 0)
 
 
 def test_a_paused_stream_delivers_nothing(house):
