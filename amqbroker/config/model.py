@@ -277,7 +277,7 @@ class Store(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Encryption(Struct, frozen=True, forbid_unknown_fields=True):
-    """The source of the keys that encrypt the data directory. Encryption is off without one."""
+    """Encryption of the data directory, which is off unless a source of keys is set."""
 
     keys: str = ""
     key_file: Path = ""

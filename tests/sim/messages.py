@@ -195,13 +195,16 @@ class Client:
         self.connections = 0
         self.published = 0
 
+    def log_in(self, node):
+        return log_in(node)
+
     def connect(self):
         """Connect to a random node without waiting for replies."""
         node = self.random.choice(self.run.cluster.up() or [None])
         if node is None:
             return
         self.connections += 1
-        self.peer = log_in(node)
+        self.peer = self.log_in(node)
         self.waiting = {}
         self.count = 0
         self.unacked = []

@@ -17,6 +17,7 @@ from tests.sim.returning_clients import ReturningClients
 from tests.sim.slow_links import SlowLinks
 from tests.sim.small_disks import SmallDisks
 from tests.sim.streams.workload import Streams
+from tests.sim.token_users import TokenUsers
 from tests.sim.transactions import Transactions
 
 # Keyed by the name on the command line, as in `python -m tests.sim transactions`.
@@ -35,6 +36,7 @@ PARTS = {
     "slow-links": SlowLinks,
     "small-disks": SmallDisks,
     "streams": Streams,
+    "tokens": TokenUsers,
     "transactions": Transactions,
 }
 # Every other run of `streams` adds the faults of one of these parts.

@@ -11,11 +11,12 @@ from tests.semantics.peer import PROTOCOL_HEADER, Peer
 CAPABILITIES = {"publisher_confirms": True, "consumer_cancel_notify": True}
 
 
-def log_in(node, capabilities=CAPABILITIES):
+def log_in(node, capabilities=CAPABILITIES, password="guest"):
     """Return a client of `node` that has sent its whole handshake without waiting for replies."""
     peer = Peer(node.transport())
     peer.send_raw(PROTOCOL_HEADER)
-    peer.send(0, Connection.StartOk({"capabilities": capabilities}, "PLAIN", "\0guest\0guest"))
+    response = f"\0guest\0{password}"
+    peer.send(0, Connection.StartOk({"capabilities": capabilities}, "PLAIN", response))
     peer.send(0, Connection.TuneOk(100, 131072, 0))
     peer.send(0, Connection.Open("/"))
     return peer
