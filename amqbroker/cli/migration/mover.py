@@ -33,6 +33,8 @@ class QueueProgress:
     # The reason why the queue is not moved, or "".
     obstacle: str = ""
     moved: int = 0
+    # The last length that the source reported. It reports none while the queue is down.
+    known_length: int = 0
     has_shovel: bool = False
     # The reason why the shovel is not forwarding, or "".
     error: str = ""
@@ -126,6 +128,7 @@ class Mover:
     def add(self, key: QueueKey, source: SourceQueue, obstacle: str, is_empty_here: bool) -> None:
         """Include a queue in the migration."""
         queue = self.queues[key] = QueueProgress(key, source, obstacle)
+        queue.known_length = source.messages or 0
         if source.is_stream:
             # An empty stream may have been deleted and imported again since its offset was saved.
             queue.offset = 0 if is_empty_here else self._target.stream_offset(key)
@@ -134,6 +137,8 @@ class Mover:
         """Take over the current state of the source. A deleted queue counts as empty."""
         for key, queue in self.queues.items():
             queue.source = source_queues.get(key, SourceQueue())
+            if queue.source.messages is not None:
+                queue.known_length = queue.source.messages
             if queue.source.ready:
                 queue.is_at_end = False
 
@@ -148,7 +153,7 @@ class Mover:
 
     def remaining(self) -> int:
         """Return the number of messages that are still to be moved, not counting streams."""
-        return sum(queue.source.messages or 0 for queue in self._movable())
+        return sum(queue.known_length for queue in self._movable())
 
     def is_complete(self) -> bool:
         """Return whether all queues that can be moved were empty at the last poll."""

@@ -21,8 +21,9 @@ from amqbroker.cli.output import escape_controls, is_quiet, print_rows
 
 POLL_S: Final = 0.25
 # Listing queues is expensive for a large RabbitMQ, so the pause between two listings is this many
-# times as long as a listing took.
+# times as long as a listing took, up to a maximum.
 SOURCE_PAUSE_FACTOR: Final = 10
+SOURCE_PAUSE_MAX_S: Final = 10.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -136,7 +137,8 @@ class Migration:
         try:
             if (start := monotonic()) >= self._list_source_at:
                 self._poll_source()
-                self._list_source_at = start + (monotonic() - start) * SOURCE_PAUSE_FACTOR
+                pause_s = min((monotonic() - start) * SOURCE_PAUSE_FACTOR, SOURCE_PAUSE_MAX_S)
+                self._list_source_at = monotonic() + pause_s
             self._mover.poll(monotonic())
         except BrokerError as error:
             if error.exit_code in (EXIT_USAGE, EXIT_DATA):
