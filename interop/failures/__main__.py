@@ -23,6 +23,7 @@ from interop.failures.faults import Fault, Faults
 from interop.failures.load import Load
 from interop.failures.machines import FailedError, Machines
 from interop.failures.network import Network, enter_own_namespaces
+from interop.failures.upgrade import plan_upgrade
 from tests.cluster.real_zookeeper import is_installed
 
 # How long clients of surviving nodes may wait, and how much longer after a cut.
@@ -42,6 +43,11 @@ def read_options() -> argparse.Namespace:
     parser.add_argument(
         "--pause", type=float, default=PAUSE_S, help="seconds that a client may wait (%(default)s)"
     )
+    parser.add_argument(
+        "--upgrade-from",
+        metavar="PYTHON",
+        help="start with the release installed for this interpreter, and upgrade the brokers first",
+    )
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     return parser.parse_args()
 
@@ -51,9 +57,12 @@ class Run:
 
     def __init__(self, machines: Machines, options: argparse.Namespace) -> None:
         self.machines = machines
-        self.load = Load(machines, options.seed)
+        self.load = Load(machines, options.seed, uses_streams=options.upgrade_from is None)
         self.faults = Faults(machines, random.Random(options.seed), options.only)
-        self.count = options.faults
+        self.upgrades = (
+            [] if options.upgrade_from is None else plan_upgrade(machines, options.upgrade_from)
+        )
+        self.count = len(self.upgrades) + options.faults
         self.pause_s = options.pause
         self.pauses: dict[str, list[float]] = defaultdict(list)
         self.started_at = time.monotonic()
@@ -64,7 +73,7 @@ class Run:
         self.load.start()
         self.say("three brokers, three ZooKeeper servers, and their clients are ready")
         for number in range(1, self.count + 1):
-            self.one(number, self.faults.next())
+            self.one(number, self.upgrades.pop(0) if self.upgrades else self.faults.next())
             if number % SETTLE_EVERY == 0 or number == self.count:
                 count = self.load.settle()
                 self.say(f"quiet: {count} messages were kept")
