@@ -306,6 +306,25 @@ def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_
     assert (answer.name, ch.get_bodies("q")) in (("Basic.Ack", [b"m"]), ("Basic.Nack", []))
 
 
+def test_a_mirror_does_not_follow_while_a_withdrawal_from_a_segment_is_being_written(cluster):
+    """Once the batch is durable, it would also remove the copies that the leader has resent."""
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
+    cluster.advance(1.0)
+    confirmed(cluster, "b", 0, 1, 2)
+    mirror = queue(cluster, "c")
+    attach(mirror.line, None).move_to_segments(0)
+    cluster.advance(1.0)
+    attach(mirror.line, None).missing_until = 1
+    assert _is_settling(mirror)
+    cluster.disks_are_slow = True
+    cluster.advance(1.0)
+    assert not broker(cluster, "c").journal.replaced
+    assert _is_settling(mirror)
+    cluster.disks_are_slow = False
+    cluster.advance(1.0)
+    assert not _is_settling(mirror)
+
+
 def test_a_mirror_that_closes_a_gap_forgets_the_ids_behind_it(cluster):
     """It gets the same indexes again only when its disk knows that they were dropped."""
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)

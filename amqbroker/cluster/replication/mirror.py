@@ -346,5 +346,8 @@ def _is_settling(queue: Queue) -> bool:
         log = line.log
         if log is not None and not is_settling:
             is_withdrawing = any(entry.queue_id == line.id for entry in log.journal.replaced)
-            is_settling = is_withdrawing or log.has_ranges()
+            # A message that is withdrawn from a segment is settled by index when its batch is
+            # durable. That would also remove a new copy, so the batch in flight counts too.
+            is_leaving_segment = bool(log.journal.replaced_ranges(line.id))
+            is_settling = is_withdrawing or is_leaving_segment or log.has_ranges()
     return is_settling
