@@ -147,7 +147,7 @@ def test_histories_are_those_of_a_slow_model(
             assert letter.deaths.is_cycle(target) == model.is_cycle(target)
         assert letter.deaths.queues() == [death["queue"] for death in model.deaths]
         assert properties.priority_of(message.header) == 3
-        assert properties.check_properties(message.header) is False
+        assert not properties.check_properties(message.header) & properties.IS_PERSISTENT
 
 
 VALUES = st.sampled_from(
