@@ -159,7 +159,7 @@ def measure(
     sent = received = 0
     tail = b""
     before, deadline = cpu_seconds(target.pids), time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    while received == 0 or time.monotonic() < deadline:
         for data, count in batches:
             publisher.send(data)
             sent += count

@@ -26,6 +26,7 @@ DIFFERENCES: Final = Path(__file__).parents[2] / "docs" / "internals" / "DIFFERE
 _SERIES: Final = "3.13."
 #: Random walks after all scenarios: less than half a minute.
 _WALKS: Final = 60
+_LATER_SECTIONS: Final = "\n## Retries"
 _ROW: Final = re.compile(r"^\| `(.+?)` \| (.+) \|$", re.MULTILINE)
 
 
@@ -33,7 +34,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Exit code 0 if nothing differs but what is listed."""
     options = _parser().parse_args(arguments)
     scenarios = catalogue.load()
-    listed = dict(_ROW.findall(DIFFERENCES.read_text(encoding="utf-8")))
+    # Only the first table lists scenarios. Later sections cover what other suites compare.
+    listed = dict(_ROW.findall(DIFFERENCES.read_text(encoding="utf-8").split(_LATER_SECTIONS)[0]))
     if wrong := [name for name in listed if not any(_is_for(name, s.name) for s in scenarios)]:
         print(f"{DIFFERENCES.name} lists scenarios that are not there: {', '.join(wrong)}")
         return 1

@@ -18,7 +18,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.store.ranges import merged
-from amqbroker.wire.properties import check_properties
+from amqbroker.wire.properties import IS_PERSISTENT, check_properties
 
 OPAQUE = (type, ModuleType, FunctionType, BuiltinFunctionType, str, bytes, int, float)
 # Each of these types represents an operation in progress.
@@ -70,7 +70,7 @@ def messages_of(broker, queue_id, has_counts=False):
             deliveries = entry.deliveries if has_counts else 0
             message = entry.message
             # A transient message that was read from disk looks like a persistent one.
-            lasts = message.persistent or not check_properties(message.header)
+            lasts = message.persistent or not check_properties(message.header) & IS_PERSISTENT
             content = (message.address, message.header, message.body, lasts)
             known = (content, entry.expires_at, deliveries)
             messages[line.id - queue_id, index] = known
