@@ -181,6 +181,7 @@ TESTED_BY = {
     "store/open_file.py": "store/test_files.py",
     "cli/ctl/cluster.py": "server/cluster/test_service.py",
     "cli/migration/run.py": "cli/ctl/test_migrate.py",
+    "cli/migration/stream_end.py": "cli/ctl/test_migrate.py",
     "cli/migration/target.py": "cli/ctl/test_migrate.py",
     "cli/critical_queues.py": "server/cluster/test_service.py",
     "core/delay_queues.py": "cluster/test_delay_queues.py",

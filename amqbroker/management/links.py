@@ -78,8 +78,9 @@ def merged_rows(
     reported: dict[LinkId, Row] = {}
     for row in reports:
         link = LinkId(row["kind"], row["vhost"], row["name"])
-        # Two nodes may briefly run the same link after a failover.
-        if link not in reported or row["state"] == RUNNING:
+        # Two nodes may briefly run the same link after a failover. For a paused link, the node
+        # that ran it knows more than the controller, whose row names no node.
+        if link not in reported or row["state"] == RUNNING or not reported[link]["node"]:
             reported[link] = row
     for spec in specs:
         yield reported.get(spec.id) or _row(_unreported_status(broker, relay, spec), "")

@@ -7,13 +7,14 @@ consumers requeue messages and dead-lettering moves them between the queues of t
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Final, final
 
 from amqbroker.cli.client import EXIT_USAGE, BrokerError
 from amqbroker.cli.common import format_count
 from amqbroker.cli.migration.source import Item, QueueKey, SourceQueue
+from amqbroker.cli.migration.stream_end import StreamEnd
 from amqbroker.cli.migration.target import Target, shovel_name
 
 # A running shovel is idle if it has had nothing to forward for this long.
@@ -50,18 +51,25 @@ class QueueProgress:
     pending: int = 0
     # For a stream, the first offset that has not been copied.
     offset: int | None = None
+    end: StreamEnd = field(default_factory=StreamEnd)
+
+    @property
+    def has_passed_end(self) -> bool:
+        """Whether a growing stream has been copied beyond the end that it had at the start."""
+        return self.end.upper_bound is not None and (self.offset or 0) >= self.end.upper_bound
 
     @property
     def is_complete(self) -> bool:
         """Whether the source had nothing more to move at the last poll."""
         if self.source.is_stream:
-            return self.is_at_end
+            known_end = self.end.upper_bound or self.end.lower_bound or 0
+            return self.has_passed_end or (self.is_at_end and (self.offset or 0) >= known_end)
         return self.source.messages == 0 and self.pending == 0 and not self._needs_check
 
     @property
     def needs_shovel(self) -> bool:
         has_work = self.source.ready != 0 or self._needs_check
-        return has_work and not self.obstacle and not self.has_shovel
+        return has_work and not (self.obstacle or self.has_shovel or self.has_passed_end)
 
     @property
     def has_caught_up(self) -> bool:
@@ -93,13 +101,19 @@ class QueueProgress:
             return f"{format_count(source.messages, 'message')} unacknowledged at the source"
         return "not finished"
 
-    def observe(self, status: Item, now: float) -> None:
-        """Account for the status of the queue's shovel."""
-        forwarded, previous = status["forwarded"], self.forwarded or 0
+    def count_forwarded(self, forwarded: int) -> int:
+        """Account for the shovel's counter, and return the number of newly moved messages."""
+        previous = self.forwarded or 0
         # The counter starts again when the shovel does, after a crash or a failover.
         count = forwarded - previous if forwarded >= previous else forwarded
         self.moved += count
-        self.forwarded, self.pending = forwarded, status["pending"]
+        self.forwarded = forwarded
+        return count
+
+    def observe(self, status: Item, now: float) -> None:
+        """Account for the status of the queue's shovel."""
+        count = self.count_forwarded(status["forwarded"])
+        self.pending = status["pending"]
         is_running = status["state"] == "running"
         is_healthy = is_running or status["state"] == "starting"
         self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
@@ -110,19 +124,23 @@ class QueueProgress:
         elif now - self.busy_at >= IDLE_S:
             self.is_idle = True
         if is_running and self.pending == 0:
-            # A stream has no backlog, so only silence shows that it has been copied.
+            # A stream has no backlog, so without publishers only silence shows that it is copied.
             self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
 
 
 @final
 class Mover:
-    """The shovels of a migration. `vhost` restricts it to one virtual host."""
+    """The shovels of a migration.
 
-    def __init__(self, target: Target, shovels_max: int, vhost: str = "") -> None:
+    `vhost` restricts it to one virtual host. With `follow`, streams are copied without an end.
+    """
+
+    def __init__(self, target: Target, shovels_max: int, vhost: str, follow: bool) -> None:
         self.queues: dict[QueueKey, QueueProgress] = {}
         self._target = target
         self._shovels_max = shovels_max
         self._vhost = vhost
+        self._follow = follow
         self._has_checked_source = False
 
     def add(self, key: QueueKey, source: SourceQueue, obstacle: str, is_empty_here: bool) -> None:
@@ -162,7 +180,7 @@ class Mover:
     def poll(self, now: float) -> None:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
-        # A stream with publishers never catches up, so streams must not take the queues' shovels.
+        # A stream with publishers may never catch up, so streams must not take the queues' shovels.
         queues = self.queues.values()
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
@@ -175,6 +193,7 @@ class Mover:
             for queue in self.queues.values():
                 if queue.has_shovel:
                     self._stop(queue)
+            self._delete_shovels(self._target.shovels())
 
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
@@ -202,22 +221,41 @@ class Mover:
             queue.has_shovel = status is not None
             if status is None:
                 continue
+            if queue.source.is_stream and status["state"] == "paused":
+                # A run was interrupted while it stopped the shovel.
+                self._stop(queue)
+                continue
             if queue.forwarded is None:
                 # The shovel is from an interrupted run, whose URI may have been wrong.
                 self._start(queue, now, status["forwarded"])
             queue.observe(status, now)
-            if queue.offset is not None and (status["offset"] or 0) > queue.offset:
-                self._target.save_stream_offset(queue.key, status["offset"])
-                queue.offset = status["offset"]
-        for vhost, name in shovels:
-            if self._vhost in ("", vhost):
-                self._target.delete_shovel(vhost, name)
+            if self._save_offset(queue, status):
+                # The shovel starts at this offset if the broker restarts.
+                self._target.start_shovel(queue.key, queue.offset)
+            if queue.source.is_stream and status["state"] == "running" and not self._follow:
+                queue.end.search(self._target, queue.key, shovels, now)
+            if queue.has_passed_end:
+                self._stop(queue)
+        self._delete_shovels(shovels)
         self._stop_obstructing_shovels(now)
         if is_connected and not self._has_checked_source:
             self._has_checked_source = True
             if self._target.is_own_source():
                 text = "the source's AMQP address leads to this broker: correct it with --amqp"
                 raise BrokerError("bad-argument", EXIT_USAGE, text)
+
+    def _save_offset(self, queue: QueueProgress, status: Item) -> bool:
+        """Record the progress of a stream, and return whether there was any."""
+        if queue.offset is None or (status["offset"] or 0) <= queue.offset:
+            return False
+        self._target.save_stream_offset(queue.key, status["offset"])
+        queue.offset = status["offset"]
+        return True
+
+    def _delete_shovels(self, shovels: Iterable[tuple[str, str]]) -> None:
+        for vhost, name in shovels:
+            if self._vhost in ("", vhost):
+                self._target.delete_shovel(vhost, name)
 
     def _stop_obstructing_shovels(self, now: float) -> None:
         """Stop the shovels that move nothing, if other queues need their places or connections."""
@@ -234,5 +272,9 @@ class Mover:
         queue.is_idle, queue.started_at = False, now
 
     def _stop(self, queue: QueueProgress) -> None:
+        # Without the final offset, the next shovel would repeat the messages since the last poll.
+        if queue.offset is not None and (status := self._target.pause_stream_shovel(queue.key)):
+            queue.count_forwarded(status["forwarded"])
+            self._save_offset(queue, status)
         self._target.delete_shovel(queue.key.vhost, shovel_name(queue.key))
         queue.has_shovel, queue.pending = False, 0

@@ -46,6 +46,8 @@ class ProgressDisplay:
         for queue in active:
             if queue.error:
                 self.warn(f"{queue.key}: {queue.error}")
+            elif queue.end.error:
+                self.warn(f"{queue.key}: cannot find the end of the stream: {queue.end.error}")
         total = _bar("total", moved, remaining) + self._speed(moved, remaining, now)
         if self._is_quiet:
             return

@@ -48,7 +48,7 @@ class Migration:
         self._target = Target(url)
         self._user = unquote(url.username or "")
         self._options = options
-        self._mover = Mover(self._target, options.parallel, options.vhost)
+        self._mover = Mover(self._target, options.parallel, options.vhost, options.follow)
         self._display = ProgressDisplay(sys.stderr, is_quiet())
         self._list_source_at = 0.0
 
@@ -175,6 +175,12 @@ class Migration:
             counts = [queue.moved, queue.source.messages, here.get(key, {}).get("messages")]
             rows.append([*key, *counts, queue.problem()])
         print_rows(["vhost", "name", "moved", "left", "messages", "problem"], rows)
+        for key, queue in queues:
+            if queue.has_passed_end:
+                self._display.warn(
+                    f"{key} is still growing: any messages from offset {queue.offset} on remain "
+                    "in the source until you run this command again"
+                )
         if problems := [f"{key}: {queue.problem()}" for key, queue in queues if queue.problem()]:
             summary = f"messages are left in {format_count(len(problems), 'queue')}"
             fail(EXIT_SOFTWARE, *map(escape_controls, problems), summary)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hashlib import blake2b
+from time import monotonic, sleep
 from typing import Final, final
 from urllib.parse import SplitResult, quote
 
@@ -10,6 +11,17 @@ from amqbroker.cli.client import Response, request, request_long_running, reques
 from amqbroker.cli.migration.source import Item, QueueKey
 
 SHOVEL_PREFIX: Final = "migrate: "
+# The start of the name of a probe (stream_end.py), and of the temporary stream that it fills.
+_PROBE_PREFIX: Final = "migrate probe: "
+# A probe's messages go to a stream, because a policy could make a queue dead-letter them.
+_PROBE_STREAM_ARGUMENTS: Final = {
+    "x-queue-type": "stream",
+    "x-max-length-bytes": 1 << 20,
+    "x-stream-max-segment-size-bytes": 1 << 20,
+}
+# A shovel stops within 7 s, even if its confirms never arrive.
+_PAUSE_TIMEOUT_S: Final = 8.0
+_PAUSE_POLL_S: Final = 0.05
 # Longer queue names are replaced by a digest, because the name of a shovel is limited too.
 _QUEUE_NAME_BYTES_MAX: Final = 200
 _CONSUMER_TAG: Final = "amqbroker-migrate"
@@ -20,11 +32,18 @@ OFFSETS_PARAMETER: Final = "migrated_streams"
 
 def shovel_name(queue: QueueKey) -> str:
     """Return the name of the shovel that moves a queue."""
+    return SHOVEL_PREFIX + _short_name(queue)
+
+
+def probe_name(stream: QueueKey, start: str) -> str:
+    """Return the name of the probe that subscribes to a stream at `start`."""
+    return f"{_PROBE_PREFIX}{start} of {_short_name(stream)}"
+
+
+def _short_name(queue: QueueKey) -> str:
     encoded = queue.name.encode("utf-8", "replace")
     is_usable = len(encoded) <= _QUEUE_NAME_BYTES_MAX and queue.name.isprintable()
-    return SHOVEL_PREFIX + (
-        queue.name if is_usable else blake2b(encoded, digest_size=8).hexdigest()
-    )
+    return queue.name if is_usable else blake2b(encoded, digest_size=8).hexdigest()
 
 
 @final
@@ -52,7 +71,7 @@ class Target:
         return {
             (row["vhost"], row["name"]): row
             for row in _rows("list_links", kind="shovel")
-            if row["name"].startswith(SHOVEL_PREFIX)
+            if row["name"].startswith((SHOVEL_PREFIX, _PROBE_PREFIX))
         }
 
     def start_shovel(self, queue: QueueKey, stream_offset: int | None = None) -> None:
@@ -60,13 +79,7 @@ class Target:
 
         An existing shovel keeps running if only its offset differs.
         """
-        path = f"/{quote(queue.vhost, safe='')}"
         value: Item = {
-            "src-uri": self._source_url._replace(path=path).geturl(),
-            "src-queue": queue.name,
-            "src-predeclared": True,
-            "src-consumer-name": _CONSUMER_TAG,
-            "dest-uri": f"amqp://{path}",
             "dest-queue": queue.name,
             "dest-predeclared": True,
             "dest-keep-address": True,
@@ -75,12 +88,37 @@ class Target:
         if stream_offset is not None:
             value["src-consumer-args"] = {"x-stream-offset": "first"}
             value["src-resume-offset"] = stream_offset
-        name = shovel_name(queue)
-        request("set_parameter", vhost=queue.vhost, component="shovel", name=name, value=value)
+        self._set_shovel(queue, shovel_name(queue), value)
+
+    def start_probe(self, stream: QueueKey, start: str) -> None:
+        """Create a shovel whose status reveals an offset at or after `start`."""
+        name = probe_name(stream, start)
+        value: Item = {
+            "src-consumer-args": {"x-stream-offset": start},
+            "src-prefetch-count": 100,
+            "dest-queue": name,
+            "dest-queue-args": _PROBE_STREAM_ARGUMENTS,
+            # After a reconnect, `next` becomes a time, which may select older messages.
+            "reconnect-delay": 0,
+        }
+        self._set_shovel(stream, name, value)
+
+    def pause_stream_shovel(self, stream: QueueKey) -> Item | None:
+        """Pause the shovel of a stream, and return its final status, or None if that is lost."""
+        name = shovel_name(stream)
+        request("pause_link", vhost=stream.vhost, component="shovel", name=name)
+        deadline = monotonic() + _PAUSE_TIMEOUT_S
+        while (status := self.shovels().get((stream.vhost, name))) and monotonic() < deadline:
+            if status["state"] == "paused" and status["offset"] is not None:
+                return status
+            sleep(_PAUSE_POLL_S)
+        return None
 
     def delete_shovel(self, vhost: str, name: str) -> None:
         """Delete a shovel, which first finishes the messages that it has sent."""
         request("clear_parameter", vhost=vhost, component="shovel", name=name)
+        if name.startswith(_PROBE_PREFIX) and QueueKey(vhost, name) in self.queues():
+            request("delete_queue", vhost=vhost, name=name)
 
     def is_own_source(self) -> bool:
         """Return whether the shovels have connected to this broker instead of the source."""
@@ -92,11 +130,23 @@ class Target:
         return int(_stream_offsets().get(stream.vhost, {}).get(stream.name, 0))
 
     def save_stream_offset(self, stream: QueueKey, offset: int) -> None:
-        """Record the progress of a stream, both for later runs and for its current shovel."""
+        """Record the progress of a stream for later runs."""
         offsets = _stream_offsets()
         offsets.setdefault(stream.vhost, {})[stream.name] = offset
         request("set_global_parameter", name=OFFSETS_PARAMETER, value=offsets)
-        self.start_shovel(stream, offset)
+
+    def _set_shovel(self, queue: QueueKey, name: str, settings: Item) -> None:
+        """Create or update a shovel from a queue of the source to the same virtual host here."""
+        path = f"/{quote(queue.vhost, safe='')}"
+        value = {
+            "src-uri": self._source_url._replace(path=path).geturl(),
+            "src-queue": queue.name,
+            "src-predeclared": True,
+            "src-consumer-name": _CONSUMER_TAG,
+            "dest-uri": f"amqp://{path}",
+            **settings,
+        }
+        request("set_parameter", vhost=queue.vhost, component="shovel", name=name, value=value)
 
 
 def _stream_offsets() -> Item:

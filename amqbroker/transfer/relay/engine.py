@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, final
 
 from amqbroker import log
@@ -23,7 +24,7 @@ from amqbroker.transfer.relay.link import FINISHED, Link
 from amqbroker.transfer.relay.local import Disconnect
 from amqbroker.transfer.relay.rights import LINK_USER, LinkAuthenticator
 from amqbroker.transfer.relay.spec import EndSpec, LinkId, LinkProvider, LinkSpec
-from amqbroker.transfer.relay.status import LinkStatus
+from amqbroker.transfer.relay.status import LinkStatus, idle_status
 
 # The interval at which links check their timeouts, and at which changes of leadership are noticed.
 TICK_S: Final = 0.5
@@ -54,6 +55,8 @@ class Relay:
         self._transports = Transports(broker, disconnect)
         self._specs: dict[LinkId, LinkSpec] = {}
         self._links: dict[LinkId, Link] = {}
+        # The last status of each link from a stream that was paused here. It has the final offset.
+        self._paused: dict[LinkId, LinkStatus] = {}
         self._awake: dict[Link, None] = {}
         # The routing version at the last scan, for each virtual host that has parameters.
         self._versions: dict[str, int] = {}
@@ -79,9 +82,12 @@ class Relay:
         return sorted(specs, key=lambda spec: spec.id)
 
     def statuses(self) -> list[LinkStatus]:
-        """Return the status of the links that run on this node with their current settings."""
+        """Return the status of the links that run on this node with their current settings, and
+        of the links from streams that were paused here.
+        """
         current = {spec.id: spec for spec in self.specs()}
-        return [
+        paused = [each for each in self._paused.values() if each.spec == current.get(each.spec.id)]
+        return paused + [
             link.status()
             for link in self._links.values()
             if link.spec == current.get(link.spec.id) and self._belongs_here(link.spec)
@@ -227,6 +233,9 @@ class Relay:
             {each.name: each.routing_version for each in vhosts},
         )
         self._specs = {spec.id: spec for spec in self.specs()}
+        self._paused = {
+            key: last for key, last in self._paused.items() if last.spec == self._specs.get(key)
+        }
         object_count = sum(len(vhost.queues) + len(vhost.exchanges) for vhost in vhosts)
         pause_s = object_count * SCAN_PAUSE_PER_OBJECT_S + len(self._specs) * SCAN_PAUSE_PER_LINK_S
         self._next_scan_at = now + SCAN_PAUSE_S + pause_s
@@ -247,6 +256,11 @@ class Relay:
                     link.hand_over()
             elif not (is_wanted and link.has_given_up):
                 del self._links[link_id]
+                if spec and spec.is_paused and link.driver.stream_position is not None:
+                    last = link.status()
+                    self._paused[link_id] = replace(
+                        idle_status(spec), forwarded=last.forwarded, offset=last.offset
+                    )
                 if is_wanted and link.has_reached_limit():
                     self._delete(link.spec)
         self.watchers = {}

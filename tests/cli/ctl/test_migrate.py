@@ -1,6 +1,8 @@
 """`ctl migrate` between two amqbrokers. interop/migration migrates a real RabbitMQ."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 
 import pika
 import pytest
@@ -172,3 +174,32 @@ def test_a_second_run_copies_only_the_new_part_of_a_stream(running, source, chan
         result, rows = migrate(running, source)
         assert result.exit_code == 0, result.output
         assert (rows["events"]["moved"], rows["events"]["messages"]) == (3, total)
+
+
+def test_a_growing_stream_is_copied_past_its_initial_end(running, source, channel):
+    fill(channel, "events", 50, arguments={"x-queue-type": "stream"})
+    has_finished = Event()
+
+    def publish():
+        count = 50
+        while not has_finished.wait(0.002):
+            assert count < 5000, "the command does not finish"
+            channel.basic_publish("", "events", str(count))
+            count += 1
+        return count
+
+    with ThreadPoolExecutor() as pool:
+        publisher = pool.submit(publish)
+        try:
+            result, rows = migrate(running, source)
+        finally:
+            has_finished.set()
+    total, copied = publisher.result(), rows["events"]["messages"]
+    assert result.exit_code == 0, result.output
+    assert rows["events"]["moved"] == copied > 50
+    assert f"messages from offset {copied} on remain in the source" in result.stderr
+    assert (list(running.queues()), parameters(running)) == (["events"], [])
+
+    result, _ = migrate(running, source)
+    assert (result.exit_code, "remain" in result.stderr) == (0, False)
+    assert [int(each.body) for each in running.messages("events")] == list(range(total))

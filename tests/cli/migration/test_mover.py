@@ -32,6 +32,13 @@ def test_a_stream_is_complete_once_its_shovel_is_idle():
     assert queue.is_complete
 
 
+def test_an_idle_stream_is_incomplete_below_an_offset_that_exists():
+    queue = progress("stream", None)
+    queue.offset, queue.end.lower_bound = 5, 6
+    queue.observe(status(backlog=None), IDLE_S)
+    assert queue.problem() == "not finished"
+
+
 def test_a_restarted_shovel_counts_from_zero():
     queue = progress("classic", 100)
     for forwarded in (10, 30, 5):
