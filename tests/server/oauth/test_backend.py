@@ -42,6 +42,8 @@ def test_whitespace_around_a_token_is_ignored(running, trusted):
 def test_an_opaque_token_is_explained_in_the_log(running, caplog):
     with pytest.raises(pika.exceptions.ProbableAuthenticationError):
         connect(running, "opaque")
+    # The line is logged after the refusal is sent, so let the broker finish its turn.
+    running.queues()
     assert "the password is not a JSON Web Token" in caplog.text
 
 
