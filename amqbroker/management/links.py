@@ -80,7 +80,9 @@ def merged_rows(
         link = LinkId(row["kind"], row["vhost"], row["name"])
         # Two nodes may briefly run the same link after a failover. For a paused link, the node
         # that ran it knows more than the controller, whose row names no node.
-        if link not in reported or row["state"] == RUNNING or not reported[link]["node"]:
+        known = reported.get(link)
+        is_placeholder = known is None or (known["state"] != RUNNING and not known["node"])
+        if is_placeholder or row["state"] == RUNNING:
             reported[link] = row
     for spec in specs:
         yield reported.get(spec.id) or _row(_unreported_status(broker, relay, spec), "")

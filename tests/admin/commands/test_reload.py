@@ -250,6 +250,7 @@ OTHERS: Settings = {
     "encryption.keys": "",
     "encryption.key_file": "",
     "encryption.key_command": "",
+    "encryption.on_damage": "skip",
     "links.allowed": ["127.0.0.0/8"],
     "memory.high_watermark": 0.5,
     "memory.queue_bytes_max": 2_000_000,

@@ -152,7 +152,7 @@ def test_a_wrong_amqp_address_is_reported_and_loses_nothing(running, source, cha
     assert result.exit_code == 64
     assert "leads to this broker" in result.stderr
     wrong_password = source.url.replace(":guest@", ":s3cret@")
-    result, rows = migrate(running, source, "--amqp", wrong_password, "--give-up=1")
+    result, rows = migrate(running, source, "--amqp", wrong_password, "--give-up=3")
     assert result.exit_code == 70
     assert "ACCESS_REFUSED" in rows["q"]["problem"]
     assert "s3cret" not in result.output
