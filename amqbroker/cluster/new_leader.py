@@ -262,6 +262,8 @@ class NewLeader:
         """
         if queue.deduplication is not None:
             queue.deduplication.abort_sync()
+        if queue.stream is not None and not is_forced:
+            queue.stream.truncate_at_gap()
         for line in queue.lines():
             replica = attach(line, None)
             if not is_forced:

@@ -276,6 +276,9 @@ class Replica(LogObserver):
                 first_offset = stamps.offset_of(run[0].message)
                 newest_ms = stamps.time_of(run[-1].message)
                 holes = log.backlog.insert_unacked(memory.writer, run, first_offset, newest_ms)
+                # A batch has its segment records after its messages. If these messages are not in
+                # the journal yet, a torn batch would keep only newer ones, after a gap.
+                log.journal.make_atomic()
             start += len(run)
             size = memory.writer.size
             log.moved_to_segment(run)

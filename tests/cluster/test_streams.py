@@ -247,6 +247,42 @@ def test_a_new_leader_shows_inherited_messages_only_once_its_mirrors_have_them(c
     assert reader.numbers() == [0, *resent]
 
 
+@pytest.mark.parametrize(
+    ("committed", "is_in_segment", "restarts"),
+    [([0, 1], False, False), ([0, 1], False, True), ([0, 1], True, True), ([], False, True)],
+)
+def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
+    cluster, committed, is_in_segment, restarts
+):
+    publisher = channel(cluster, "b")
+    publish(publisher, committed)
+    cluster.cuts = {frozenset("ab")}
+    cluster.run()
+    # The leader can never send message 98, because its segment is not written.
+    cluster.slow_disks = {"b"}
+    publish(publisher, [98])
+    stream(cluster, "b").storage.replica().move_to_segments(0)
+    cluster.cuts = set()
+    replica = stream(cluster, "a").storage.replica()
+    cluster.until(lambda: replica.missing_until != 0)
+    publish(publisher, [99])
+    assert stream(cluster, "a").storage.count() == len(committed) + 1
+    if is_in_segment:
+        replica.move_to_segments(0)
+        cluster.advance(0.1)
+    cluster.nodes["b"].stop()
+    if restarts:
+        cluster.nodes["a"].stop()
+        cluster.nodes["a"].start()
+    cluster.advance(2 * FAILOVER_S)
+    assert queue(cluster, "a", "s").leader == "a"
+    publish(channel(cluster, "a"), [2])
+    assert contents(cluster, "a") == numbered([*committed, 2])
+    broker(cluster, "c").cluster.is_draining = False
+    hand_over(cluster, "c")
+    assert contents(cluster, "a") == numbered([*committed, 2])
+
+
 def test_a_returning_mirror_catches_up_with_retention_and_names(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"max-age": "2s"}, 0, "streams")
     publish(channel(cluster, "b"), range(2))

@@ -152,6 +152,24 @@ class Storage:
             return in_segment
         return in_journal
 
+    def index_after_gap(self, offset: i64) -> i64:
+        """Return the index of the first message that follows a missing offset, or 0 if there is
+        none. Offsets below `offset` are ignored.
+        """
+        # The (first offset, first index, count) of each run of consecutive messages.
+        runs: list[tuple[int, int, int]] = []
+        for index, entry in self.entries().items():
+            runs.append((int(offset_of(entry.message)), index, 1))
+        for segment in self.segments():
+            for first, last in _live_ranges(segment, offset):
+                runs.append((int(offset_in(segment, first)), first, last - first + 1))
+        expected = int(offset)
+        for first_offset, index, count in sorted(runs):
+            if first_offset > expected:
+                return index
+            expected = max(expected, first_offset + count)
+        return 0
+
     def offset_before(self, time_ms: i64) -> i64:
         """Return an offset at or shortly before the first message that arrived since `time_ms`, or
         NO_OFFSET if there is no such message.

@@ -125,6 +125,22 @@ class Stream(TimerTarget):
                 f"offsets, this node continues at offset {self._next_offset}"
             )
 
+    def truncate_at_gap(self) -> None:
+        """Drop the messages that follow a missing one, before this in-sync replica starts to lead.
+
+        A mirror stores new messages while it catches up, and forgets in a restart that older ones
+        are missing, so the gap must be found from the offsets. Nothing after it was committed.
+        Only the offsets below the checkpoint, or before a forced recovery, may have other gaps.
+        """
+        storage = self.storage
+        replica = storage.replica()
+        replica.truncate_at_gap()
+        start = max(self.checkpoint.committed_offset, storage.first_new_offset())
+        replica.missing_until = storage.index_after_gap(start)
+        replica.truncate_at_gap()
+        # New messages reuse the dropped offsets (see `remove`).
+        storage.journal().make_atomic()
+
     def begin_term(self) -> None:
         """Start leading the stream, before the first message of the term is appended."""
         # An earlier takeover may have been abandoned.

@@ -14,7 +14,7 @@ from amqbroker.queues.settings import Settings
 from amqbroker.queues.streams.subscription import Subscription, check_subscription
 from amqbroker.store.directory import open_directory
 from amqbroker.store.features import STREAMS
-from amqbroker.store.records import BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
+from amqbroker.store.records import BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
 from amqbroker.transfer.leases import Leases
 from amqbroker.values import LateTimestamp
 from tests.core.house import PERSISTENT, core, items
@@ -144,6 +144,23 @@ def test_idle_streams_do_not_keep_journal_files(house):
     house.restart(clean=False)
     assert Reader(house.channel(), name="short").numbers() == [0]
     assert Reader(house.channel(), name="long").numbers() == list(range(SEGMENT_MESSAGES_MIN))
+
+
+def test_a_torn_batch_leaves_no_gap_where_messages_went_straight_to_a_segment(house):
+    ch = declare(house.channel())
+    house.disk_is_slow = True
+    publish(ch, [0])
+    publish(ch, [1])
+    house.queue("s").stream.storage.replica().move_to_segments(0)
+    publish(ch, [2, 3], BLOCK_BYTES)
+    house.disk_is_slow = False
+    house.run()
+    journal = house._disk.files[max(house._disk.files)]
+    del journal[journal.rindex(BLOCK_MARKER) :]
+    house.restart(clean=False)
+    publish(house.channel(), [4])
+    reader = Reader(house.channel())
+    assert (reader.offsets(), reader.numbers()) == ([0, 1], [0, 4])
 
 
 def test_offsets_that_a_damaged_journal_may_have_lost_are_not_reused():
