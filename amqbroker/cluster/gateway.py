@@ -327,6 +327,12 @@ class ClusterGateway(ClusterApi):
         """Record a local client's settlement of a message from a queue with a remote leader."""
         self.claims.record_settlement(client_id, number, entry, outcome)
 
+    def drop_claimed_consumer(self, node: str, client_id: int, number: int, tag: str) -> None:
+        """Keep a takeover from restoring a consumer that its client has cancelled. `node` is the
+        client's node, or "" for a local client.
+        """
+        self.new_leader.drop_claimed_consumer(node, client_id, number, tag)
+
     def needs_capacity_grant(self, queue: Queue) -> bool:
         """Return whether the queue's leader must confirm free capacity before dead letters are sent
         to the queue.

@@ -323,6 +323,20 @@ class NewLeader:
             # next leader.
             self._remote_claims.setdefault((queue_id, term), []).append(claim)
 
+    def drop_claimed_consumer(self, node: str, client_id: int, number: int, tag: str) -> None:
+        """Remove a cancelled consumer from the claims that are held. Its messages stay claimed."""
+        key = (node, client_id, number)
+        for own_claims in self._local_claims.values():
+            for own in own_claims:
+                is_match = key == ("", int(own.channel.client.id), int(own.channel.number))
+                if is_match and own.consumer is not None and own.consumer.tag == tag:
+                    own.consumer = None
+        for claims in self._remote_claims.values():
+            for claim in claims:
+                is_match = key == (claim.node, int(claim.client_id), int(claim.channel_number))
+                if is_match and claim.consumer_tag == tag:
+                    claim.consumer_tag = None
+
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
         settlement = read_settlement(unpacker)

@@ -163,6 +163,12 @@ class ClusterApi(Forwarder):
         """Record that a local client has settled a delivery from a remote, mirrored queue."""
         raise NotImplementedError
 
+    def drop_claimed_consumer(self, node: str, client_id: int, number: int, tag: str) -> None:
+        """Keep a takeover from restoring a consumer that its client has cancelled. `node` is the
+        client's node, or "" for a local client.
+        """
+        raise NotImplementedError
+
     def name_of(self, node: str) -> str:
         """Return a node's display name."""
         raise NotImplementedError

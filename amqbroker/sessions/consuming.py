@@ -184,6 +184,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
         assert channel.reply_consumer is not None
         del channel.client.broker.reply_consumers[channel.reply_consumer.key]
         channel.reply_consumer = None
+    elif (cluster := channel.client.broker.cluster) is not None:
+        client = channel.client
+        cluster.drop_claimed_consumer(client.proxy_for, client.id, channel.number, tag)
     if not method.nowait:
         channel.send(m.BasicCancelOk(tag))
 

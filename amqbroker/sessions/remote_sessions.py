@@ -108,6 +108,10 @@ class RemoteChannel:
         # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
         self.revoked_tags: set[int] = set()
 
+    def has_moved(self, tag: str) -> bool:
+        """Return whether a consumer has left this channel, or is rejoining it in a new term."""
+        return tag not in self.consumers or tag in self.rejoin_barriers
+
     def revoke(self, tags: list[int]) -> None:
         """Prevent the deliveries with these tags from being relayed to the client."""
         self.revoked_tags.update(tags)
@@ -335,6 +339,9 @@ class RemoteSession:
                     # The leader may have created the consumer in its new term. Cancel that consumer
                     # before retrying.
                     self.send_method(number, m.BasicCancel(frame.consumer_tag or "", True))
+                _retry_command(channel)
+            elif isinstance(frame, m.BasicCancelOk) and remote.has_moved(frame.consumer_tag or ""):
+                # The consumer was claimed after the cancel was sent, so it must be cancelled again.
                 _retry_command(channel)
             else:
                 self._relay_reply(channel, remote, command, frame)

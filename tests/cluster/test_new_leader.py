@@ -205,3 +205,47 @@ def test_a_consumer_timeout_requeues_no_message_that_the_new_leader_does_not_hav
     assert queue(cluster, "a").role == LEADER
     assert other.get_bodies("q") == []
     at_rest.check_accounts(cluster)
+
+
+def consumer_of_a_leader(cluster, node):
+    """Return a channel on `node` with the consumer `tag` of the queue that `b` leads."""
+    declared(cluster, "b")
+    ch = channel(cluster, node)
+    ch.call(Basic.Consume(queue="q", consumer_tag="tag", no_ack=True), Basic.ConsumeOk)
+    return ch
+
+
+def check_cancelled(cluster, ch, leader):
+    cluster.late = set()
+    cluster.advance(1.0)
+    ch.expect(Basic.CancelOk)
+    assert queue(cluster, leader).role == LEADER
+    ch.publish(b"kept", key="q")
+    assert ch.get_bodies("q") == [b"kept"]
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_a_consumer_that_is_cancelled_while_its_claim_is_held_stays_cancelled(node):
+    cluster = MemoryCluster()
+    ch = consumer_of_a_leader(cluster, node)
+    takeovers = broker(cluster, "a").cluster.new_leader.takeovers
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.until(lambda: takeovers)
+    cluster.late = {("b", "a")}
+    cluster.run()
+    ch.send(Basic.Cancel(consumer_tag="tag"))
+    assert takeovers
+    check_cancelled(cluster, ch, "a")
+
+
+@pytest.mark.parametrize("leader", "ab")
+def test_a_consumer_that_is_claimed_while_its_cancel_is_answered_stays_cancelled(leader):
+    cluster = MemoryCluster()
+    ch = consumer_of_a_leader(cluster, "c")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), leader)
+    cluster.until(lambda: queue(cluster, "a").placement.term > 0)
+    cluster.late = {("b", "c")}
+    assert queue(cluster, "c").placement.term == 0
+    ch.send(Basic.Cancel(consumer_tag="tag"))
+    assert queue(cluster, "c").placement.term > 0
+    check_cancelled(cluster, ch, leader)
