@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
+from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.features import STREAMS
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import broker, channel, queue
@@ -351,3 +352,22 @@ def test_a_forced_leader_reissues_its_doubtful_messages_after_the_reserved_range
     assert not any("missed" in line for line in cluster.nodes["c"].log_lines)
     hand_over(cluster, "b")
     assert contents(cluster, "a") == expected
+
+
+def test_readers_that_are_inside_a_segment_skip_its_reissued_messages(cluster):
+    reader = Reader(channel(cluster, "a"), arguments=BILLING, prefetch=1)
+    leave_uncommitted_message_on_c(cluster)
+    forced, peeked = stream(cluster, "c"), []
+    forced.storage.replica().move_to_segments(0)
+    assert [segment.count for segment in forced.storage.segments()] == [2]
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
+    cluster.late = set()
+    # The peek's disk read will complete in the turn in which the copy is committed.
+    cluster.until(lambda: forced._reissue and forced._reissue.reader._piece)
+    forced.peek(0, 10, 1000, peeked.extend)
+    cluster.advance(3.0)
+    reader.drain()
+    assert (reader.offsets(), [offset_of(message) for message in peeked]) == (
+        [0, 0, OFFSETS_PER_RESERVATION],
+        [0, OFFSETS_PER_RESERVATION],
+    )

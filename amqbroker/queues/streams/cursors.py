@@ -120,6 +120,10 @@ class Cursor:
     def close(self) -> None:
         """Stop delivering, and release the buffered data."""
         self.is_active = False
+        self.close_readers()
+
+    def close_readers(self) -> None:
+        """Release the buffered data, so that the next message is looked up afresh."""
         self.reader.close()
         self._requeued_reader.close()
 
@@ -205,6 +209,11 @@ class Cursors:
         for cursor in self._by_consumer.values():
             cursor.close()
         self._by_consumer = {}
+
+    def close_readers(self) -> None:
+        """Make every cursor look up its next message afresh."""
+        for cursor in self._by_consumer.values():
+            cursor.close_readers()
 
     def count_by_name(self) -> Counter[str]:
         """Return the number of consumers with each name."""

@@ -297,6 +297,10 @@ class Stream(TimerTarget):
         queue.is_delivering = True
         if self._reissue is not None and self._reissue.advance():
             self._reissue = None
+            # A reader that is inside a segment would continue into the removed originals.
+            self.cursors.close_readers()
+            for peek in self._peeks:
+                peek.reader.close()
         end = self._visible_end()
         if self._peeks:
             peeks, self._peeks = self._peeks, []
