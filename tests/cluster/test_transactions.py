@@ -3,10 +3,12 @@ input or the output survives.
 """
 
 import pytest
-from pamqp.commands import Basic, Tx
+from pamqp.commands import Basic, Channel, Tx
 
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.core.house import items
+from tests.sim.parts import log_in
 
 QUORUM = {"x-queue-type": "quorum"}
 KINDS = pytest.mark.parametrize("arguments", [None, QUORUM], ids=["one copy", "quorum"])
@@ -50,6 +52,28 @@ def test_the_input_returns_if_the_client_goes_while_its_commit_waits():
     cluster.run()
     ch.peer.drop()
     assert left(cluster) == [b"input", b"output"]
+
+
+def test_a_commit_that_was_sent_with_the_login_waits_for_every_leader():
+    cluster, _ = begin("a")
+    # After a restart, no password is cached.
+    cluster.restart(clean=True)
+    cluster.advance(1)
+    cluster.slow_disks = {"b"}
+    # The node reads all frames at once, and executes them when the password has been checked.
+    cluster.is_busy = True
+    ch = log_in(cluster.nodes["a"]).channel(1)
+    ch.send(Channel.Open())
+    ch.send(Tx.Select())
+    for name in ("in", "out"):
+        ch.publish(b"early", key=name, properties=PERSISTENT)
+    ch.send(Tx.Commit())
+    cluster.is_busy = False
+    cluster.run()
+    assert [type(item) for item in items(ch)] == [Channel.OpenOk, Tx.SelectOk]
+    cluster.slow_disks = set()
+    cluster.run()
+    assert [type(item) for item in items(ch)] == [Tx.CommitOk]
 
 
 @KINDS

@@ -301,10 +301,11 @@ class NodeBroker(Broker):
     def _turn(self) -> bool:
         node, busy = self.node, self.hear_clients()
         node.end_turn(self.now)
+        # As in the real runner, no input may come between `end_turn` and `take_batch`.
+        busy = self._write_journal() or busy
         for check in node.take_password_checks(PASSWORD_CHECKS):
             node.password_checked(check, verify(check.stored_hash, check.password), self.now)
             busy = True
-        busy = self._write_journal() or busy
         if not self.disk_is_slow:
             for request in node.take_reads():
                 self._read(request)
