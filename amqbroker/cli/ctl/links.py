@@ -84,7 +84,7 @@ def restart_shovel(vhost: str, name: str) -> None:
 @output_options
 @click.argument("link_id", metavar="ID")
 def restart_federation_link(link_id: str) -> None:
-    """Reconnect a federation link. federation_status shows the ids."""
+    """Reconnect a federation link, by the id that federation_status shows."""
     _print_restart(request("restart_federation_link", link_id=link_id), f"link {link_id}")
 
 
