@@ -84,7 +84,9 @@ def test_the_operator_decides_whether_damaged_data_is_skipped(tmp_path: Path) ->
     with broker_process(data, encryption=encryption) as process:
         channel = process.channel()
         channel.declare_queue("q", durable=True)
-        channel.fill("q", b"kept", properties=PERSISTENT)
+        channel.confirm()
+        channel.publish(b"kept", key="q", properties=PERSISTENT)
+        channel.expect_confirms(1)
     file = data / journal_name(1)
     content = file.read_bytes()
     file.write_bytes(flipped(content, blocks_of(content)[1][1]))
