@@ -17,7 +17,9 @@ MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
 MESSAGE = {"payload": "m", "payload_encoding": "string", "properties": {}, "routing_key": "q"}
 GET = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-SHOVEL = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "dead"}
+# The shovel logs in as an internal user, so that it sends no requests of its own to the service.
+LOCAL = "amqp://guest:guest@/v"
+SHOVEL = {"src-uri": LOCAL, "src-queue": "q", "dest-uri": LOCAL, "dest-queue": "dead"}
 UPSTREAM = "parameters/federation-upstream/v/u"
 # Each request that a user other than an administrator can make to change a virtual host.
 CHANGES = [
