@@ -151,7 +151,7 @@ class LinkSocket(asyncio.BufferedProtocol):
         runner.node.broker.now = runner.now
         try:
             connection.on_data(bytes(runner.read_buffer[:nbytes]))
-        except Exception:
+        except Exception:  # A bug in one link must not stop the node.
             logger.exception("an internal error closed a link: please report this as a bug")
             connection.fail("an internal error occurred, see the broker's log")
         if self._transport is not None and self._is_reading and connection.must_pause():

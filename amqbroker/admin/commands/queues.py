@@ -301,7 +301,7 @@ class QueueCommands:
         with _disk_timeout():
             while not results:
                 await self._runner.wait_turn()
-        # A deletion or a leader change cuts the result short, so report it as an error.
+        # Raise an error if a deletion or a leader change has truncated the result.
         find_stream(broker, vhost, name)
         return [PeekedMessage(0, message, False, 0) for message in results[0]]
 

@@ -153,5 +153,5 @@ class Plan:
 
 
 def _name_some(keys: list[QueueKey]) -> str:
-    """Name the first queue, and count the others."""
+    """Return the name of the first queue, followed by the number of other queues."""
     return str(keys[0]) + (f" and {format_count(len(keys) - 1, 'other')}" if keys[1:] else "")
