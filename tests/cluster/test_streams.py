@@ -371,3 +371,57 @@ def test_readers_that_are_inside_a_segment_skip_its_reissued_messages(cluster):
         [0, 0, OFFSETS_PER_RESERVATION],
         [0, OFFSETS_PER_RESERVATION],
     )
+
+
+def confirm_after_a_damaged_segment(cluster, committed):
+    """Make the catch-up of the in-sync mirror `a` skip message 97, and confirm 98 and 99.
+
+    The leader has not had time to save a checkpoint with these messages.
+    """
+    publisher = channel(cluster, "b")
+    publish(publisher, committed)
+    cluster.advance(int(cluster.now) + 1.01 - cluster.now)
+    publisher.confirm()
+    leader = stream(cluster, "b")
+    leader.storage.replica().move_to_segments(0)
+    cluster.cuts = {frozenset("ab")}
+    publish(publisher, [97])
+    leader.storage.replica().move_to_segments(0)
+    publish(publisher, [98])
+    cluster.nodes["b"]._disk.segments[leader.storage.segments()[-1].name][-1] ^= 1
+    assert items(publisher) == []
+    cluster.cuts = set()
+    cluster.until(lambda: leader.watermark().count == 0)
+    publish(publisher, [99])
+    publisher.expect_confirms(3)
+    assert leader.checkpoint.committed_offset == len(committed)
+    assert stream(cluster, "a").storage.count() == len(committed) + 2
+    assert any("has unreadable messages" in line for line in cluster.nodes["b"].log_lines)
+
+
+@pytest.mark.parametrize(("committed", "restarts"), [([0], False), ([0], True), ([], True)])
+def test_a_new_leader_keeps_the_confirmed_messages_after_a_damaged_segment(
+    cluster, committed, restarts
+):
+    confirm_after_a_damaged_segment(cluster, committed)
+    cluster.nodes["b"].stop()
+    if restarts:
+        cluster.nodes["a"].stop()
+        cluster.nodes["a"].start()
+    cluster.advance(2 * FAILOVER_S)
+    assert queue(cluster, "a", "s").leader == "a"
+    publish(channel(cluster, "a"), [2])
+    assert contents(cluster, "a") == numbered(committed) + numbered([98, 99, 2], len(committed) + 1)
+
+
+def test_a_mirror_that_copies_the_gap_of_a_damaged_segment_keeps_the_messages_after_it(cluster):
+    confirm_after_a_damaged_segment(cluster, [0])
+    cluster.nodes["b"].stop()
+    cluster.until(lambda: stream(cluster, "c").storage.count() < 4)
+    cluster.run()
+    assert stream(cluster, "c").checkpoint.committed_offset == 1
+    cluster.nodes["a"].stop()
+    cluster.nodes["b"].start()
+    cluster.advance(3 * FAILOVER_S)
+    assert queue(cluster, "c", "s").leader == "c"
+    assert contents(cluster, "c") == [(0, 0), (2, 98), (3, 99)]

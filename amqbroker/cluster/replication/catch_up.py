@@ -24,6 +24,7 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.memory import READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.paging import retry_if_tampered
 from amqbroker.queues.replica import Replica, attach
+from amqbroker.queues.streams.storage import offset_in
 from amqbroker.store.backlog import Backlog, SegmentSlice
 from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import Ranges, difference, split
@@ -203,6 +204,7 @@ class CatchUp(Transfer):
         "_replica",
         "_segment",
         "_sent_bytes",
+        "_unreadable_until",
     )
 
     def __init__(
@@ -219,6 +221,8 @@ class CatchUp(Transfer):
         self._read_offset: i64 = 0
         # The bytes sent since the previous step.
         self._sent_bytes: i64 = 0
+        # In a stream, the offset that follows the last unreadable message, or 0.
+        self._unreadable_until: i64 = 0
 
     def is_done(self) -> bool:
         return self._missing_indexes.total == 0
@@ -260,6 +264,9 @@ class CatchUp(Transfer):
         self._sent_bytes += message.cost
 
     def end(self) -> None:
+        stream = self._replica.line.queue.stream
+        if stream is not None and self._unreadable_until > 0:
+            stream.record_unreadable(self._unreadable_until)
         self.mirror.send_catch_up_limit(self._replica.line, 0)
 
     # Reading from segments.
@@ -302,7 +309,7 @@ class CatchUp(Transfer):
             return
         if data is None:
             # Unreadable messages are lost on the leader, so the mirror skips them too.
-            self._send_from_journal(segment.last + 1)
+            self._send_from_journal(segment, segment.last + 1)
             return
         log = self._replica.line.log
         if log is None:
@@ -322,7 +329,7 @@ class CatchUp(Transfer):
         is_stuck = reader.offset == self._read_offset and reader.needed_bytes <= len(data)
         self._read_offset = reader.offset
         if is_stuck or self._read_offset >= segment.size:
-            self._send_from_journal(segment.last + 1)
+            self._send_from_journal(segment, segment.last + 1)
         elif reader.needed_bytes > len(data) and reader.offset == request.offset:
             self._request_read(
                 segment, min(reader.needed_bytes, segment.readable_bytes - self._read_offset)
@@ -336,7 +343,7 @@ class CatchUp(Transfer):
             index = reader.index
             # A message that was paged out and then stored again is also in the journal. The
             # journal's copy takes precedence.
-            self._send_from_journal(index + 1 if index in self._replica.entries else index)
+            self._send_from_journal(segment, index + 1 if index in self._replica.entries else index)
             if self._missing_indexes.total == 0 or self._missing_indexes.first() != index:
                 continue
             self._missing_indexes.remove_through(index)
@@ -344,7 +351,7 @@ class CatchUp(Transfer):
                 deliveries = counts.current_count(index, reader.deliveries)
                 self._send(message, index, reader.expires_at, deliveries)
 
-    def _send_from_journal(self, until: i64) -> None:
+    def _send_from_journal(self, segment: Segment, until: i64) -> None:
         """Send the missing messages below index `until` that are in the journal.
 
         Any other missing message below `until` is skipped, because it has been settled or lost.
@@ -354,7 +361,14 @@ class CatchUp(Transfer):
             entry = self._replica.entries.get(index)
             if entry is not None:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
+            elif self._replica.line.queue.stream is not None and _holds(segment, index):
+                self._unreadable_until = offset_in(segment, index) + 1
             self._missing_indexes.remove_through(index)
+
+
+def _holds(segment: Segment, index: i64) -> bool:
+    """Return whether a segment should contain an unsettled message with this index."""
+    return segment.count > 0 and not segment.settled.contains(index)
 
 
 @final

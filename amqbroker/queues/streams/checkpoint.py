@@ -18,7 +18,7 @@ from amqbroker.store.local_records import local_key, write_local_record
 from amqbroker.wire.tables import decode_table, encode_table
 
 if TYPE_CHECKING:
-    from pamqp.common import FieldArray
+    from pamqp.common import FieldArray, FieldTable
 
 # The limit on the names of one stream. Further names are refused, because forgetting an old name
 # would make its application skip messages.
@@ -51,6 +51,9 @@ class Checkpoint:
         # All offsets below this one are final: they will never be given to another message. It
         # lets the numbering continue after retention has removed every message.
         self.committed_offset: i64 = 0
+        # The offset that follows the last message that a catch-up could not read. A replica may
+        # have confirmed messages after a gap below this offset.
+        self.unreadable_until: i64 = 0
         # (journal position, progress, offset) of the acknowledgements of transactions whose
         # publishes may not be on disk yet.
         self._transactional_acks: deque[tuple[int, Progress, int]] = deque()
@@ -66,7 +69,8 @@ class Checkpoint:
         self.apply_transactional_acks()
         record = self.encode()
         stored = self._stored_record()
-        if record != stored and (stored is not None or self.bookmarks or self.committed_offset > 0):
+        is_empty = not self.bookmarks and self.committed_offset == 0 and self.unreadable_until == 0
+        if record != stored and (stored is not None or not is_empty):
             write_local_record(self._storage.journal(), self._record_name, record)
             if self._queue.replicator is not None:
                 self._queue.replicator.checkpoint_saved(record)
@@ -120,15 +124,21 @@ class Checkpoint:
             [name, int(bookmark.progress.resume_offset()), int(bookmark.progress.since_ms)]
             for name, bookmark in self.bookmarks.items()
         ]
-        return encode_table({"committed": int(self.committed_offset), "names": names})
+        table: FieldTable = {"committed": int(self.committed_offset), "names": names}
+        if self.unreadable_until > 0:
+            table["unreadable_until"] = int(self.unreadable_until)
+        return encode_table(table)
 
     def _decode(self, record: bytes) -> None:
         table = decode_table(record, 0)
         committed, names = table["committed"], table["names"]
+        unreadable_until = table.get("unreadable_until", 0)
         assert isinstance(committed, int), committed
+        assert isinstance(unreadable_until, int), unreadable_until
         assert isinstance(names, list), names
         # A new leader may know less than an earlier leader has told this node.
         self.committed_offset = max(self.committed_offset, committed)
+        self.unreadable_until = max(self.unreadable_until, unreadable_until)
         self.bookmarks = {}
         for row in names:
             assert isinstance(row, list), row

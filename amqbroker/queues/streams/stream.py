@@ -130,16 +130,31 @@ class Stream(TimerTarget):
 
         A mirror stores new messages while it catches up, and forgets in a restart that older ones
         are missing, so the gap must be found from the offsets. Nothing after it was committed.
-        Only the offsets below the checkpoint, or before a forced recovery, may have other gaps.
+        Other gaps lie below the checkpoint, before a forced recovery, or where a catch-up has
+        skipped unreadable messages.
         """
         storage = self.storage
         replica = storage.replica()
         replica.truncate_at_gap()
         start = max(self.checkpoint.committed_offset, storage.first_new_offset())
+        start = max(start, self.checkpoint.unreadable_until)
         replica.missing_until = storage.index_after_gap(start)
         replica.truncate_at_gap()
         # New messages reuse the dropped offsets (see `remove`).
         storage.journal().make_atomic()
+
+    def record_unreadable(self, until: i64) -> None:
+        """Record that a mirror's catch-up has skipped unreadable messages below offset `until`.
+
+        Call this before the mirror counts as complete. It then stores the checkpoint before any
+        later message is confirmed, and does not take the gap for an interrupted catch-up.
+        """
+        self.checkpoint.unreadable_until = max(self.checkpoint.unreadable_until, until)
+        self.checkpoint.save()
+        self._log(
+            f"has unreadable messages before offset {until}, which a mirror therefore does not "
+            "receive. Check the disk"
+        )
 
     def begin_term(self) -> None:
         """Start leading the stream, before the first message of the term is appended."""
