@@ -327,8 +327,9 @@ class CatchUp(Transfer):
             self._is_reading = True
             return
         is_stuck = reader.offset == self._read_offset and reader.needed_bytes <= len(data)
+        is_truncated = len(data) < request.length
         self._read_offset = reader.offset
-        if is_stuck or self._read_offset >= segment.size:
+        if is_stuck or is_truncated or self._read_offset >= segment.size:
             self._send_from_journal(segment, segment.last + 1)
         elif reader.needed_bytes > len(data) and reader.offset == request.offset:
             self._request_read(

@@ -172,6 +172,17 @@ def test_a_mirror_gets_all_but_the_messages_that_cannot_be_read(leader, is_damag
     assert found == sorted(found)
 
 
+@pytest.mark.parametrize("size", [0, 40, -1])
+def test_a_catch_up_continues_after_a_truncated_segment(leader, size):
+    truncated = queue(leader, "b").line.log.backlog.segments[0]
+    del leader.nodes["b"]._disk.segments[truncated.name][size:]
+    following = list(range(truncated.last - leader.first + 1, COUNT))
+    found = fed(leader, (1, COUNT - 1))
+    intact_count = len(found) - len(following)
+    assert found == [*range(1, intact_count + 1), *following]
+    assert (intact_count > 0) == (size == -1)
+
+
 @pytest.mark.parametrize("is_readable", [True, False])
 def test_a_message_that_came_again_is_between_those_of_its_segment(leader, is_readable):
     copy = queue(leader, "b").line.log.observer
