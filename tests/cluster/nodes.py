@@ -11,6 +11,8 @@ from tests.semantics.transports import WALL_AT_ZERO, Broker, NodeBroker
 from tests.store.keys import DiskKeys
 
 STEP_S = 0.05
+# The limit on the turns of all nodes of a cluster. A long simulated run takes about 50,000.
+TURNS_MAX = 1_000_000
 
 
 class ClusterNode(NodeBroker):
@@ -86,7 +88,11 @@ class ClusterNode(NodeBroker):
         return self._disk.contains(body)
 
     def turn(self):
-        """Run one turn of this node only."""
+        """Run one turn of this node only. Fail if the cluster has used up its turns."""
+        self.cluster.turn_count += 1
+        assert self.cluster.turn_count <= TURNS_MAX, (
+            f"livelock: no end after {TURNS_MAX} turns, at simulated time {self.cluster.now:.3f}"
+        )
         return self._turn()
 
     def stop(self):
@@ -113,6 +119,7 @@ class MemoryCluster(Broker):
     def __init__(self, names="abc", front="c", *, is_encrypted=False):
         self.is_encrypted = is_encrypted
         self.now = 1000.0
+        self.turn_count = 0
         self.register = None
         self.register_is_away = False
         # The nodes that cannot reach the register.

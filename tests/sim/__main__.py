@@ -17,9 +17,9 @@ The main kinds of run:
                   two clusters that are joined by links, with faults in and between them (sites/)
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
-code is 1. --break deliberately breaks a rule of the protocol, to check that the simulation detects
-it. --hashes prints a hash of each run's network traffic and disk writes, which a refactoring must
-not change.
+code is 1. A run that exceeds a million turns is reported in the same way, as a livelock. --break
+deliberately breaks a rule of the protocol, to check that the simulation detects it. --hashes prints
+a hash of each run's network traffic and disk writes, which a refactoring must not change.
 """
 
 import argparse
