@@ -90,6 +90,13 @@ def create_deduplication_cache(queue: Queue, journal: Journal | None) -> Dedupli
     return cache
 
 
+def close_deduplication_log(queue: Queue, journal: Journal) -> None:
+    """Close a deleted queue's log of ids, which it may have even if deduplication is off."""
+    id_log = journal.logs.get(-queue.id)
+    if id_log is not None:
+        id_log.close()
+
+
 @final
 class DeduplicationCache(TimerTarget):
     """The deduplication cache of one queue: its recent message ids and their log."""
@@ -164,7 +171,7 @@ class DeduplicationCache(TimerTarget):
 
     def open_log(self, journal: Journal) -> None:
         """Open the log that preserves a durable queue's ids across restarts."""
-        self._log = journal.open_queue(-self._queue.id)
+        self._log = journal.logs.get(-self._queue.id) or journal.open_queue(-self._queue.id)
         self._next_index = max(self._log.next_index, self._queue.turn.wall_ms() << INDEX_TIME_SHIFT)
 
     def count(self) -> int:
@@ -397,11 +404,13 @@ class DeduplicationCache(TimerTarget):
         self._pending_transient.truncate(0)
 
     def close(self) -> None:
-        """Remove all ids and close the log."""
+        """Remove all ids, because deduplication is switched off or the queue is deleted.
+
+        The log stays open until `close_deduplication_log`. A closed log would not write the
+        removal, so the ids would return at a start with deduplication switched on again.
+        """
         self.clear()
-        if self._log is not None:
-            self._log.close()
-            self._log = None
+        self._log = None
 
     # Eviction.
 

@@ -20,7 +20,7 @@ from amqbroker.message import Message
 from amqbroker.queues import delays, limits
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
-from amqbroker.queues.deduplication import create_deduplication_cache
+from amqbroker.queues.deduplication import close_deduplication_log, create_deduplication_cache
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import drop_expired, is_head_live
 from amqbroker.queues.groups import groups_for
@@ -828,11 +828,14 @@ class Queue:
         count = self.waiting_count()
         if self.stream is not None:
             self.stream.close()
+        journal = self._journal()
         for line in self.lines():
             line.close()
         self._drop_waiting_messages()
         if self.deduplication is not None:
             self.deduplication.close()
+        if journal is not None:
+            close_deduplication_log(self, journal)
         if self.consumers.waiting_gets:
             self.wake()
         return count

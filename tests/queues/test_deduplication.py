@@ -212,6 +212,39 @@ def test_a_policy_turns_it_on_and_off(ch: Channel, house: House) -> None:
     assert len(ch.get_bodies("q")) == 4
 
 
+@pytest.mark.parametrize("restarts_while_off", [False, True])
+@pytest.mark.parametrize("clean", [False, True])
+def test_ids_stay_forgotten_after_it_was_off(
+    ch: Channel, house: House, clean: bool, restarts_while_off: bool
+) -> None:
+    ch.declare_queue("q", durable=True)
+    set_policy(core(house.node), "/", "once", "q", {"message-deduplication": True})
+    for number in range(3):
+        publish(ch, number)
+    clear_policy(core(house.node), "/", "once")
+    if restarts_while_off:
+        house.run()
+        house.restart(clean=clean)
+        ch = house.channel()
+    set_policy(core(house.node), "/", "once", "q", {"message-deduplication": True})
+    publish(ch, 3)
+    house.restart(clean=clean)
+    ch = house.channel()
+    ch.get_bodies("q")
+    for number in range(4):
+        publish(ch, number, b"%d" % number)
+    assert ch.get_bodies("q") == [b"0", b"1", b"2"]
+
+
+def test_deleting_a_queue_closes_the_log_of_its_former_ids(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True)
+    set_policy(core(house.node), "/", "once", "q", {"message-deduplication": True})
+    publish(ch, 1)
+    clear_policy(core(house.node), "/", "once")
+    ch.delete_queue("q")
+    assert core(house.node).journal.logs == {}
+
+
 def test_another_header_begins_anew(ch: Channel, house: House) -> None:
     declare(ch)
     publish(ch, 1)
