@@ -1,8 +1,8 @@
-"""The HTTP back end, which asks a service whether users may log in and what they may do.
+"""The HTTP back end, which delegates authentication and authorization to an external service.
 
 The service responds with status 200 or 201, and a body whose first word is `allow` or `deny`. After
 a login's `allow`, the remaining words are the user's tags. Any other response, a redirect or a
-timeout is a failure, which allows nothing and is not cached.
+timeout is a failure, which denies access and is not cached.
 
 Source: RabbitMQ's `rabbit_auth_backend_http`.
 """
@@ -139,7 +139,7 @@ class ServiceClient:
         try:
             async with asyncio.timeout(self._settings.timeout_s):
                 is_allowed, tags = parse_response(await self._fetch(query))
-        except Exception as error:  # Whatever went wrong, the waiting clients need a result.
+        except Exception as error:  # The waiting clients need a result after any error.
             self._log_failure(query, error)
             record = partial(cache.fail, decision)
         else:

@@ -109,7 +109,7 @@ def _run_command(words: list[str], timeout_s: float) -> bytes:
 
 
 def _read_until(pipe: IO[bytes], deadline: float) -> bytes:
-    """Read until the pipe is closed or has yielded too much. Raises TimeoutError."""
+    """Read until the pipe is closed or the size limit is exceeded. Raises TimeoutError."""
     output = b""
     with selectors.DefaultSelector() as selector:
         selector.register(pipe, selectors.EVENT_READ)

@@ -1,9 +1,9 @@
-"""The sockets of links to other brokers: name resolution, TLS, and passing bytes.
+"""The sockets of links to other brokers: name resolution, TLS, and data transfer.
 
 The protocol itself is in transfer/relay/connection.py, which also enforces all timeouts. For a link
 whose author is not an administrator, the host is resolved first and each address is checked against
-`links.allowed`. The socket then connects to that very address, so a name that resolves
-differently the second time gains nothing.
+`links.allowed`. The socket then connects to the checked address, so DNS rebinding cannot bypass the
+check.
 """
 
 from __future__ import annotations
@@ -119,7 +119,7 @@ class LinkSocket(asyncio.BufferedProtocol):
         raise _ConnectError(f"cannot connect: {reason}")
 
     def flush(self) -> None:
-        """Write the connection's output if possible, and resume reading if it may."""
+        """Write the connection's output if possible, and resume reading if allowed."""
         transport = self._transport
         if transport is None or transport.is_closing():
             return

@@ -68,7 +68,7 @@ class _SegmentRecords(RecordVisitor):
 
 @final
 class Conversion:
-    """A copy of the data in `source`. A keyring of None stands for a plain directory.
+    """A copy of the data in `source`. A keyring of None means an unencrypted directory.
 
     The source is only read. Every step raises DiskError if a key is missing or data is damaged.
     """

@@ -22,5 +22,5 @@ def feature_names(features: int) -> list[str]:
 
 
 def unknown_flags(features: int) -> list[int]:
-    """Return the flags that are set but mean nothing to this release."""
+    """Return the flags that are set but unknown to this release."""
     return [flag for flag in FEATURE_FLAGS if features & flag and flag not in FEATURE_NAMES]

@@ -1,4 +1,4 @@
-"""Which keys a data directory needs, according to the headers of its files."""
+"""Determines the keys that a data directory needs from the headers of its files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from amqbroker.store.segments import SEGMENT_MAGIC, SEGMENT_SUFFIX, SEGMENTS_DIR
 
 
 def check_encryption(name: str, features: int, keyring: Keyring | None) -> None:
-    """Raise DiskError unless file `name` is encrypted exactly if there are keys."""
+    """Raise DiskError unless file `name` is encrypted if and only if keys are configured."""
     if features & ENCRYPTION and keyring is None:
         raise DiskError(
             "the data directory is encrypted, but no key is configured: set encryption.key_file,"

@@ -67,7 +67,7 @@ def key_id_in(seed: bytes) -> str:
 class Keyring:
     """The operator's keys. The first key encrypts, and all keys decrypt.
 
-    A wrong CRC may be the work of an attacker as well as of a faulty disk. The node therefore reads
+    A wrong CRC may be caused by an attacker as well as by a faulty disk. The node therefore reads
     past damage only if the operator has allowed it, which `skips_damage` records.
     """
 
@@ -85,7 +85,7 @@ class Keyring:
         self.replace_keys(keys)
 
     def replace_keys(self, keys: list[bytes]) -> None:
-        """Forget all keys, and use `keys` from now on."""
+        """Discard all keys, and use `keys` from now on."""
         self._keys = keys
         self.key_ids = [key_id(key) for key in keys]
         self._data_keys = {}

@@ -1,8 +1,8 @@
 """Moves the messages of many queues with a limited number of shovels.
 
 Every queue with ready messages needs a shovel. While other queues are waiting, a shovel that has
-caught up makes way for the queue that has waited longest. Queues are visited repeatedly, because
-consumers requeue messages and dead-lettering moves them between the queues of the source.
+caught up yields its slot to the queue that has waited longest. Queues are visited repeatedly,
+because consumers requeue messages and dead-lettering moves them between the queues of the source.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from amqbroker.cli.migration.target import Target, shovel_name
 
 # A running shovel is idle if it has had nothing to forward for this long.
 IDLE_S: Final = 2.0
-# A failing shovel makes way for waiting queues once it has existed for this long.
+# A failing shovel yields its slot to a waiting queue once it has existed for this long.
 FAILURE_PATIENCE_S: Final = 10.0
-# The words with which both brokers refuse a connection because of a limit.
+# The text in the error with which either broker refuses a connection because of a limit.
 CONNECTION_LIMIT_TEXT: Final = "connection limit"
 
 
@@ -60,7 +60,7 @@ class QueueProgress:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the source had nothing more to move at the last poll."""
+        """Whether the source had no more messages to move at the last poll."""
         if self.source.is_stream:
             known_end = self.end.upper_bound or self.end.lower_bound or 0
             return self.has_passed_end or (self.is_at_end and (self.offset or 0) >= known_end)
@@ -73,7 +73,7 @@ class QueueProgress:
 
     @property
     def has_caught_up(self) -> bool:
-        """Whether the current shovel can make way for another."""
+        """Whether the current shovel can yield its slot to another."""
         if self.source.has_exact_counts:
             return self.is_idle or (self.source.ready == 0 and self.pending == 0)
         return self.is_idle or (self.is_at_end and not self.source.is_stream)
@@ -124,7 +124,8 @@ class QueueProgress:
         elif now - self.busy_at >= IDLE_S:
             self.is_idle = True
         if is_running and self.pending == 0:
-            # A stream has no backlog, so without publishers only silence shows that it is copied.
+            # A stream has no backlog, so without publishers only an idle shovel shows that the copy
+            # is complete.
             self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
 
 
@@ -152,7 +153,7 @@ class Mover:
             queue.offset = 0 if is_empty_here else self._target.stream_offset(key)
 
     def update_counts(self, source_queues: Mapping[QueueKey, SourceQueue]) -> None:
-        """Take over the current state of the source. A deleted queue counts as empty."""
+        """Record the current state of the source. A deleted queue counts as empty."""
         for key, queue in self.queues.items():
             queue.source = source_queues.get(key, SourceQueue())
             if queue.source.messages is not None:
@@ -161,7 +162,7 @@ class Mover:
                 queue.is_at_end = False
 
     def check_again(self) -> None:
-        """Forget which queues were empty, because the source may have restarted."""
+        """Mark all queues for another check, because the source may have restarted."""
         for queue in self.queues.values():
             queue.is_at_end = False
 
@@ -180,7 +181,7 @@ class Mover:
     def poll(self, now: float) -> None:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
-        # A stream with publishers may never catch up, so streams must not take the queues' shovels.
+        # A stream with publishers may never catch up, so streams have separate shovel slots.
         queues = self.queues.values()
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
@@ -258,7 +259,7 @@ class Mover:
                 self._target.delete_shovel(vhost, name)
 
     def _stop_obstructing_shovels(self, now: float) -> None:
-        """Stop the shovels that move nothing, if other queues need their places or connections."""
+        """Stop stuck or idle shovels if other queues need their slots or connections."""
         active = [queue for queue in self.queues.values() if queue.has_shovel]
         lacks_places = any(queue.needs_shovel for queue in self.queues.values())
         lacks_connections = any(CONNECTION_LIMIT_TEXT in queue.error for queue in active)

@@ -21,7 +21,7 @@ def select_definitions(document: Item, vhost: str) -> Item:
 
     def is_selected(section: str, item: Item) -> bool:
         if section == "global_parameters":
-            # An earlier rollback may have carried the target's own bookkeeping to the source.
+            # An earlier rollback may have copied the target's stream offsets to the source.
             return not vhost and item.get("name") != OFFSETS_PARAMETER
         if section == "users":
             return not vhost or item.get("name") in users
@@ -113,7 +113,7 @@ class Plan:
     def _may_read(self, key: QueueKey) -> bool:
         """Return False if the permissions are known to forbid consuming from a queue."""
         if all(item.get("name") != self.user for item in self.definitions["users"]):
-            # The user comes from an external back end, so only an attempt can tell.
+            # The user comes from an external back end, so the permissions are unknown.
             return True
         for item in self.definitions["permissions"]:
             if (item.get("user"), item.get("vhost")) == (self.user, key.vhost):

@@ -53,7 +53,7 @@ class Migration:
         self._list_source_at = 0.0
 
     def show_plan(self) -> None:
-        """Validate the import, and print what `run` would do with each queue."""
+        """Validate the import, and print the action that `run` would take for each queue."""
         plan = self._make_plan()
         self._import(plan, dry_run=True)
         rows: list[list[object]] = []

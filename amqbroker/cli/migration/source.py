@@ -19,7 +19,7 @@ TIMEOUT_S: Final = 60.0
 RESPONSE_BYTES_MAX: Final = 1 << 30
 _QUEUES: Final = "queues?disable_stats=true"
 # For this listing, RabbitMQ asks classic queues for their length instead of reporting a sample that
-# is seconds old. It silently omits the queues that do not answer, such as those still recovering.
+# is seconds old. It silently omits the queues that do not respond, such as those still recovering.
 _QUEUE_TOTALS: Final = f"{_QUEUES}&enable_queue_totals=true"
 _QUEUE_STATISTICS: Final = (
     "queues?columns=vhost,name,effective_policy_definition,message_bytes,consumers"

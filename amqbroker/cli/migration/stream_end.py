@@ -1,13 +1,13 @@
 """Finds the end of a source stream, so that its copy can finish while publishers continue.
 
-RabbitMQ's HTTP API cannot tell: its counts are seconds old, and exclude the messages that retention
-has removed. Only a delivery reveals an offset, so two short-lived shovels, the *probes*, subscribe
-to the stream one after the other:
+RabbitMQ's HTTP API does not report the end: its counts are seconds old, and exclude the messages
+that retention has removed. Only a delivery reveals an offset, so two short-lived shovels, the
+*probes*, subscribe to the stream one after the other:
 
 1. `last` delivers messages that exist. On RabbitMQ it starts at the newest chunk, which may have
    thousands of messages, so it gives only a lower bound: a copy below it is slow, not finished.
-2. `next` delivers only new messages, which gives an upper bound. It stays silent if the stream has
-   no publisher, but then the copy becomes idle.
+2. `next` delivers only new messages, which gives an upper bound. It delivers nothing if the stream
+   has no publisher, but then the copy becomes idle.
 """
 
 from __future__ import annotations

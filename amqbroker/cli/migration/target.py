@@ -26,7 +26,7 @@ _PAUSE_POLL_S: Final = 0.05
 _QUEUE_NAME_BYTES_MAX: Final = 200
 _CONSUMER_TAG: Final = "amqbroker-migrate"
 # The global parameter that holds the first offset that has not been copied, by virtual host and
-# stream. Reading a stream does not change it, so the source cannot tell where to resume.
+# stream. Reading a stream does not change it, so the source has no record of the position.
 OFFSETS_PARAMETER: Final = "migrated_streams"
 
 
@@ -51,7 +51,7 @@ class Target:
     """The broker that receives the messages. Its methods raise `BrokerError`."""
 
     def __init__(self, source_url: SplitResult) -> None:
-        """`source_url` is the AMQP URI of the source. Its virtual host is ignored."""
+        """Use `source_url` as the AMQP URI of the source, ignoring its virtual host."""
         self._source_url = source_url
 
     def import_definitions(self, document: Item, *, dry_run: bool = False) -> Response:

@@ -1,6 +1,6 @@
 """Streams: queues that keep their messages when they are consumed.
 
-A stream stores its messages like a mirror does (queues/replica.py), in the journal and in segments,
+A stream stores its messages as a mirror does (queues/replica.py), in the journal and in segments,
 and has no ready list. Its `Queue` provides the name, bindings, placement and consumer list, and
 delegates everything else to `Queue.stream`.
 
@@ -11,13 +11,13 @@ delegates everything else to `Queue.stream`.
     reader.py         reads messages in order, from memory or from segments
     subscription.py   the arguments of a consumer
     progress.py       a consumer's position, which its own node also tracks for a failover
-    cursors.py        delivers to consumers, and lets consumers with the same name take turns
+    cursors.py        delivers to consumers, and keeps one consumer active for each name
     checkpoint.py     the durable state: named offsets and the committed offset
     retention.py      removes the oldest messages
-    reissue.py        gives new offsets to doubtful messages after a forced recovery
+    reissue.py        gives new offsets to in-doubt messages after a forced recovery
     peek.py           reads messages for an operator
 
-An *offset* is the number by which clients know a message. Offsets are consecutive, also across
+An *offset* is the number by which clients identify a message. Offsets are consecutive, even across
 leader changes. The store and replication use the message's *index*, which jumps with every leader
 term. Both increase in the order of the stream.
 """

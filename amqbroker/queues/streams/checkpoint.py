@@ -20,19 +20,19 @@ from amqbroker.wire.tables import decode_table, encode_table
 if TYPE_CHECKING:
     from pamqp.common import FieldArray, FieldTable
 
-# The limit on the names of one stream. Further names are refused, because forgetting an old name
+# The limit on the names of one stream. Further names are refused, because evicting an old name
 # would make its application skip messages.
 NAMES_MAX: Final = 256
 
 
 @final
 class Bookmark:
-    """The position that the broker remembers for a consumer name."""
+    """The position that the broker stores for a consumer name."""
 
     __slots__ = ("created_position", "progress")
 
     def __init__(self, progress: Progress) -> None:
-        # The progress of the last consumer that had the turn. It stays here when that consumer is
+        # The progress of the last active consumer. It stays here when that consumer is
         # cancelled, so that its remaining acknowledgements still count.
         self.progress = progress
         # The journal position at which the name is durable on all in-sync replicas.
@@ -48,8 +48,8 @@ class Checkpoint:
         self._queue = storage.line.queue
         self._record_name = f"stream.{self._queue.id}"
         self.bookmarks: dict[str, Bookmark] = {}
-        # All offsets below this one are final: they will never be given to another message. It
-        # lets the numbering continue after retention has removed every message.
+        # All offsets below this one are final: they will never be given to another message. This
+        # value lets the numbering continue after retention has removed every message.
         self.committed_offset: i64 = 0
         # The offset that follows the last message that a catch-up could not read. A replica may
         # have confirmed messages after a gap below this offset.
@@ -136,7 +136,7 @@ class Checkpoint:
         assert isinstance(committed, int), committed
         assert isinstance(unreadable_until, int), unreadable_until
         assert isinstance(names, list), names
-        # A new leader may know less than an earlier leader has told this node.
+        # A new leader's values may be lower than those that an earlier leader sent to this node.
         self.committed_offset = max(self.committed_offset, committed)
         self.unreadable_until = max(self.unreadable_until, unreadable_until)
         self.bookmarks = {}

@@ -45,7 +45,7 @@ class Cursor:
         self.subscription = Subscription(consumer.arguments)
         self.reader = Reader(storage, progress.next_offset)
         self.reader.since_ms = progress.since_ms
-        # False while a named consumer waits for its turn, and after the consumer has left.
+        # False while a named consumer waits to become active, and after the consumer has left.
         self.is_active = not progress.is_named
         # Messages below this offset have been delivered under the consumer's name before.
         self._repeats_until: i64 = 0
@@ -123,7 +123,7 @@ class Cursor:
         self.close_readers()
 
     def close_readers(self) -> None:
-        """Release the buffered data, so that the next message is looked up afresh."""
+        """Release the buffered data, so that the next message is looked up again."""
         self.reader.close()
         self._requeued_reader.close()
 
@@ -140,7 +140,7 @@ class Cursor:
         """Deliver the oldest requeued message. Return False if it must first be read from disk."""
         reader = self._requeued_reader
         offset: i64 = self._requeued[0]
-        # A reader that has given up on a file is past the offset, and must not be sent back.
+        # A reader that has skipped an unreadable file is past the offset, and must not be rewound.
         if offset != self._awaited_offset:
             reader.seek(offset)
         message = reader.next_message(offset + 1)
@@ -189,7 +189,7 @@ class Cursors:
         self._rotation: i64 = 0
         # Whether a name may have consumers of which none is active.
         self._must_activate = False
-        # The number of messages that retention has removed before a consumer got them.
+        # The number of messages that retention has removed before a consumer received them.
         self.overtaken_count: i64 = 0
 
     def add(self, consumer: Consumer, progress: Progress) -> None:
@@ -211,7 +211,7 @@ class Cursors:
         self._by_consumer = {}
 
     def close_readers(self) -> None:
-        """Make every cursor look up its next message afresh."""
+        """Make every cursor look up its next message again."""
         for cursor in self._by_consumer.values():
             cursor.close_readers()
 
@@ -220,7 +220,7 @@ class Cursors:
         return Counter([cursor.subscription.name for cursor in self._by_consumer.values()])
 
     def is_active(self, consumer: Consumer) -> bool:
-        """Return whether a consumer receives messages, as opposed to waiting for its turn."""
+        """Return whether a consumer receives messages, as opposed to waiting to become active."""
         cursor = self._by_consumer.get(consumer)
         return cursor is not None and cursor.is_active
 
@@ -235,7 +235,7 @@ class Cursors:
         return any(cursor.awaits_write() for cursor in self._by_consumer.values())
 
     def deliver(self, end: i64) -> i64:
-        """Serve the consumers in rotation, with messages below offset `end`. Return the number of
+        """Serve the consumers round-robin, with messages below offset `end`. Return the number of
         messages examined, which reaches MESSAGES_PER_TURN if work remains.
         """
         if self._must_activate:

@@ -16,7 +16,7 @@ from mypy_extensions import i64
 class Progress:
     """The offsets that a consumer has received and settled.
 
-    Messages that arrived before `since_ms` are not wanted. This condition is part of the position
+    Messages that arrived before `since_ms` are skipped. This condition is part of the position
     because the offset that corresponds to a time is only known once a segment has been read.
     """
 
@@ -26,7 +26,7 @@ class Progress:
         self.next_offset: i64 = offset
         self.since_ms: i64 = since_ms
         self.is_named = is_named
-        # Whether the consumer has the turn among the consumers with its name.
+        # Whether this is the active consumer among those with its name.
         self.is_active = False
         # The delivered offsets that are neither acknowledged nor rejected, for a named consumer.
         self._unsettled: dict[int, None] = {}
@@ -50,7 +50,7 @@ class Progress:
         return min(self._unsettled) if self._unsettled else self.next_offset
 
     def restart(self, offset: i64) -> None:
-        """Forget all deliveries, and continue at `offset`."""
+        """Discard the recorded deliveries, and continue at `offset`."""
         self.next_offset = offset
         self._unsettled = {}
 

@@ -168,7 +168,7 @@ class Reader(ReadHandler):
             self.offset += count
 
     def _finish_piece(self, segment: Segment, piece: SegmentReader) -> None:
-        """Prepare the next read, or give up the segment if the rest of it is unreadable."""
+        """Prepare the next read, or abandon the segment if the rest of it is unreadable."""
         request = self._request
         assert request is not None, segment.name
         if retry_if_tampered(request.line.queue.turn, request, segment, piece):

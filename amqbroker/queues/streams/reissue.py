@@ -1,4 +1,4 @@
-"""Gives new offsets to the doubtful messages of a replica that an operator has forced to lead.
+"""Gives new offsets to the in-doubt messages of a replica that an operator has forced to lead.
 
 A replica that is not in sync may end with messages that were never committed. Another leader may
 have given their offsets to other messages, and delivered those:
@@ -9,8 +9,8 @@ have given their offsets to other messages, and delivered those:
 
 The replica only knows that the offsets below its checkpoint are final. Dropping all later messages
 could lose confirmed ones, so they are appended again, and the originals are removed once the copies
-are committed. A message may thus be delivered under two offsets, but no offset names two messages.
-If the leader fails before it has finished, the next leader starts again.
+are committed. A message may thus be delivered under two offsets, but no offset identifies two
+messages. If the leader fails before it has finished, the next leader starts again.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Removes the oldest messages of a stream that exceeds its size or age limit.
 
-Messages in the journal are removed one by one, and a segment as a whole: for its size if the rest
-of the stream still reaches the limit, and for its age if its newest message is too old. Uncommitted
-messages are never removed, and do not count towards the size.
+Messages in the journal are removed one by one. A segment is removed as a whole, if the rest of the
+stream still reaches the size limit, or if the segment's newest message exceeds the age limit.
+Uncommitted messages are never removed, and do not count towards the size.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ NO_OFFSET: Final = -1
 
 @final
 class Location:
-    """The place of a stored message.
+    """The location of a stored message.
 
     `segment` is None for a message in the journal. Otherwise the segment also holds the following
     messages of the stream, up to `last_index`.
@@ -77,7 +77,7 @@ class Storage:
         return {} if self.line.log is None else self.replica().entries
 
     def remove(self, first_index: i64, last_index: i64) -> None:
-        """Remove the messages in an index range. Readers notice at once."""
+        """Remove the messages in an index range. This affects readers immediately."""
         self.replica().drop(first_index, last_index)
         if self.line.log is not None:
             self.line.log.apply_pending_settlements()

@@ -1,8 +1,8 @@
 """The `Stream` component of a queue: appends messages, and decides which ones consumers may see.
 
 Consumers see a message only once it is committed (queues/watermark.py). An uncommitted message can
-vanish in a crash or a failover, and the next message then gets its offset. Because no client has
-seen that offset, offsets can be consecutive without ever naming two messages.
+be lost in a crash or a failover, and the next message then gets its offset. Because no client has
+seen that offset, offsets can be consecutive without ever identifying two different messages.
 
 A forced recovery can lose committed messages. For that case, a leader delivers only offsets that
 the cluster has reserved in the stream's placement, and a forced leader continues after them.
@@ -46,12 +46,13 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# The longest sleep of a stream whose messages can expire, in case the wall clock is set forward.
+# The maximum timer delay for a stream whose messages can expire, in case the wall clock is set
+# forward.
 SLEEP_MAX_S: Final = 60.0
 
 
 def mark_directory(turn: Turn, journal: Journal) -> None:
-    """Keep older releases from opening the data directory, which is about to hold a stream."""
+    """Prevent older releases from opening the data directory, which is about to hold a stream."""
     if journal.require_feature(STREAMS):
         turn.log(
             log.INFO,
@@ -68,7 +69,7 @@ class NamedOffset:
     """A consumer name with its first unacknowledged offset.
 
     `lag` is the number of committed messages from that offset onward, regardless of any filter.
-    `consumers` includes those that wait for their turn.
+    `consumers` includes those that are waiting to become active.
     """
 
     def __init__(self, name: str, offset: int, lag: int, consumers: int) -> None:
@@ -128,10 +129,10 @@ class Stream(TimerTarget):
     def truncate_at_gap(self) -> None:
         """Drop the messages that follow a missing one, before this in-sync replica starts to lead.
 
-        A mirror stores new messages while it catches up, and forgets in a restart that older ones
-        are missing, so the gap must be found from the offsets. Nothing after it was committed.
-        Other gaps lie below the checkpoint, before a forced recovery, or where a catch-up has
-        skipped unreadable messages.
+        A mirror stores new messages while it catches up, and after a restart no longer knows that
+        older ones are missing, so the gap must be found from the offsets. Nothing after it was
+        committed. Other gaps lie below the checkpoint, before a forced recovery, or where a
+        catch-up has skipped unreadable messages.
         """
         storage = self.storage
         replica = storage.replica()
@@ -147,7 +148,7 @@ class Stream(TimerTarget):
         """Record that a mirror's catch-up has skipped unreadable messages below offset `until`.
 
         Call this before the mirror counts as complete. It then stores the checkpoint before any
-        later message is confirmed, and does not take the gap for an interrupted catch-up.
+        later message is confirmed, and does not mistake the gap for an interrupted catch-up.
         """
         self.checkpoint.unreadable_until = max(self.checkpoint.unreadable_until, until)
         self.checkpoint.save()
@@ -248,7 +249,7 @@ class Stream(TimerTarget):
     # Consumers.
 
     def reserve_name(self, subscription: Subscription) -> i64:
-        """Remember the starting point of a consumer whose name is new.
+        """Store the starting point of a consumer whose name is new.
 
         Return the journal position that must be durable before the consumer starts, so that a crash
         cannot make it start later. Raise StreamError if the stream has too many names.
@@ -283,7 +284,7 @@ class Stream(TimerTarget):
         return Progress(offset, since_ms, subscription.name != "")
 
     def add_consumer(self, consumer: Consumer) -> None:
-        """Start serving a consumer from its `progress`, or else from where its arguments say."""
+        """Start serving a consumer from its `progress`, or else as its arguments specify."""
         subscription = Subscription(consumer.arguments)
         progress = consumer.progress or self.starting_point(subscription)
         consumer.progress = progress
@@ -361,8 +362,8 @@ class Stream(TimerTarget):
     def set_named_offset(self, name: str, offset: int) -> int:
         """Make a name continue at `offset`, and return the journal position to wait for.
 
-        Raise StreamError if the name is invalid, in use or one too many, or if the stream has not
-        reached the offset.
+        Raise StreamError if the name is invalid or in use, if it would exceed the limit on names,
+        or if the stream has not reached the offset.
         """
         if not is_valid_name(name):
             raise StreamError(f"a consumer name must have 1 to {NAME_BYTES_MAX} bytes")
@@ -373,7 +374,7 @@ class Stream(TimerTarget):
         return int(self._set_bookmark(name, Progress(offset, 0, True)))
 
     def delete_named_offset(self, name: str) -> int:
-        """Forget a name, and return the journal position to wait for.
+        """Delete a name, and return the journal position to wait for.
 
         Raise KeyError if the name is unknown, and StreamError if it is in use.
         """
@@ -405,7 +406,7 @@ class Stream(TimerTarget):
         bookmark.created_position = self.checkpoint.commit()
         return bookmark.created_position
 
-    # Upkeep: retention, the checkpoint and reservations. An idle stream has none.
+    # Upkeep: retention, the checkpoint and reservations. An idle stream needs no upkeep.
 
     def _schedule_upkeep(self, delay_s: float = 0.0) -> None:
         """Schedule upkeep for the first whole second after a delay, unless it is due earlier.
@@ -435,7 +436,7 @@ class Stream(TimerTarget):
         if self._renew_reservation() or self.checkpoint.apply_transactional_acks():
             self._schedule_upkeep()
         if self._peeks or self._reissue is not None or self.cursors.any_awaits_write():
-            # No event announces that a segment can be read from memory because the disk is full.
+            # When the disk is full, a segment becomes readable from memory without any event.
             queue.wake()
 
     def _save_checkpoint(self) -> None:

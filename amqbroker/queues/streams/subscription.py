@@ -29,7 +29,7 @@ LAST: Final = "last"
 NEXT: Final = "next"
 
 NAME_BYTES_MAX: Final = 255
-# Larger offsets are reduced to this one, so that arithmetic on offsets cannot overflow.
+# Larger offsets are clamped to this value, so that arithmetic on offsets cannot overflow.
 OFFSET_MAX: Final = 1 << 62
 # The type code of a string in a field table.
 _STRING_TYPE: Final = 83

@@ -29,7 +29,7 @@ from amqbroker.server.oauth.provider import Provider
 
 @final
 class TokenAuthenticator(Authenticator):
-    """Logs in the user whom a token names. The token is the password."""
+    """Authenticates a user by an access token, which the client sends as its password."""
 
     def __init__(self, settings: OAuth, provider: Provider, wall_ms: Callable[[], int]) -> None:
         self._settings = settings

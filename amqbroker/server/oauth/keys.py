@@ -18,8 +18,8 @@ from jwt.utils import base64url_decode
 from amqbroker.auth.tokens import TOKEN_BYTES_MAX, TokenError, UnknownKeyError
 
 RSA_BITS_MIN: Final = 2048
-# The algorithms that each key type and curve may sign with. Symmetric keys are absent on purpose: a
-# secret in a published key set is no secret.
+# The algorithms that each key type and curve may sign with. Symmetric keys are deliberately
+# excluded, because anybody could sign with one that is published in a key set.
 ALGORITHMS: Final = {
     ("RSA", None): ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),
     ("EC", "P-256"): ("ES256",),

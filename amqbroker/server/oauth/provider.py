@@ -25,7 +25,7 @@ from amqbroker.server.oauth.keys import SigningKeys
 
 REFRESH_INTERVAL_S: Final = 3600.0
 # The delay after a failed download. It is also the minimum interval between the downloads that
-# tokens can trigger, because anybody can send a token with an invented key id.
+# tokens can trigger, because anybody can send a token with an arbitrary key id.
 RETRY_INTERVAL_S: Final = 30.0
 # The delay after a failed download while there are no keys, and so every token is refused.
 FIRST_RETRY_INTERVAL_S: Final = 2.0
@@ -46,7 +46,7 @@ class Provider:
     """The identity provider. `keys` and `endpoints` hold the results of the latest downloads."""
 
     def __init__(self, settings: OAuth, clock: Callable[[], float]) -> None:
-        """Raises OSError if `settings.ca_certificates` cannot be loaded."""
+        """Create the provider. Raises OSError if `settings.ca_certificates` cannot be loaded."""
         self._settings = settings
         self._clock = clock
         self._tls = ssl.create_default_context(cafile=settings.ca_certificates or None)

@@ -1,4 +1,4 @@
-"""Enables logins with tokens at startup."""
+"""Enables token authentication at startup."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Scripts that create the upstream counterpart of a local exchange or queue.
 
-An object that exists upstream is accepted whatever its properties are, as in RabbitMQ.
+An object that exists upstream is accepted regardless of its properties, as in RabbitMQ.
 """
 
 from __future__ import annotations

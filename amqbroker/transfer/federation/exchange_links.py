@@ -82,7 +82,7 @@ class ExchangeLinkSpec(FederationSpec):
 def exchange_links(
     broker: Broker, upstreams: Upstreams, exchange: Exchange
 ) -> list[ExchangeLinkSpec]:
-    """Return the links that an exchange's policy asks for."""
+    """Return the links that an exchange's policy specifies."""
     vhost = upstreams.vhost
     if exchange.name == DEFAULT_EXCHANGE or exchange.internal:
         return []
@@ -152,7 +152,7 @@ class ExchangeLink(LinkDriver):
         return _delete_queue(self._spec.queue_name(source.uri.vhost))
 
     def _check_is_distinct(self, source: Peer) -> None:
-        """Refuse an upstream exchange that cannot be told apart from the local one.
+        """Refuse an upstream exchange that is indistinguishable from the local one.
 
         Either the link would duplicate every message, or a cluster name was copied along with the
         definitions. Downstreams with the same name would share one queue and each get only a part
@@ -196,7 +196,7 @@ class ExchangeLink(LinkDriver):
         return arguments
 
     def _declare_inner(self, name: str) -> Script[None]:
-        """Declare an inner exchange. Use the type fanout if the upstream lacks the special one."""
+        """Declare an inner exchange. Fall back to fanout if `x-federation-upstream` is missing."""
         try:
             yield self._inner_declaration(name, self._inner_type)
         except RefusedError as error:

@@ -1,9 +1,9 @@
 """The links of federated queues, and the links that move messages from outboxes to their home.
 
 A federated queue fetches messages only when it could deliver them at once. Its link consumes with a
-negative priority, which has two effects. The upstream queue prefers its own consumers. And the link
-does not count as an idle consumer there, so two queues that federate each other do not pass
-messages back and forth.
+negative priority, which has two effects. First, the upstream queue prefers its own consumers.
+Second, the link does not count as an idle consumer there, so two queues that federate each other do
+not pass messages back and forth.
 
 A queue in its home cluster (core/homes.py) fetches all messages, because its outboxes have no other
 consumers.
@@ -58,7 +58,7 @@ class HomeLinkSpec(FederationSpec):
 
 
 def queue_links(broker: Broker, upstreams: Upstreams, queue: Queue) -> list[FederationSpec]:
-    """Return the links that a queue's policy asks for."""
+    """Return the links that a queue's policy specifies."""
     policy = queue.rules.policy
     # A link could not access an exclusive queue, which belongs to another connection.
     if policy is None or queue.owner != 0 or INTERNAL_PURPOSE in queue.arguments:

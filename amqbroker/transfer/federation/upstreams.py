@@ -164,7 +164,7 @@ class Upstreams:
         try:
             pattern = Pattern(text)
         except PatternError:
-            # Releases without federation imported this key without validating it.
+            # The stored pattern can be invalid: releases without federation do not validate it.
             return []
         return [upstream for name, upstream in self.by_name.items() if pattern.matches(name)]
 
@@ -199,8 +199,8 @@ class Upstreams:
 def _may_override(author: str, upstream: Upstream) -> bool:
     """Return whether a set by this author may change the upstream's settings.
 
-    A link has the rights and credentials of its upstream, so another user must not be able to point
-    it at other queues or exchanges.
+    A link has the permissions and credentials of its upstream, so another user must not be able to
+    point it at other queues or exchanges.
     """
     return is_administrator(author) or is_same_user(author, upstream.author)
 

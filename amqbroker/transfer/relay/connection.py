@@ -46,7 +46,7 @@ REASON_LENGTH_MAX: Final = 500
 # The credentials for a URI that has none, as in RabbitMQ.
 DEFAULT_LOGIN: Final = "guest"
 
-# Connection states. The three that follow CONNECTING are named after the method that is due.
+# Connection states. The three that follow CONNECTING are named after the expected method.
 CONNECTING: Final = "connecting"
 START_DUE: Final = "connection.start"
 TUNE_DUE: Final = "connection.tune"
@@ -57,7 +57,7 @@ CLOSED: Final = "closed"
 
 
 def client_properties(connection_name: str) -> FieldTable:
-    """Return the properties with which a link introduces itself."""
+    """Return the client properties that a link sends in the handshake."""
     capabilities = ("authentication_failure_close", "connection.blocked", "consumer_cancel_notify")
     return {
         "product": "amqbroker",
@@ -81,11 +81,11 @@ class LinkConnection:
         buffer_pool: list[BytesWriter],
         wake: Callable[[], None],
     ) -> None:
-        """`wake` is called whenever the link has to inspect the connection."""
+        """Create the connection. It calls `wake` whenever the link has to inspect it."""
         self.uri = uri
         self.name = name
         self.state = CONNECTING
-        # The reason why the connection failed; "" if it is alive or was closed on purpose.
+        # The reason why the connection failed; "" if it is alive or was closed deliberately.
         self.error = ""
         # The reason in connection.blocked; "" while the server accepts publishes.
         self.blocked_reason = ""
@@ -95,7 +95,8 @@ class LinkConnection:
         # The networks to which a socket may connect; None if the link may use any.
         self.allowed_networks: tuple[str, ...] | None = None
         self.is_consuming = False
-        # Deliveries are accepted from then on, because some arrive after basic.cancel-ok.
+        # Whether the connection has ever consumed. Deliveries are accepted from then on, because
+        # some arrive after basic.cancel-ok.
         self._has_subscribed = False
         self._window = window
         self._is_source = is_source
@@ -213,7 +214,7 @@ class LinkConnection:
             self.outbox.write_reply(frames.HEARTBEAT_FRAME)
 
     def close(self) -> None:
-        """Start an orderly close, which is complete when the server has replied."""
+        """Start a graceful close, which is complete when the server has replied."""
         if self.state == OPEN:
             self._send(0, m.ConnectionClose(REPLY_SUCCESS, "the link is stopping", 0, 0))
             self.state = CLOSING
@@ -235,7 +236,7 @@ class LinkConnection:
         self.abort()
 
     def _presentable(self, text: str) -> str:
-        """Make text from the server fit for a log line. The server might quote the password."""
+        """Sanitize text from the server for logging. The server might quote the password."""
         if self._password and self._password != (self.uri.user or DEFAULT_LOGIN):
             text = text.replace(self._password, HIDDEN)
         return "".join(c if c.isprintable() else "?" for c in text[:REASON_LENGTH_MAX])

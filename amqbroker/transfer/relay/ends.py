@@ -21,7 +21,7 @@ STABLE_S: Final = 10.0
 
 @final
 class Transports:
-    """The transports of all links of a node that need attention."""
+    """The pending I/O work of all links on a node."""
 
     def __init__(self, broker: Broker, disconnect: Disconnect) -> None:
         self.broker = broker
@@ -30,7 +30,7 @@ class Transports:
         self.changed: dict[LinkConnection, None] = {}
         # For the client of each local end, by connection id, the function that wakes its link.
         self.local_clients: dict[int, Callable[[], None]] = {}
-        # The local ends whose output is held up by backpressure.
+        # The local ends whose output is blocked by backpressure.
         self.stalled: dict[LocalTransport, Callable[[], None]] = {}
 
 
@@ -96,12 +96,12 @@ class End:
             connection.fail(str(error))
 
     def read(self) -> None:
-        """Process the input of a local end. The I/O layer passes on that of a socket by itself."""
+        """Process the input of a local end. For a socket, the I/O layer delivers the input."""
         if self._local is not None:
             self._local.read()
 
     def flush(self) -> None:
-        """Hand the connection's output to its transport."""
+        """Pass the connection's output to its transport."""
         connection, local, transports = self.connection, self._local, self._transports
         if connection is None:
             return
@@ -117,7 +117,7 @@ class End:
             self._wake()
 
     def release_closed(self) -> bool:
-        """Discard the connection if it has closed, and return whether it had."""
+        """Discard the connection if it has closed, and return whether it was discarded."""
         connection = self.connection
         if connection is None or not connection.is_closed:
             return False

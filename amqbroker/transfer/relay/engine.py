@@ -1,4 +1,4 @@
-"""Decides which links run on this node, and gives them their turns.
+"""Decides which links run on this node, and schedules them.
 
 Every node derives the same links from the definitions, and no election is needed: the leader of a
 link's local queue runs it, and the controller runs the links that have no local queue. After a
@@ -30,8 +30,9 @@ from amqbroker.transfer.relay.status import LinkStatus, idle_status
 TICK_S: Final = 0.5
 # A node that is cut off for this long closes its links, because other nodes take them over.
 CUT_OFF_PATIENCE_S: Final = 1.0
-# The pause between two scans of the definitions that are caused by topology changes. It grows with
-# the number of queues, exchanges and links, so that scanning takes a bounded share of the CPU time.
+# The minimum interval between two scans of the definitions that are caused by topology changes. It
+# grows with the number of queues, exchanges and links, so that scanning takes a bounded share of
+# the CPU time.
 SCAN_PAUSE_S: Final = 0.02
 SCAN_PAUSE_PER_OBJECT_S: Final = 50e-6
 SCAN_PAUSE_PER_LINK_S: Final = 500e-6
@@ -111,7 +112,7 @@ class Relay:
         return link is not None
 
     def shut_down(self) -> None:
-        """Stop all links in an orderly way, and start no more."""
+        """Stop all links gracefully, and start no new ones."""
         self._is_shutting_down = True
         self._place_links()
 
@@ -156,7 +157,7 @@ class Relay:
         return bool(self._awake) or any(local.can_write() for local in self._transports.stalled)
 
     def run_turn(self) -> None:
-        """Start and stop links as needed, and run those that have something to do."""
+        """Start and stop links as needed, and run those that have pending work."""
         broker = self._broker
         now = broker.now
         if broker.cluster is not None and broker.cluster.is_cut_off():

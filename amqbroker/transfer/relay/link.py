@@ -41,7 +41,7 @@ BUSY_CHECK_INTERVAL_S: Final = 1.0
 # The shortest interval between log lines about a link that alternates between running and blocked.
 LOG_INTERVAL_S: Final = 10.0
 
-# The phases of a link's life.
+# The phases of a link's life cycle.
 ACTIVE: Final = "active"
 DRAINING: Final = "draining"
 CLEANING_UP: Final = "cleaning up"
@@ -58,10 +58,10 @@ class Link:
     def __init__(
         self, transports: Transports, spec: LinkSpec, wake: Callable[[Link], None]
     ) -> None:
-        """`wake` requests a call of `step`."""
+        """Create the link. Calling `wake` schedules a call to `step`."""
         self.spec = spec
         self.phase = ACTIVE
-        # Whether the link has stopped by itself because an end failed and must not reconnect.
+        # Whether the link has stopped itself because an end failed and must not reconnect.
         self.has_given_up = False
         # The time at which the link needs a step even if no input arrives.
         self.deadline = math.inf
@@ -85,7 +85,8 @@ class Link:
         self._retry_delay_s = FIRST_RETRY_DELAY_S
         self._backlog: int | None = None
         self._checked_at = 0.0
-        # The last time at which a message was confirmed or none was pending, and the count then.
+        # The last time at which a message was confirmed or none was pending, and the number of
+        # forwarded messages at that time.
         self._progress_at = broker.now
         self._forwarded = 0
         self._was_pending = False
@@ -97,7 +98,7 @@ class Link:
     # Methods called by the engine.
 
     def step(self) -> None:
-        """React to everything that has happened since the last step."""
+        """Process all input and state changes since the last step."""
         self._source.read()
         self._destination.read()
         self._note_progress()
@@ -129,7 +130,7 @@ class Link:
         self.wake()
 
     def stop(self, is_removed: bool = False) -> None:
-        """Stop in an orderly way. `is_removed` means that the definitions no longer have it."""
+        """Stop gracefully. `is_removed` means that the link was removed from the definitions."""
         if self.phase == ACTIVE:
             # Ask for the script now, to avoid connecting if the driver has nothing to clean up.
             peer = Peer(self._source.uri, {})
@@ -139,15 +140,15 @@ class Link:
     def hand_over(self) -> None:
         """Stop because another node now runs the link.
 
-        Deleting a local destination queue moves the link too. To finish its window instead of
-        requeueing it, the link may reconnect once, which declares the queue again.
+        Deleting a local destination queue moves the link too. To forward the messages in its window
+        instead of requeueing them, the link may reconnect once, which declares the queue again.
         """
         if self.phase == ACTIVE:
             self._may_reconnect = self._destination.uri.is_local
             self.stop()
 
     def abort(self) -> None:
-        """Close both ends immediately. The source delivers the window again."""
+        """Close both ends immediately. The source redelivers the messages in the window."""
         for end in (self._source, self._destination):
             if end.connection is not None:
                 end.connection.abort()
@@ -155,7 +156,7 @@ class Link:
         self._enter(FINISHED)
 
     def has_reached_limit(self) -> bool:
-        """Return whether the link has moved all the messages that it was meant to move."""
+        """Return whether the link has moved the number of messages that its limit specifies."""
         return self._limit is not None and self._window.forwarded >= self._limit
 
     def status(self) -> LinkStatus:

@@ -18,7 +18,7 @@ from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 
 # Connection ids must be unique in the cluster. Those of sockets stay below this number, and those
-# of local ends are drawn at random from above it.
+# of local ends are chosen at random above it.
 FIRST_CONNECTION_ID: Final = 1 << 61
 
 # `Node.client_lost`, which takes a connection id, a reason and the time.

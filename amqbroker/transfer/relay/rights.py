@@ -3,8 +3,8 @@
 The link of an internal administrator has no author and no limits. Any other link
 
 - has the author's permissions at a local end, unless the URI logs in as another user;
-- connects only to the addresses in `links.allowed`. Otherwise `amqp://localhost` would lend the
-  author the user `guest`, and any other URI the broker's place in the network;
+- connects only to the addresses in `links.allowed`. Otherwise the author could log in as `guest`
+  through `amqp://localhost`, and reach any host that the broker can reach;
 - reads no files.
 
 The last two limits do not apply to an external user with the administrator tag.
@@ -63,14 +63,14 @@ def is_administrator(author: str) -> bool:
 
 
 def is_same_user(author: str, other: str) -> bool:
-    """Return whether two authors are one user, whose grants may have changed in between."""
+    """Return whether two authors are the same user, even if their grants differ."""
     return author != "" and parse_qualified_name(author)[:2] == parse_qualified_name(other)[:2]
 
 
 def logs_in(uri: Uri, author: str) -> bool:
     """Return whether a local end must log in with the URI's password.
 
-    Like in RabbitMQ, an administrator may name a user without giving the password.
+    As in RabbitMQ, an administrator may name a user without giving the password.
     """
     return uri.user is not None and (uri.password is not None or bool(author))
 

@@ -8,7 +8,7 @@ A script yields a method and receives the reply:
 
 If the peer closes the channel instead, `RefusedError` is raised at the `yield`. A script that
 catches the error continues on a new channel. If the peer closes the whole connection, the error is
-raised too, so that the script can take note of it, but the script cannot continue.
+raised too, so that the script can record it, but the script cannot continue.
 
 A method with `nowait` is sent at once and yields None. Its refusal is raised at a later `yield`.
 """
@@ -46,7 +46,7 @@ def check_queue(name: str) -> Script[int]:
 def ensure_queue(name: str, arguments: FieldTable) -> Script[int]:
     """Declare a durable queue unless it exists, and return its number of ready messages.
 
-    An existing queue is accepted whatever its arguments are.
+    An existing queue is accepted regardless of its arguments.
     """
     try:
         return (yield from check_queue(name))

@@ -61,7 +61,7 @@ class LinkSpec:
     parameter: tuple[str, str]
     source: EndSpec
     destination: EndSpec
-    # The user whose rights limit the link (`Parameter.author`); "" means no limits.
+    # The user whose permissions limit the link (`Parameter.author`); "" means no limits.
     author: str = ""
     is_paused: bool = False
     # The reason why the link cannot run, if its parameter is invalid.
@@ -71,7 +71,7 @@ class LinkSpec:
     is_temporary: bool = False
     connection_name: str = ""
     prefetch_count: int = DEFAULT_PREFETCH_COUNT
-    # The pause after all URIs of an end have failed. With 0, the link does not reconnect.
+    # The delay after all URIs of an end have failed. With 0, the link does not reconnect.
     reconnect_delay_s: float = DEFAULT_RECONNECT_DELAY_S
     # The status fields that are specific to this kind of link, under their names in the HTTP API.
     details: Mapping[str, object] = field(default_factory=dict)
@@ -175,7 +175,7 @@ class LinkProvider:
         raise NotImplementedError
 
     def links(self, broker: Broker, vhost: VirtualHost) -> Iterable[LinkSpec]:
-        """Return the links that the definitions of a virtual host ask for, including paused ones.
+        """Return the links that the definitions of a virtual host specify, including paused ones.
 
         This is called after changes to parameters, policies or topology, and only for virtual hosts
         that have parameters. It must not raise for a stored value that is invalid.

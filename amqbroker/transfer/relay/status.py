@@ -23,7 +23,7 @@ class LinkStatus:
 
     spec: LinkSpec
     state: str
-    # The cause of the states `blocked` and `terminated`, in the peer's words if there are any.
+    # The cause of the states `blocked` and `terminated`, quoting the peer's error text if any.
     reason: str = ""
     # The wall-clock time at which the link entered the state; 0 if unknown.
     since_ms: int = 0

@@ -1,8 +1,8 @@
 """The position of a link in a source stream.
 
-A stream does not redeliver unacknowledged messages: each subscription starts wherever its
-`x-stream-offset` says. After a reconnect, `first` would copy the stream again, and `next` would
-skip the window and everything that arrived meanwhile. So the link asks for the first offset that
+A stream does not redeliver unacknowledged messages: each subscription starts at its
+`x-stream-offset`. After a reconnect, `first` would copy the stream again, and `next` would skip the
+window and everything that arrived meanwhile. The link therefore subscribes at the first offset that
 the destination has not confirmed.
 """
 
@@ -23,10 +23,10 @@ STREAM_OFFSET: Final = "x-stream-offset"
 
 @final
 class StreamPosition:
-    """The place at which the next subscription starts."""
+    """The position at which the next subscription starts."""
 
     def __init__(self, start: FieldValue, offset: int | None = None) -> None:
-        """`start` is the configured `x-stream-offset`, which applies while `offset` is None."""
+        """Start at `offset`. While that is None, use `start`, the configured `x-stream-offset`."""
         self._start = start
         # The first offset that the destination has not confirmed.
         self.offset = offset
@@ -38,12 +38,12 @@ class StreamPosition:
         self._has_subscribed = True
         start = self._start if self.offset is None else self.offset
         if start == "next":
-            # Until a delivery reveals an offset, only the time can mark this place.
+            # Until a delivery reveals an offset, only a timestamp can identify this position.
             self._start = EPOCH + timedelta(seconds=wall_ms // 1000)
         return {STREAM_OFFSET: start}
 
     def rewind(self) -> None:
-        """Return to the configured start, and forget the offsets of earlier deliveries."""
+        """Return to the configured start, and discard the offsets of earlier deliveries."""
         self.offset = self._initial_offset
 
     def on_stream_missing(self) -> None:

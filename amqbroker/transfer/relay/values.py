@@ -54,7 +54,7 @@ class Fields:
             raise InvalidLinkError(f'Key "{key}" not found in {self._owner}')
 
     def invalid(self, key: str, expected: str) -> InvalidLinkError:
-        """Return the error for a value that is not what was `expected`."""
+        """Return the error for an invalid value. `expected` describes the valid values."""
         actual = _quoted(self._values[key])
         return InvalidLinkError(f"{key} should be {expected}, actually was {actual}")
 

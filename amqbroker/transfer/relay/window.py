@@ -10,9 +10,9 @@ A message is acknowledged only after its confirm, and is never returned to the s
 the destination. It stays in the window and is sent again, so a failing destination does not use up
 the source's delivery limit.
 
-After the destination is lost, sending starts slowly: one message at first, and two more for each
-confirm. A destination that closes the channel because of one message does not confirm the messages
-just before it. If they were always sent together, every attempt would duplicate them.
+After the destination is lost, sending resumes with a slow start: one message at first, and two more
+for each confirm. A destination that closes the channel because of one message does not confirm the
+messages just before it. If they were always sent together, every attempt would duplicate them.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Slot:
         self.delivery = delivery
         self.state: i64 = state
         self.size: i64 = MESSAGE_OVERHEAD_BYTES + len(delivery.header) + len(delivery.body)
-        # The number of the latest publish of this message; 0 if it was never sent.
+        # The sequence number of the latest publish of this message; 0 if it was never sent.
         self.sequence: i64 = 0
         self.was_rejected = False
 
@@ -84,7 +84,8 @@ class Window:
         self._size: i64 = 0
         # The index in `_slots` at which sending continues.
         self._cursor: i64 = 0
-        # The publishes since the oldest unanswered one, whose number is `_first_sequence`.
+        # The publishes starting with the oldest one that has no ack or nack yet, whose sequence
+        # number is `_first_sequence`.
         self._published: list[Slot] = []
         self._first_sequence: i64 = 1
         # The number of messages that may be in flight. It grows by one with every confirm.
@@ -137,7 +138,7 @@ class Window:
             self._cursor = max(self._cursor - done, 0)
 
     def acknowledge_before_closing(self, outbox: Outbox) -> None:
-        """Acknowledge all confirmed messages, even those behind a pending one, and clear."""
+        """Acknowledge all confirmed messages, even after a pending one, and clear the window."""
         self.acknowledge(outbox)
         for slot in self._slots:
             if slot.state == DONE:
@@ -145,7 +146,7 @@ class Window:
         self.clear()
 
     def clear(self) -> None:
-        """Forget all messages, which the source will deliver again. None may be in flight."""
+        """Discard all messages, which the source will redeliver. None may be in flight."""
         assert self.in_flight == 0, self.in_flight
         if self._stream_position is not None and self._slots:
             pending = [slot for slot in self._slots if slot.state != DONE]
@@ -196,7 +197,7 @@ class Window:
         return index
 
     def settle(self, sequence: i64, multiple: bool, is_accepted: bool) -> bool:
-        """Apply an ack or a nack. Return False if no publish has this number."""
+        """Apply an ack or a nack. Return False if no publish has this sequence number."""
         published = self._published
         first = self._first_sequence
         next_sequence: i64 = first + len(published)

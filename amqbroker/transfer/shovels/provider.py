@@ -152,7 +152,7 @@ class ShovelDriver(LinkDriver):
             return
         is_named = NAME_ARGUMENT in self._settings.consumer_arguments
         if is_named and source.has_capability(LINK_IDS_CAPABILITY):
-            # An amqbroker uses the offset only if it does not know the name, as in a new stream.
+            # amqbroker uses the offset only if the consumer name is unknown, as in a new stream.
             position.rewind()
             return
         try:

@@ -1,4 +1,4 @@
-"""Gives a shovel's messages their new address, properties and headers."""
+"""Rewrites the address, properties and headers of a shovel's messages."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 HISTORY_HEADER: Final = "x-shovelled"
 TIMESTAMP_HEADER: Final = "x-shovelled-timestamp"
-# The number of shovels that the history lists. Without a limit, a message in a ring of shovels
-# would grow until its header no longer fitted into a frame.
+# The maximum number of shovels that the history lists. Without a limit, a message in a ring of
+# shovels would grow until its header no longer fitted into a frame.
 HISTORY_MAX: Final = 16
 _HISTORY_PREFIX: Final = encode_short_string(HISTORY_HEADER) + bytes([ARRAY])
 
@@ -37,7 +37,7 @@ class ShovelRewriter(Rewriter):
         history_entry: FieldTable | None,
         clock: Turn | None,
     ) -> None:
-        """An argument that is None leaves its part of the message unchanged.
+        """Create the rewriter. An argument that is None leaves its part of the message unchanged.
 
         `history_entry` is prepended to `x-shovelled`, and `clock` provides the timestamp header.
         """

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 NEVER: Final = "never"
 QUEUE_LENGTH: Final = "queue-length"
-# The keys that older releases of RabbitMQ wrote without a prefix.
+# The keys that are also accepted without their prefix, as older RabbitMQ releases write them.
 UNPREFIXED_KEYS: Final = (
     "src-prefetch-count",
     "src-delete-after",
@@ -130,7 +130,7 @@ def _check_protocols(value: object) -> None:
 
 
 def _spelling(fields: Fields, key: str) -> str:
-    """Return `key`, or its old form without a prefix if `key` is absent."""
+    """Return `key`, or its unprefixed form if `key` is absent."""
     return key if key in fields else key.partition("-")[2]
 
 
