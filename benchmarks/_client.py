@@ -128,7 +128,7 @@ class Client:
         return int(answer.message_count)
 
     def find_queue(self, name: str) -> int:
-        """Like `queue_depth`, but return -1 if the queue does not exist.
+        """Return the number of ready messages in a queue, or -1 if the queue does not exist.
 
         In that case the channel is reopened in confirm mode.
         """

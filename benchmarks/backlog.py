@@ -31,14 +31,14 @@ SETTINGS: dict[str, Callable[[], None]] = {
 
 
 def resident_bytes() -> int:
-    """How much memory this process holds."""
+    """Return the resident memory of this process."""
     found = re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())
     assert found is not None
     return int(found[1]) * 1024
 
 
 def fill(setting: str, size: int, messages: int) -> dict[str, float]:
-    """Fill a queue, under one of the settings."""
+    """Fill a queue with the given garbage collector setting, and return the measurements."""
     SETTINGS[setting]()
     keep_freed_memory()
     case = Case(size, 0, False, consume=False)
@@ -50,7 +50,7 @@ def fill(setting: str, size: int, messages: int) -> dict[str, float]:
     cpu = time.process_time()
     halt = 0.0
     for _ in range(messages // READ_MESSAGES):
-        # A socket gives a new buffer with each read.
+        # Copy the data, because a socket returns a new buffer for each read.
         data = case.reads[:-1] + case.reads[-1:]
         started = time.perf_counter()
         node.client_received(PUBLISHER, data, case.now)
@@ -64,14 +64,14 @@ def fill(setting: str, size: int, messages: int) -> dict[str, float]:
 
 
 def main() -> int:
-    """Print a table, or JSON."""
+    """Run the benchmark and print the results as a table or as JSON."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--messages", type=int, default=500_000, help="queue length (%(default)s)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of a table")
     options = parser.parse_args()
-    # Each in a fresh process, for the sake of the memory.
+    # Each case runs in a new process, so that it cannot reuse the memory of an earlier case.
     cases = [(setting, size, options.messages) for size in SIZES for setting in SETTINGS]
     with multiprocessing.get_context("spawn").Pool(1, maxtasksperchild=1) as pool:
         found = pool.starmap(fill, cases, chunksize=1)

@@ -55,7 +55,7 @@ from amqbroker.cli.client import ControlClient
 from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
 
 NAMES = "abc"
-# Where the publishers and the consumers are, as places in NAMES. The queues are on the first.
+# The nodes of the publishers and the consumers, as indexes into NAMES. The queues are on node 0.
 PLACES = {
     "both on the leader": (0, 0),
     "both on one other node": (1, 1),
@@ -63,8 +63,8 @@ PLACES = {
 }
 BINDINGS_EACH = 10
 AGREEING_CLIENTS = 4
-# ZooKeeper goes after this time, and the clients go on for as long after it has come back. It is
-# less if ZooKeeper is away for less.
+# The time for which clients run before ZooKeeper is killed, and again after it is restarted. It is
+# capped at the length of the outage.
 AROUND_S = 3.0
 RATE = 200
 
@@ -72,7 +72,7 @@ Result = dict[str, Any]
 
 
 class Cluster:
-    """A ZooKeeper, and nodes that find each other by it."""
+    """A ZooKeeper server, and the nodes that use it to discover each other."""
 
     def __init__(self, installed: Installed, folder: Path) -> None:
         self._installed = installed
@@ -81,7 +81,7 @@ class Cluster:
         self.nodes: list[Broker] = []
 
     def start(self, name: str) -> Broker:
-        """Start a node; it serves, and is a member, when this returns."""
+        """Start a node, and wait until it has joined the cluster and accepts clients."""
         home = self._folder / name
         home.mkdir()
         settings = {
@@ -97,7 +97,7 @@ class Cluster:
         return node.wait_ready()
 
     def await_members(self) -> None:
-        """Return when each node knows all others."""
+        """Wait until every node knows all the others."""
         shown = f"nodes of the cluster: {', '.join(NAMES[: len(self.nodes)])};"
         while not all(shown in node.log.read_text() for node in self.nodes):
             time.sleep(0.01)
@@ -105,7 +105,7 @@ class Cluster:
 
 @contextmanager
 def cluster(installed: Installed, nodes: str = NAMES) -> Iterator[Cluster]:
-    """A cluster of its own, for one measurement."""
+    """Provide a dedicated cluster for one measurement."""
     with ExitStack() as ends:
         name = ends.enter_context(tempfile.TemporaryDirectory(prefix="amqbroker-bench-"))
         found = Cluster(installed, Path(name))
@@ -119,7 +119,7 @@ def cluster(installed: Installed, nodes: str = NAMES) -> Iterator[Cluster]:
 
 
 def measure_messages(installed: Installed, amqload: Path, options: argparse.Namespace) -> Result:
-    """By workload and place of the clients."""
+    """Run each workload with each placement of the clients, and return amqload's results."""
     found: Result = {}
     time_s = ("--seconds", str(options.seconds), "--warmup", str(options.seconds / 5))
     with cluster(installed) as nodes:
@@ -139,7 +139,7 @@ def measure_messages(installed: Installed, amqload: Path, options: argparse.Name
 
 
 def declare_queues(node: Broker, *, is_durable: bool) -> None:
-    """The queues of amqload: who declares a queue first has it."""
+    """Declare amqload's queues in advance, so that `node` becomes their leader."""
     client = Client(node.port)
     for number in range(10):
         name = f"amqload-{'d' if is_durable else 't'}-{number}"
@@ -148,7 +148,7 @@ def declare_queues(node: Broker, *, is_durable: bool) -> None:
 
 
 def steps_of(queue: str, exchange: str) -> Iterator[tuple[type[base.Frame], bytes]]:
-    """Which answer a client that gets ready expects, and what it sends then."""
+    """Yield each method that a client expects during its setup, and the frames to send next."""
     start_ok, tune_ok, opening, channel = (method(number, value) for number, value, _ in OPEN_STEPS)
     yield commands.Connection.Start, start_ok
     yield commands.Connection.Tune, tune_ok + opening
@@ -159,7 +159,7 @@ def steps_of(queue: str, exchange: str) -> Iterator[tuple[type[base.Frame], byte
 
 
 def measure_clients(installed: Installed, count: int) -> Result:
-    """Connect, declare and bind, all at once; then one message for all of them."""
+    """Let many clients connect, declare and bind concurrently, then publish one message to all."""
     raise_file_limit(count)
     exchange = "everybody"
     ready: list[float] = []
@@ -178,7 +178,7 @@ def measure_clients(installed: Installed, count: int) -> Result:
                 client = key.fileobj
                 assert isinstance(client, socket.socket)
                 wanted, then = next(key.data)
-                # It is one small frame.
+                # Each reply is one small frame, so a single read is enough.
                 answer = client.recv(4096)
                 if answer[7:11] != struct.pack(">I", wanted.index):
                     sys.exit(f"a client got {answer!r}, not {wanted.name}")
@@ -195,8 +195,7 @@ def measure_clients(installed: Installed, count: int) -> Result:
 
 
 def ask(node: Broker, command: str, **arguments: object) -> list[list[Any]]:
-    """The rows that a node answers a command of `amqbroker ctl` with; ends the program if it
-    refuses."""
+    """Run an `amqbroker ctl` command on a node and return its rows. Exit if the command fails."""
     rows: list[list[Any]] = []
     with ControlClient(node.data) as client:
         answer = client.ask(command, arguments, rows.extend)
@@ -206,7 +205,7 @@ def ask(node: Broker, command: str, **arguments: object) -> list[list[Any]]:
 
 
 def measure_join(installed: Installed, queues: int) -> Result:
-    """The second node joins a first one that has everything."""
+    """Measure a second node as it joins a node that has all the queues and bindings."""
     names = [f"queue-{number}" for number in range(queues)]
     whole = {
         "queues": [{"name": name, "vhost": "/", "durable": True} for name in names],
@@ -243,8 +242,10 @@ def measure_join(installed: Installed, queues: int) -> Result:
 
 
 def measure_away(installed: Installed, amqload: Path, seconds: float) -> Result:
-    """Three streams of messages while ZooKeeper is not there. amqload fails if one is lost, or a
-    connection closed."""
+    """Run three message flows during a ZooKeeper outage.
+
+    amqload fails if a message is lost or a connection is closed.
+    """
     around_s = min(AROUND_S, seconds)
     time_s = ("--seconds", str(seconds + 2 * around_s), "--timeout", str(seconds + 60))
     how = ("--durable", "--persistent", "--confirms", "100", "--ack", "each", "--prefetch", "100")
@@ -262,7 +263,7 @@ def measure_away(installed: Installed, amqload: Path, seconds: float) -> Result:
             )
 
         streams = [threads.submit(stream, number) for number in range(len(NAMES))]
-        # The streams are under way first, and go on when it is back.
+        # The flows start before the outage and continue after it.
         time.sleep(around_s)
         nodes.zookeeper.kill()
         time.sleep(seconds)
@@ -278,7 +279,7 @@ def measure_away(installed: Installed, amqload: Path, seconds: float) -> Result:
 
 
 class Asker:
-    """One client that changes something on one node and asks another one about it."""
+    """A client that makes changes on one node and checks that they are visible on another."""
 
     def __init__(self, nodes: list[Broker], number: int) -> None:
         self._nodes = nodes
@@ -299,7 +300,7 @@ class Asker:
             self.disagreements.append(f"{text} ({self._name}, turn {self._turn}, nodes {nodes})")
 
     def run(self, changes: int) -> None:
-        """One of each kind, again and again, each time with the next nodes."""
+        """Make each kind of change repeatedly, rotating through the nodes."""
         while self.changes.total() < changes:
             self._turn += 1
             here, there, third = ((self._turn + place) % 3 for place in range(3))
@@ -327,7 +328,7 @@ class Asker:
 
 
 def measure_agreement(installed: Installed, changes: int) -> Result:
-    """Several clients at once, each with names of its own."""
+    """Run several `Asker` clients concurrently, each with its own queue and user names."""
     with cluster(installed) as nodes, ThreadPoolExecutor() as threads:
         askers = [Asker(nodes.nodes, number) for number in range(AGREEING_CLIENTS)]
         started = time.monotonic()
@@ -344,7 +345,7 @@ def measure_agreement(installed: Installed, changes: int) -> Result:
 
 
 def parse_options() -> argparse.Namespace:
-    """The command line; without a choice, everything."""
+    """Parse the command line. If no measurement is selected, select all of them."""
     parser = parser_of(__doc__)
     parser.add_argument("--messages", action="store_true", help="measure the cost per message")
     parser.add_argument(
@@ -372,7 +373,7 @@ def parse_options() -> argparse.Namespace:
 
 
 def main() -> int:
-    """Measure and report; 1 if nodes disagreed."""
+    """Run the benchmark and print the results. Return 1 if the nodes disagreed."""
     options = parse_options()
     if not is_installed():
         print("not measured: Debian's zookeeper and Java are not there", file=sys.stderr)
@@ -406,7 +407,7 @@ def main() -> int:
 
 
 def shown(found: Result) -> str:
-    """A measurement as a table."""
+    """Format a measurement as a table."""
     if not isinstance(next(iter(found.values())), dict):
         return table(["", ""], [[name, shown_value(value)] for name, value in found.items()])
     rows = [
@@ -422,7 +423,7 @@ def shown(found: Result) -> str:
 
 
 def shown_value(value: object) -> str:
-    """A cell."""
+    """Format a value for a table cell."""
     if isinstance(value, list):
         return "; ".join(value) or "none"
     return f"{value:,.3f}" if isinstance(value, float) else f"{value:,}"

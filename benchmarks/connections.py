@@ -30,7 +30,7 @@ SIZE = 1024
 
 
 def raise_file_limit(connections: int) -> None:
-    """For the broker and amqload, which inherit it; ends the program if it cannot be done."""
+    """Raise the open file limit, which the broker and amqload inherit. Exit if that fails."""
     wanted = connections + SPARE_FILES
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < wanted:
@@ -43,7 +43,7 @@ def raise_file_limit(connections: int) -> None:
 
 
 def time_confirms(port: int, count: int) -> dict[str, float]:
-    """Milliseconds from a publish to its confirm, for a client that waits for each."""
+    """Return the confirm latencies in milliseconds, with one publish in flight at a time."""
     found: dict[str, float] = {}
     client = Client(port)
     client.call(commands.Confirm.Select())
@@ -63,8 +63,10 @@ def time_confirms(port: int, count: int) -> dict[str, float]:
 def hold_connections(
     broker: Broker, amqload: Path, before: int, connections: int, probes: int, hold_s: float
 ) -> dict[str, float]:
-    """Open all, probe while they are open, and close them. `before` were the sockets that the
-    broker had without any."""
+    """Open all connections, measure confirm latency while they are open, and close them.
+
+    `before` is the number of sockets that the broker has open without any clients.
+    """
     line = [str(amqload), "--uri", broker.address, "--mode", "idle", "--pid", str(broker.pid)]
     line += ["--connections", str(connections), "--seconds", f"{hold_s:g}"]
     with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as load:
@@ -73,7 +75,7 @@ def hold_connections(
             if load.poll() is not None or time.monotonic() > deadline:
                 sys.exit(f"the connections did not open: {load.communicate()[0]}")
             time.sleep(0.2)
-        # amqload has its figures of the opening before anybody else asks for something.
+        # Let amqload finish measuring the connection rate before the probe adds load.
         time.sleep(0.2)
         probe = time_confirms(broker.port, probes)
         if broker.open_sockets() < before + connections:
@@ -96,7 +98,7 @@ def hold_connections(
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument("--connections", type=int, default=10_000)
     parser.add_argument("--probes", type=int, default=2000, help="latency probes per message type")

@@ -32,7 +32,7 @@ TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(nodes: list[Broker]) -> float:
-    """Processor time that all nodes have taken."""
+    """Return the total CPU time of the nodes, in seconds."""
     ticks = 0
     for node in nodes:
         fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
@@ -41,7 +41,7 @@ def cpu_s(nodes: list[Broker]) -> float:
 
 
 def import_queues(node: Broker, first: int, end: int) -> None:
-    """Queues with these numbers, by one file of definitions."""
+    """Create the queues numbered `first` to `end - 1` with one definitions import."""
     queue = {"vhost": "/", "durable": True, "auto_delete": False, "arguments": ARGUMENTS}
     queues = [{"name": f"queue-{number}", **queue} for number in range(first, end)]
     with ControlClient(node.data, IMPORT_S) as control:
@@ -49,7 +49,7 @@ def import_queues(node: Broker, first: int, end: int) -> None:
 
 
 def measure(installed: Installed, sizes: list[int], declarations: int) -> list[dict[str, Any]]:
-    """A row for each number of queues."""
+    """Return one row of results for each queue count in `sizes`."""
     found = []
     with cluster(installed) as running:
         nodes = running.nodes
@@ -59,7 +59,7 @@ def measure(installed: Installed, sizes: list[int], declarations: int) -> list[d
             missing, before, began = size - count, cpu_s(nodes), time.monotonic()
             import_queues(nodes[1], count, size)
             imported, took = cpu_s(nodes) - before, time.monotonic() - began
-            # Until all is written down.
+            # A durable declaration waits until the import has been written to disk.
             client.call(commands.Queue.Declare(0, f"last-of-{size}", durable=True))
             before = cpu_s(nodes)
             for number in range(declarations):
@@ -79,7 +79,7 @@ def measure(installed: Installed, sizes: list[int], declarations: int) -> list[d
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument("--queues", default=QUEUES, help="ascending queue counts (%(default)s)")
     parser.add_argument(

@@ -29,7 +29,7 @@ from _broker import Broker, Installed, build_amqload, machine_line, median, pars
 from load import run_workloads
 from load.run_workloads import WORKLOADS, Endpoint
 
-# Column, path in amqload's result, what to multiply with, format.
+# Column heading, path in amqload's result, scale factor, format.
 COLUMNS = (
     ("CPU µs/msg", "broker_cpu_us_per_message", 1.0, ".2f"),
     ("published/s", "publish_rate", 1.0, ",.0f"),
@@ -46,7 +46,7 @@ Result = dict[str, Any]
 
 
 def parse_options(arguments: list[str]) -> argparse.Namespace:
-    """The command line."""
+    """Parse and validate the command line."""
     parser = parser_of(__doc__)
     run_workloads.add_options(parser)
     parser.set_defaults(seconds=5.0, warmup=1.0, retries=2, patience=30.0)
@@ -83,7 +83,7 @@ def encrypted_broker(installed: Installed, home: Path) -> Broker:
 def measure(
     options: argparse.Namespace, installed: Installed, folder: Path, workload: str
 ) -> dict[str, list[Result]]:
-    """The runs of one workload, by broker."""
+    """Run one workload, and return the results by broker."""
     home = folder / workload
     home.mkdir()
     with ExitStack() as stack:
@@ -101,7 +101,7 @@ def measure(
 
 
 def row(workload: str, broker: str, runs: list[Result]) -> list[str]:
-    """One line of the table."""
+    """Return the table row with the medians of the runs."""
     cells = [workload, broker]
     for _, path, scale, form in COLUMNS:
         values = [value for run in runs if (value := run_workloads.get(run, path)) is not None]
@@ -110,7 +110,10 @@ def row(workload: str, broker: str, runs: list[Result]) -> list[str]:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Measure and report; 1 if a broker lost a message or refused something."""
+    """Run the benchmark and print the results.
+
+    Return 1 if a broker lost a message or refused a request.
+    """
     options = parse_options(sys.argv[1:] if arguments is None else arguments)
     installed = Installed(options.python)
     results: dict[str, dict[str, list[Result]]] = {}

@@ -40,7 +40,7 @@ QUEUE, OTHER, DEAD = "expiring", "other", "dead"
 
 
 def arguments_of(arguments: argparse.Namespace) -> dict[str, object]:
-    """What the queue is declared with."""
+    """Return the arguments with which the queue is declared."""
     table: dict[str, object] = {}
     if arguments.ttl:
         table["x-message-ttl"] = arguments.ttl * 1000
@@ -57,7 +57,7 @@ def arguments_of(arguments: argparse.Namespace) -> dict[str, object]:
 
 
 def fill(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
-    """All messages."""
+    """Declare the queues, publish all messages, and report the rate and resource use."""
     client = broker.client()
     table = arguments_of(arguments)
     declare = commands.Queue.Declare(queue=QUEUE, durable=True, arguments=table)  # type: ignore[arg-type]
@@ -80,14 +80,14 @@ def fill(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
 
 
 def ready(client: Client, queue: str) -> int:
-    """How many messages wait."""
+    """Return the number of ready messages in a queue."""
     ok = client.call(commands.Queue.Declare(queue=queue, passive=True), commands.Queue.DeclareOk)
     assert isinstance(ok, commands.Queue.DeclareOk)
     return ok.message_count or 0
 
 
 def round_trip(client: Client) -> float:
-    """Seconds for one message into the other queue and out of it."""
+    """Return the seconds needed to publish one message to the other queue and purge it."""
     start = time.monotonic()
     content = header.ContentHeader(0, 1, commands.Basic.Properties())
     client.send(1, commands.Basic.Publish(exchange="", routing_key=OTHER))
@@ -97,7 +97,7 @@ def round_trip(client: Client) -> float:
 
 
 def first_delivery(broker: Broker, folder: Path, arguments: argparse.Namespace) -> Broker:
-    """Kill it, start it, and wait for a delivery."""
+    """Kill and restart the broker, report the time to the first delivery, and return the broker."""
     broker.end(signal.SIGKILL)
     again = Broker(folder, arguments.set)
     client = again.client()
@@ -119,7 +119,10 @@ def first_delivery(broker: Broker, folder: Path, arguments: argparse.Namespace) 
 def watch(
     step: str, broker: Broker, folder: Path, left: int, arguments: argparse.Namespace
 ) -> None:
-    """Until so many messages are left and no more dead letters are on their way: how that goes."""
+    """Wait until the queue has shrunk to `left` messages and all dead letters have arrived.
+
+    Report the elapsed time, the resource use and the latency of another queue.
+    """
     start, processor = time.monotonic(), broker.processor_s()
     client = broker.client()
     trips: list[float] = []
@@ -128,11 +131,11 @@ def watch(
     while ready(client, QUEUE) > left or ready(client, DEAD) < expected:
         trips.append(round_trip(client))
         memory_max = max(memory_max, broker.memory_mib())
-        # So that asking is not what is measured.
+        # Pause, so that polling does not distort the measurement.
         time.sleep(0.001)
     took = time.monotonic() - start
     trips.append(round_trip(client))
-    # The files of what has gone are deleted a moment later.
+    # The files of removed messages are deleted after a short delay.
     time.sleep(0.5)
     show(
         step,
@@ -150,9 +153,9 @@ def watch(
 
 
 def expired(broker: Broker, folder: Path, arguments: argparse.Namespace) -> Broker:
-    """Started when all have expired, the queue becomes empty by itself."""
+    """Restart the broker after all messages have expired, and measure until the queue is empty."""
     broker.end(signal.SIGKILL)
-    # Nobody is there to say when the last one has expired.
+    # The broker is down, so there is no event to wait for. Sleep for the whole TTL.
     time.sleep(arguments.ttl)
     again = Broker(folder, arguments.set)
     watch("expired", again, folder, 0, arguments)
@@ -160,7 +163,7 @@ def expired(broker: Broker, folder: Path, arguments: argparse.Namespace) -> Brok
 
 
 def limited(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
-    """A policy leaves so many at most."""
+    """Apply the policy, and measure until the queue has shrunk to its length limit."""
     command = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(folder)]
     command += ["set_policy", "bench", QUEUE, arguments.policy]
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)

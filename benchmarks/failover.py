@@ -29,19 +29,19 @@ WHOLE_S = 120.0
 
 
 class Bench:
-    """The cluster, and what was measured."""
+    """The cluster under test, and the failures that are timed on it."""
 
     def __init__(self, machines: Machines) -> None:
         self.machines = machines
 
     def client(self, node: str) -> Client:
-        """A client of this node, in confirm mode."""
+        """Return a client that is connected to `node` and is in confirm mode."""
         client = Client(CLIENT_PORT, self.machines.network.fronts[node])
         client.call(commands.Confirm.Select())
         return client
 
     def declare(self, node: str, names: list[str]) -> None:
-        """Queues that this node leads."""
+        """Declare quorum queues that `node` leads, and wait until they are fully replicated."""
         client = self.client(node)
         for name in names:
             client.call(
@@ -51,8 +51,10 @@ class Bench:
         wait_for(self.machines.is_whole, "all queues have all copies", WHOLE_S)
 
     def fail(self, names: list[str]) -> tuple[float, float]:
-        """Kill the leader of these queues; seconds until the first and until the last one has
-        confirmed a message."""
+        """Kill the leader of these queues, and restart it after the measurement.
+
+        Return the seconds until the first queue and until the last queue has confirmed a message.
+        """
         queues = self.machines.queues()
         leader = queues[names[0]][0]
         if any(queues[name][0] != leader for name in names):
@@ -76,7 +78,7 @@ class Bench:
         return first_s, last_s
 
     def fail_controller(self, number: int) -> float:
-        """Kill the controller; seconds until the next queue is declared."""
+        """Kill the controller, and return the seconds until a queue declaration succeeds."""
         members = self.machines.members()
         controller = next(node for node, decides in members.items() if decides)
         client = self.client(next(node for node in BROKERS if node != controller))
@@ -84,7 +86,7 @@ class Bench:
         killed_at = time.perf_counter()
         client.call(commands.Queue.Declare(0, f"declared-{number}", durable=True))
         taken = time.perf_counter() - killed_at
-        # It has no copies, and would count as one that lacks some.
+        # This queue has no mirrors, and would count as under-replicated.
         client.call(commands.Queue.Delete(0, f"declared-{number}"))
         client.close()
         self.machines.brokers[controller].start()
@@ -94,12 +96,12 @@ class Bench:
 
 
 def shown(taken: list[float]) -> str:
-    """The middle and the end of these times."""
+    """Format the median and the maximum of these times."""
     return f"{len(taken)} times: median {statistics.median(taken):.3f} s, worst {max(taken):.3f} s"
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--times", type=int, default=50, help="number of leader kills")
     parser.add_argument(

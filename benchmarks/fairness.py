@@ -35,13 +35,16 @@ QUIET_S = 1.0
 
 
 def cpu_ms(broker: Broker) -> float:
-    """What the broker's thread of logic has taken of the processor."""
+    """Return the CPU time of the broker's main thread, in milliseconds."""
     path = Path(f"/proc/{broker.pid}/task/{broker.pid}/schedstat")
     return int(path.read_text().split()[0]) / 1e6
 
 
 class Probe(threading.Thread):
-    """Asks a small question until the block ends; `waited_ms` are the broker's processor times."""
+    """A thread that polls a queue's length for the duration of a `with` block.
+
+    `waited_ms` holds the CPU time that the broker used between each request and its reply.
+    """
 
     def __init__(self, broker: Broker) -> None:
         super().__init__()
@@ -70,7 +73,7 @@ class Probe(threading.Thread):
 
 
 class Load:
-    """One client of a case, and how large the case is."""
+    """The client that sets up a case, and the scale factor of that case."""
 
     def __init__(self, broker: Broker, scale: float) -> None:
         self.broker = broker
@@ -78,17 +81,17 @@ class Load:
         self._scale = scale
 
     def count(self, number: int) -> int:
-        """So many, at this scale."""
+        """Return `number` multiplied by the scale factor, but at least 1."""
         return max(1, int(number * self._scale))
 
     def send(self, *frames: bytes) -> None:
-        """Without waiting for answers."""
+        """Send frames without waiting for replies."""
         self.client.send(b"".join(frames))
 
     def queues(
         self, count: int, exchange: str = "", *, exclusive: bool = False, durable: bool = False
     ) -> None:
-        """Many queues, bound to a fanout exchange if there is one."""
+        """Declare `count` queues. If `exchange` is given, bind them to that fanout exchange."""
         if exchange:
             self.client.call(commands.Exchange.Declare(0, exchange, "fanout", durable=durable))
         for number in range(count):
@@ -100,7 +103,7 @@ class Load:
         self.client.queue_depth(PROBE)
 
     def fill(self, queue: str, count: int) -> None:
-        """Many small messages in one queue."""
+        """Declare a queue, and fill it with at least `count` one-byte messages."""
         self.client.call(commands.Queue.Declare(0, queue))
         frames = publish("", queue, b"x", persistent=False)
         for _ in range(count // 1000 + 1):
@@ -108,7 +111,7 @@ class Load:
         self.client.queue_depth(PROBE)
 
     def control(self, *words: str) -> None:
-        """`amqbroker ctl` does this."""
+        """Run an `amqbroker ctl` command."""
         self.broker.control(*words)
 
 
@@ -119,7 +122,7 @@ def _publish_for_ever(port: int, frames: bytes) -> None:
 
 
 def fanout(load: Load, *, durable: bool = False) -> Callable[[], None]:
-    """Twenty publishers, as fast as they can, and a fanout to a thousand queues."""
+    """Publish from twenty clients at full speed through a fanout to a thousand queues."""
     load.queues(load.count(FANOUT_QUEUES), "fairness", durable=durable)
     frames = publish("fairness", "", bytes(10), persistent=durable) * 100
 
@@ -139,30 +142,30 @@ def fanout(load: Load, *, durable: bool = False) -> Callable[[], None]:
 
 
 def persistent(load: Load) -> Callable[[], None]:
-    """The same with persistent messages and durable queues."""
+    """Run the `fanout` case with persistent messages and durable queues."""
     return fanout(load, durable=True)
 
 
 def purge(load: Load) -> Callable[[], None]:
-    """A queue with 500,000 messages is purged."""
+    """Purge a queue with 500,000 messages."""
     load.fill("fairness", load.count(500_000))
     return lambda: load.client.call(commands.Queue.Purge(0, "fairness"))
 
 
 def delete(load: Load) -> Callable[[], None]:
-    """A queue with 500,000 messages is deleted."""
+    """Delete a queue with 500,000 messages."""
     load.fill("fairness", load.count(500_000))
     return lambda: load.client.call(commands.Queue.Delete(0, "fairness"))
 
 
 def unbind(load: Load) -> Callable[[], None]:
-    """An exchange with 20,000 bindings is deleted."""
+    """Delete an exchange with 20,000 bindings."""
     load.queues(load.count(20_000), "fairness")
     return lambda: load.client.call(commands.Exchange.Delete(0, "fairness"))
 
 
 def _consume(load: Load) -> None:
-    """Have 500,000 messages outstanding."""
+    """Receive 500,000 messages without acknowledging them."""
     count = load.count(500_000)
     load.fill("fairness", count)
     load.client.call(commands.Basic.Consume(0, "fairness", "c"))
@@ -170,32 +173,32 @@ def _consume(load: Load) -> None:
 
 
 def nack(load: Load) -> Callable[[], None]:
-    """500,000 deliveries go back at once."""
+    """Requeue 500,000 deliveries with one nack."""
     _consume(load)
     load.client.call(commands.Basic.Cancel("c"))
     return lambda: load.send(method(1, commands.Basic.Nack(0, True, True)))
 
 
 def ack(load: Load) -> Callable[[], None]:
-    """500,000 deliveries are acknowledged at once."""
+    """Acknowledge 500,000 deliveries with one ack."""
     _consume(load)
     return lambda: load.send(method(1, commands.Basic.Ack(0, True)))
 
 
 def close(load: Load) -> Callable[[], None]:
-    """A connection with 500,000 unacknowledged messages goes."""
+    """Drop a connection with 500,000 unacknowledged messages."""
     _consume(load)
     return load.client.drop
 
 
 def exclusive(load: Load) -> Callable[[], None]:
-    """A connection with 20,000 exclusive queues goes."""
+    """Drop a connection with 20,000 exclusive queues."""
     load.queues(load.count(20_000), exclusive=True)
     return load.client.drop
 
 
 def commit(load: Load) -> Callable[[], None]:
-    """A transaction of 2,000 publishes to a thousand queues."""
+    """Commit a transaction of 2,000 publishes to a thousand queues."""
     load.queues(load.count(FANOUT_QUEUES), "fairness")
     load.client.call(commands.Tx.Select())
     load.send(publish("fairness", "", bytes(10), persistent=False) * 2_000)
@@ -203,13 +206,13 @@ def commit(load: Load) -> Callable[[], None]:
 
 
 def policy(load: Load) -> Callable[[], None]:
-    """A policy for 20,000 queues."""
+    """Apply a policy to 20,000 queues."""
     load.queues(load.count(20_000))
     return lambda: load.control("set_policy", "fairness", "^fairness", '{"max-length": 10}')
 
 
 def definitions(load: Load) -> Callable[[], None]:
-    """Definitions with 20,000 queues are imported."""
+    """Import definitions with 20,000 queues."""
     queues = [
         {"name": f"fairness-{number}", "vhost": "/", "durable": True, "auto_delete": False}
         | {"arguments": {}}
@@ -230,7 +233,7 @@ CASES = {
 
 
 def measure(installed: Installed, name: str, scale: float) -> dict[str, float]:
-    """One case, on a broker of its own."""
+    """Run one case on a dedicated broker."""
     with (
         tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as folder,
         Broker(installed, Path(folder)) as broker,
@@ -254,7 +257,7 @@ def measure(installed: Installed, name: str, scale: float) -> dict[str, float]:
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument(
         "--cases", default=",".join(CASES), help="comma-separated cases (%(default)s)"

@@ -25,7 +25,7 @@ SEED = bytes(8)
 
 
 class Case:
-    """One size of message, one order of acks."""
+    """A combination of message size, queue count, acknowledgement order and batch size."""
 
     def __init__(self, body_bytes: int, queues: int, shuffled: bool, batch: int) -> None:
         self.body_bytes = body_bytes
@@ -34,7 +34,7 @@ class Case:
         self.batch = batch
 
     def run(self, count: int) -> dict[str, float]:
-        """Microseconds an entry, by step."""
+        """Return the microseconds per entry for each step."""
         journal = Journal()
         logs = [journal.open_queue(number + 1) for number in range(self.queues)]
         append = encode = settle = settle_encode = 0.0
@@ -79,7 +79,7 @@ class Case:
         }
 
     def entries(self, logs: list[QueueLog]) -> list[tuple[QueueLog, Entry]]:
-        """A batch of new messages, each in every queue."""
+        """Return a batch of new messages, each with an entry in every queue."""
         entries = []
         firsts = [log.next_index for log in logs]
         for number in range(self.batch // len(logs)):

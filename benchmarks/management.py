@@ -46,7 +46,7 @@ LOGIN = "Basic " + b64encode(b"guest:guest").decode()
 
 
 class Ports:
-    """Where a broker is to serve HTTP."""
+    """The HTTP ports of a broker, and the arguments that configure them."""
 
     def __init__(self, folder: Path) -> None:
         self.api, self.metrics = free_port(), free_port()
@@ -59,12 +59,12 @@ class Ports:
         self.arguments = ("--config", str(settings))
 
     def of(self, path: str) -> int:
-        """The port that has this path."""
+        """Return the port that serves a path."""
         return self.api if path.startswith("/api") else self.metrics
 
 
 def get(port: int, path: str) -> tuple[float, int]:
-    """How many seconds a request takes, and how many bytes its answer has."""
+    """Send a GET request, and return its duration in seconds and the response size in bytes."""
     if path == QUIET:
         time.sleep(QUIET_S)
         return QUIET_S, 0
@@ -80,7 +80,7 @@ def get(port: int, path: str) -> tuple[float, int]:
 
 
 class Probe(threading.Thread):
-    """Asks a small question until the block ends."""
+    """A thread that polls a queue's length for the duration of a `with` block."""
 
     def __init__(self, port: int) -> None:
         super().__init__()
@@ -105,8 +105,10 @@ class Probe(threading.Thread):
 
 
 def measure(installed: Installed, queues: int, runs: int) -> dict[str, dict[str, float]]:
-    """Each path, on one broker. Another process makes the requests: in this one they would keep the
-    probe waiting."""
+    """Measure every path on one broker.
+
+    The requests are made by another process, because in this process they would delay the probe.
+    """
     found: dict[str, dict[str, float]] = {}
     with (
         tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name,
@@ -137,7 +139,7 @@ def measure(installed: Installed, queues: int, runs: int) -> dict[str, dict[str,
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument("--queues", type=int, default=QUEUES, help="number of queues (%(default)s)")
     parser.add_argument("--runs", type=int, default=9, help="requests of each kind (%(default)s)")

@@ -30,7 +30,7 @@ from _broker import Broker, Installed, machine_line, parser_of, table
 from _client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
 from pamqp import commands
 
-# Longer than the broker waits before it asks its C library for memory.
+# Longer than the broker's minimum interval between two heap trims.
 SETTLE_S = 13.0
 MIB = 1024 * 1024
 MESSAGE_QUEUES = 100
@@ -38,7 +38,7 @@ COUNT_MIN = 1000
 
 
 class Situation:
-    """A broker, and what clients did to it."""
+    """A broker, and the clients that populate it for one scenario."""
 
     def __init__(self, installed: Installed, broker: Broker, folder: Path) -> None:
         self.broker = broker
@@ -48,7 +48,7 @@ class Situation:
         self.sockets: list[socket.socket] = []
 
     def status(self) -> dict[str, object]:
-        """What `amqbroker status` says."""
+        """Return the parsed output of `amqbroker status`."""
         done = subprocess.run(
             [
                 *(self._installed.python, "-m", "amqbroker", "status", "--json"),
@@ -64,7 +64,7 @@ class Situation:
         return found
 
     def messages(self, count: int, size: int) -> None:
-        """So many messages, each of this size, in queues that are too short to go to disk."""
+        """Publish `count` messages of `size` bytes to queues that are too short to be paged out."""
         self.queues(MESSAGE_QUEUES)
         part = count // MESSAGE_QUEUES
         for number in range(MESSAGE_QUEUES):
@@ -73,7 +73,7 @@ class Situation:
         self.client.call(commands.Queue.Declare(0, "queue-000000", passive=True))
 
     def consumed(self) -> None:
-        """All messages are delivered."""
+        """Consume all messages."""
         with socket.create_connection(("127.0.0.1", self.broker.port), timeout=60) as consumer:
             self._open(consumer)
             for number in range(MESSAGE_QUEUES):
@@ -81,7 +81,7 @@ class Situation:
                 consume = commands.Basic.Consume(0, name, no_ack=True, nowait=True)
                 consumer.sendall(method(1, consume))
             while int(str(self.status()["messages_ready"])) > 0:
-                # What lies in the socket, and as much as comes within the time of a status.
+                # Discard the buffered deliveries, including those sent during the status request.
                 consumer.setblocking(False)
                 with contextlib.suppress(BlockingIOError):
                     while consumer.recv(1 << 20):
@@ -89,12 +89,12 @@ class Situation:
                 consumer.setblocking(True)
 
     def purged(self) -> None:
-        """All messages are dropped."""
+        """Purge all messages."""
         for number in range(MESSAGE_QUEUES):
             self.client.call(commands.Queue.Purge(0, f"queue-{number:06d}"))
 
     def queues(self, count: int, *, durable: bool = False) -> None:
-        """So many queues."""
+        """Declare `count` queues."""
         for number in range(count):
             name = f"queue-{number:06d}"
             self.client._socket.sendall(
@@ -103,7 +103,7 @@ class Situation:
         self.client.call(commands.Queue.Declare(0, name, passive=True))
 
     def bindings(self, count: int) -> None:
-        """So many bindings of one queue."""
+        """Create `count` bindings to one queue."""
         self.client.call(commands.Queue.Declare(0, "bound"))
         for number in range(count):
             key = f"key.{number:06d}"
@@ -112,7 +112,7 @@ class Situation:
         self.client.call(commands.Queue.Declare(0, "bound", passive=True))
 
     def connections(self, count: int) -> None:
-        """So many connections, each with a channel."""
+        """Open `count` connections with one channel each."""
         for _ in range(count):
             one = socket.create_connection(("127.0.0.1", self.broker.port), timeout=60)
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -128,7 +128,7 @@ class Situation:
                 one.recv(4096)
 
     def channels(self, count: int) -> None:
-        """So many channels, ten on each connection, each with a consumer."""
+        """Open `count` channels, ten per connection, each with a consumer."""
         self.client.call(commands.Queue.Declare(0, "consumed"))
         self.connections(count // 10)
         for one in self.sockets:
@@ -140,7 +140,7 @@ class Situation:
                 one.recv(4096)
 
     def empty(self) -> None:
-        """Everything goes."""
+        """Close the scenario's connections and delete all queues."""
         for one in self.sockets:
             one.close()
         self.sockets = []
@@ -154,14 +154,14 @@ class Situation:
             self.client.call(commands.Queue.Delete(0, "bound"))
 
 
-# Its name, what is done, and whether the broker then has time to give memory back.
+# A step's name, its action, and whether to wait afterwards for the broker to release memory.
 Step = tuple[str, Callable[[Situation], None], bool]
 
 
 def measure(
     installed: Installed, what: str, steps: list[Step], settle_s: float
 ) -> list[dict[str, object]]:
-    """One situation, step by step, and what is left of it."""
+    """Run a scenario, and return the status after each step and after removing everything."""
     found: list[dict[str, object]] = []
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
         folder = Path(name)
@@ -172,7 +172,7 @@ def measure(
             for step, act, settles in [*steps, (", all gone", Situation.empty, True)]:
                 act(situation)
                 if settles:
-                    # The broker gives memory back when it measures, once a second.
+                    # The broker releases memory when it measures its usage, once a second.
                     time.sleep(settle_s)
                 status = situation.status()
                 status["what"] = what + step
@@ -185,7 +185,7 @@ def measure(
 
 
 def situations(scale: float) -> list[tuple[str, list[Step]]]:
-    """What is measured, by name, each a share of its full size."""
+    """Return the name and steps of each scenario, with sizes multiplied by `scale`."""
 
     def many(count: int) -> int:
         return max(COUNT_MIN, int(count * scale))
@@ -220,7 +220,7 @@ def situations(scale: float) -> list[tuple[str, list[Step]]]:
 
 
 def report(found: list[dict[str, object]]) -> str:
-    """What was measured, as a table."""
+    """Format the results as a table."""
     rows = []
     for each in found:
         accounted = int(str(each["memory_accounted_bytes"]))
@@ -244,7 +244,7 @@ def report(found: list[dict[str, object]]) -> str:
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument(
         "--scale", type=float, default=1.0, help="scale factor for all object counts"

@@ -46,11 +46,12 @@ from pamqp.base import Frame
 HEADER = b"AMQP\0\0\x09\x01"
 PART = 500_000
 CHUNK = 512
-# A queue so short stays in memory.
+# A queue within both of these limits stays in memory.
 MEMORY_MESSAGES = 25_000
 MEMORY_BYTES = 14_000_000
 MEMORY_ROUNDS = 20
-# What is drained at once, and what the buffers of a client that does not read may hold.
+# The number of messages drained per batch, and an upper bound on the number that socket buffers
+# hold while a client is not reading.
 DRAIN_PART = 1_000_000
 BUFFERED = 100_000
 SHORT = "short"
@@ -58,7 +59,7 @@ MIB = 1024 * 1024
 
 
 class Client:
-    """A connection with one channel, written by hand so that it is not what is measured."""
+    """A minimal client with one channel, so that client overhead does not distort the results."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=120)
@@ -76,16 +77,16 @@ class Client:
         self.expect(commands.Channel.OpenOk)
 
     def send(self, channel: int, method: Frame) -> None:
-        """One method."""
+        """Send a method."""
         self.socket.sendall(frame.marshal(method, channel))
 
     def call(self, method: Frame, answer: type[Frame]) -> Frame:
-        """One method and its answer."""
+        """Send a method on channel 1, and return the reply, which must have the type `answer`."""
         self.send(1, method)
         return self.expect(answer)
 
     def expect(self, kind: type[Frame]) -> Frame:
-        """The next method, which must be of this kind."""
+        """Return the next method, which must have the type `kind`."""
         while True:
             if self._data:
                 used, _, method = frame.unmarshal(self._data)
@@ -98,12 +99,15 @@ class Client:
             self._data += more
 
     def close(self) -> None:
-        """Without ceremony."""
+        """Close the socket without the AMQP closing handshake."""
         self.socket.close()
 
 
 def free_port() -> int:
-    """Not one of those that clients get, or a client that waits for it connects to itself."""
+    """Return an unused port below the ephemeral range.
+
+    A client that repeatedly tries to connect to an ephemeral port can connect to itself.
+    """
     while True:
         port = random.randrange(20_000, 30_000)
         try:
@@ -114,12 +118,12 @@ def free_port() -> int:
 
 
 class Broker:
-    """A broker process on a data folder."""
+    """A broker process that uses the given data directory."""
 
     def __init__(self, folder: Path, settings: list[str]) -> None:
         self.port = free_port()
         environment = dict(os.environ)
-        # An installed broker has its bytecode: a start must not compile it again.
+        # Allow bytecode caching, so that restarts do not recompile, as in an installed broker.
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         for setting in settings:
             name, _, value = setting.partition("=")
@@ -130,7 +134,7 @@ class Broker:
         self.process = subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL)
 
     def client(self) -> Client:
-        """A connection, as soon as there can be one."""
+        """Connect to the broker, retrying until it listens."""
         while True:
             try:
                 return Client(self.port)
@@ -139,26 +143,26 @@ class Broker:
                 time.sleep(0.002)
 
     def memory_mib(self) -> float:
-        """What is resident."""
+        """Return the broker's resident memory."""
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         line = next(line for line in status.splitlines() if line.startswith("VmRSS"))
         return int(line.split()[1]) / 1024
 
     def processor_s(self) -> float:
-        """Processor time of all threads so far."""
+        """Return the total CPU time of the broker's threads."""
         spent = 0
         for path in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
             spent += int(path.read_text().split()[0])
         return spent / 1e9
 
     def end(self, number: int) -> None:
-        """With this signal."""
+        """Send a signal to the broker, and wait for it to exit."""
         self.process.send_signal(number)
         self.process.wait()
 
 
 class Publisher:
-    """Publishes numbered messages of one size, of so many priorities in turns."""
+    """A publisher of numbered messages of one size, which cycles through `priorities` levels."""
 
     def __init__(
         self, client: Client, body_bytes: int, persistent: bool, priorities: int = 1
@@ -177,7 +181,7 @@ class Publisher:
         self._seq = 0
 
     def publish(self, queue: str, first: int, count: int) -> None:
-        """So many, the first with this number; returns when all are confirmed."""
+        """Publish `count` messages numbered from `first`, and wait for their confirms."""
         method = frame.marshal(commands.Basic.Publish(exchange="", routing_key=queue), 1)
         body = struct.pack(">BHI", 3, 1, self.body_bytes) + bytes(self.body_bytes) + b"\xce"
         messages = [method + content + body for content in self._contents]
@@ -224,7 +228,7 @@ class Publisher:
 
 
 class Consumer:
-    """Takes numbered messages of one queue, in order."""
+    """A consumer that checks that the numbered messages of a queue arrive in order."""
 
     def __init__(
         self, client: Client, queue: str, body_bytes: int, no_ack: bool, acks: bool = True
@@ -246,12 +250,12 @@ class Consumer:
         self.count = 0
 
     def take_until(self, end: int) -> None:
-        """Up to and without this number, and perhaps some more."""
+        """Consume all messages numbered below `end`, and any others in the same read."""
         number = self._next
         connection = self.client.socket
         while number < end:
             data = self._data
-            # The first ones may have come with consume-ok.
+            # The first deliveries may have arrived in the same read as basic.consume-ok.
             if len(data) < self._size:
                 more = connection.recv(1 << 20)
                 assert more, "the broker closed the connection"
@@ -269,12 +273,12 @@ class Consumer:
 
 
 def show(step: str, **figures: object) -> None:
-    """One line."""
+    """Print the results of a step as one JSON line."""
     print(json.dumps({"benchmark": "paging", "step": step, **figures}), flush=True)
 
 
 def disk_mib(folder: Path) -> float:
-    """What the files of the folder have."""
+    """Return the total size of the files in a directory tree."""
     sizes = 0
     for path in folder.rglob("*"):
         try:
@@ -287,7 +291,7 @@ def disk_mib(folder: Path) -> float:
 def publish_all(
     broker: Broker, folder: Path, names: list[str], arguments: argparse.Namespace
 ) -> None:
-    """The same number of messages into each queue, in turns, and how that goes."""
+    """Publish equally many messages to each queue in rotation, and report on each batch."""
     client = broker.client()
     for name in [*names, SHORT]:
         client.call(
@@ -324,14 +328,14 @@ def publish_all(
 
 
 def short_count(arguments: argparse.Namespace) -> int:
-    """A queue with so many messages stays in memory."""
+    """Return the number of messages that a queue can hold without being paged out."""
     return min(MEMORY_MESSAGES, MEMORY_BYTES // (arguments.body + 400))
 
 
 def publish_short(
     broker: Broker, publisher: Publisher, count: int, arguments: argparse.Namespace
 ) -> float:
-    """Publish so many to a queue that is purged before it goes to disk; the rate."""
+    """Publish `count` messages to a short queue, purging it before it pages. Return the rate."""
     purger = broker.client()
     size = min(count, short_count(arguments))
     took = 0.0
@@ -347,7 +351,7 @@ def publish_short(
 
 
 def drain(broker: Broker, folder: Path, names: list[str], arguments: argparse.Namespace) -> None:
-    """Take it all, a queue after the other."""
+    """Drain the queues one after another, and report the rate and resource use."""
     each = arguments.messages // len(names)
     memory_max = took = spent = 0.0
     ratios: list[float] = []
@@ -364,7 +368,7 @@ def drain(broker: Broker, folder: Path, names: list[str], arguments: argparse.Na
             if len(names) == 1 and consumer.count + BUFFERED < each:
                 rate, _ = drain_memory(broker, arguments)
                 ratios.append((consumer.count - before) / part / rate)
-                # What buffers took meanwhile was not read in the time of the next part.
+                # Exclude the messages that were buffered meanwhile from the next batch's timing.
                 consumer.take_until(consumer.count + BUFFERED)
         ok = client.call(commands.Queue.Declare(queue=name, passive=True), commands.Queue.DeclareOk)
         assert isinstance(ok, commands.Queue.DeclareOk)
@@ -385,14 +389,16 @@ def drain(broker: Broker, folder: Path, names: list[str], arguments: argparse.Na
 
 
 def show_ratios(step: str, ratios: list[float]) -> None:
-    """The rate of a long queue over that of a short one in the same seconds, part by part."""
+    """Report the ratios of a long queue's rate to a short queue's rate, measured batch by batch."""
     if ratios:
         show(step, lowest=round(min(ratios), 2), median=round(statistics.median(ratios), 2))
 
 
 def drain_memory(broker: Broker, arguments: argparse.Namespace) -> tuple[float, float]:
-    """Take messages that are in memory: a short queue is filled and emptied, many times. The rate,
-    and the processor time of a message in microseconds."""
+    """Measure consumption from memory, by repeatedly filling and draining a short queue.
+
+    Return the rate, and the CPU time per message in microseconds.
+    """
     client = broker.client()
     client.call(
         commands.Queue.Declare(queue=SHORT, durable=not arguments.transient),
@@ -421,7 +427,7 @@ def drain_memory(broker: Broker, arguments: argparse.Namespace) -> tuple[float, 
 
 
 def restart(broker: Broker, folder: Path, name: str, arguments: argparse.Namespace) -> Broker:
-    """Kill it, start it, and wait for a delivery."""
+    """Kill and restart the broker, wait for a delivery, and return the new broker."""
     broker.end(signal.SIGKILL)
     again = Broker(folder, arguments.set)
     try:
@@ -433,7 +439,7 @@ def restart(broker: Broker, folder: Path, name: str, arguments: argparse.Namespa
 
 
 def await_delivery(broker: Broker, name: str, arguments: argparse.Namespace) -> None:
-    """Show how long after its start the broker delivers from this queue."""
+    """Report the time from the broker's start to the first delivery from a queue."""
     client = broker.client()
     connected = time.monotonic() - broker.started_at
     client.send(1, commands.Basic.Qos(prefetch_count=1))
@@ -451,7 +457,7 @@ def await_delivery(broker: Broker, name: str, arguments: argparse.Namespace) -> 
 
 
 def beside(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
-    """A backlog that waits, and messages that pass through another queue."""
+    """Measure disk use while one queue holds a backlog and messages flow through another."""
     client = broker.client()
     for name in ("old", "busy"):
         client.call(commands.Queue.Declare(queue=name, durable=True), commands.Queue.DeclareOk)
@@ -482,7 +488,7 @@ def beside(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
 
 
 def drop(broker: Broker, arguments: argparse.Namespace) -> None:
-    """Purge and delete, of few and of many messages."""
+    """Measure the time to purge and to delete a short queue and a long one."""
     client = broker.client()
     publisher = Publisher(broker.client(), arguments.body, not arguments.transient)
     for count in (10, arguments.messages):
@@ -503,7 +509,7 @@ def drop(broker: Broker, arguments: argparse.Namespace) -> None:
 
 
 def unacked(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
-    """A consumer that acks nothing."""
+    """Measure a consumer that never acknowledges, and then drain the requeued messages."""
     publish_all(broker, folder, ["q"], arguments)
     client = broker.client()
     consumer = Consumer(client, "q", arguments.body, False, acks=False)

@@ -49,11 +49,11 @@ READ_MESSAGES = 500
 SIZES = (100, 1024)
 PUBLISHER, CONSUMER = 1, 2
 FRAME_MAX, MESSAGE_MAX = 131_072, 1 << 27
-# What is timed; the table shows "receive" without what "parse" takes, as "route and enqueue".
+# The timed stages. The table shows "receive" minus "parse" as "route and enqueue".
 TIMED = ("parse", "receive", "deliver", "output", "ack", "journal")
 STEPS = ("parse", "route and enqueue", "deliver", "output", "ack", "journal", "all")
 
-# Name, acks, persistent with confirms.
+# Name, messages per ack (0 for auto-ack), and whether messages are persistent and confirmed.
 KINDS = (
     ("transient, auto-ack", 0, False),
     ("transient, ack each", 1, False),
@@ -64,7 +64,7 @@ KINDS = (
 
 
 class Case:
-    """A node with a publisher and, if wanted, a consumer of one queue."""
+    """A node with one queue, a publisher and optionally a consumer."""
 
     def __init__(self, size: int, ack_every: int, durable: bool, *, consume: bool = True) -> None:
         self.now = 0.0
@@ -85,7 +85,7 @@ class Case:
         self.delivered = self.output_bytes = 0
 
     def connect(self, connection: int) -> None:
-        """A connection with channel 1 open."""
+        """Open a connection and its channel 1."""
         peer = PeerInfo("127.0.0.1", 40_000 + connection, "127.0.0.1", 5672)
         self.node.client_connected(connection, peer, self.now)
         self.node.client_received(connection, PROTOCOL_HEADER, self.now)
@@ -96,12 +96,12 @@ class Case:
         self.turn(connection)
 
     def send(self, connection: int, value: object) -> None:
-        """A method on channel 1, and the turn that answers it."""
+        """Send a method on channel 1, and run the turn that replies to it."""
         self.node.client_received(connection, method(1, value), self.now)
         self.turn(connection)
 
     def turn(self, connection: int) -> None:
-        """Settle, write the journal and drop the output."""
+        """End the turn, write the journal, and discard the output."""
         self.node.end_turn(self.now)
         self.write_journal()
         self.node.end_turn(self.now)
@@ -109,13 +109,13 @@ class Case:
         self.node.take_output(connection)
 
     def write_journal(self) -> None:
-        """A disk that is never slow."""
+        """Mark the next journal batch as durable at once, without writing it."""
         batch = self.node.take_batch(self.now)
         if batch is not None:
             self.node.journal_synced(batch.position)
 
     def acks(self) -> bytes:
-        """The frames that settle the next read's messages."""
+        """Return the ack frames for the messages of the next read."""
         first, self.delivered = self.delivered + 1, self.delivered + READ_MESSAGES
         tags = range(first + self.ack_every - 1, self.delivered + 1, self.ack_every)
         multiple = int(self.ack_every > 1)
@@ -124,13 +124,13 @@ class Case:
         )
 
     def run(self, reads: int) -> dict[str, float]:
-        """Microseconds a message, by step."""
+        """Return the microseconds per message for each stage."""
         spent = dict.fromkeys(TIMED, 0.0)
         clock = time.perf_counter
         node = self.node
         for _ in range(reads):
             acks = self.acks() if self.ack_every else b""
-            # The settled ranges of the read before are due.
+            # Advance the clock, so that the previous read's settled ranges are due to be written.
             self.now += 1.0
             started = clock()
             commands_found = self.parser.receive(self.reads)
@@ -147,7 +147,7 @@ class Case:
             self.write_journal()
             written = clock()
             spent["journal"] += written - started
-            # Confirms.
+            # Send the confirms.
             self.deliver(spent)
             if acks:
                 started = clock()
@@ -159,7 +159,7 @@ class Case:
         return {step: seconds / (reads * READ_MESSAGES) * 1e6 for step, seconds in spent.items()}
 
     def deliver(self, spent: dict[str, float]) -> None:
-        """Turns until there is nothing left to do."""
+        """Run turns until the node has no more work."""
         clock = time.perf_counter
         node = self.node
         while True:
@@ -175,7 +175,7 @@ class Case:
 
 
 def measure(reads: int, rounds: int) -> dict[str, dict[int, dict[str, float]]]:
-    """The best round of every case, by kind and size of message."""
+    """Return the best time of each stage, by kind and size of message."""
     found: dict[str, dict[int, dict[str, float]]] = {}
     for kind, ack_every, durable in KINDS:
         found[kind] = {}
@@ -192,7 +192,7 @@ def measure(reads: int, rounds: int) -> dict[str, dict[int, dict[str, float]]]:
 
 
 def run_interpreted(arguments: list[str]) -> int:
-    """This program again, with a copy of the package that has no compiled modules."""
+    """Rerun this program with a copy of the package that has no compiled modules."""
     package = Path(amqbroker.__file__).parent
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as folder:
         ignored = shutil.ignore_patterns("*.so", "*.pyd", "__pycache__")
@@ -203,7 +203,7 @@ def run_interpreted(arguments: list[str]) -> int:
 
 
 def main() -> int:
-    """Print a table, or JSON."""
+    """Run the benchmark and print the results as a table or as JSON."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -216,7 +216,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.interpreted and build() == "compiled":
         return run_interpreted(sys.argv[1:])
-    # As the server does, or it is Python's and glibc's defaults that are measured.
+    # Use the server's garbage collector and allocator settings, not Python's and glibc's defaults.
     gc.set_threshold(*GC_THRESHOLDS)
     keep_freed_memory()
     found = measure(options.reads, options.rounds)

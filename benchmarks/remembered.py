@@ -33,22 +33,22 @@ from workers import BODY, PUBLISH_AT_ONCE, REJECT, Worker, accept, answer
 QUEUE = "bench-remembered"
 HEADER = "x-deduplication-header"
 PLACE = "0123456789"
-# The broker gives free memory back within seconds, and says nothing of it.
+# The broker releases free memory within seconds, but does not report when it has done so.
 SETTLE_S = 8.0
 
 
 def reject(tag: int, is_again: bool, properties: bytes) -> bytes:
-    """Another attempt is to follow."""
+    """Requeue the message for another attempt."""
     return answer(REJECT, tag, requeue=True)
 
 
 def keep(tag: int, is_again: bool, properties: bytes) -> bytes:
-    """The worker is not done with it."""
+    """Leave the message unacknowledged."""
     return b""
 
 
 class Kind(NamedTuple):
-    """What is remembered."""
+    """A kind of per-queue state: the queue arguments and the consumer behaviour that create it."""
 
     arguments: FieldTable
     decide: Callable[[int, bool, bytes], bytes]
@@ -63,7 +63,7 @@ KINDS = {
 
 
 def fill(port: int, arguments: FieldTable, numbers: range) -> None:
-    """Publish a message for each number, which is in its header."""
+    """Publish one message for each number, with that number in a header."""
     client = Client(port)
     client.call(commands.Queue.Declare(0, QUEUE, durable=True, arguments=arguments))
     client.call(commands.Confirm.Select())
@@ -77,14 +77,14 @@ def fill(port: int, arguments: FieldTable, numbers: range) -> None:
 
 
 def consume(port: int) -> Worker:
-    """A worker that takes all there is."""
+    """Return a worker that consumes without a prefetch limit."""
     worker = Worker(port)
     worker.call(commands.Basic.Consume(0, QUEUE))
     return worker
 
 
 def measure(installed: Installed, kind: Kind, count: int) -> list[str]:
-    """One row of the table."""
+    """Measure one kind of state, and return its row of the table."""
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
         with Broker(installed, Path(name)) as broker:
             memory, at_start = broker.rss_kib(), cpu_seconds([broker.pid])
@@ -109,7 +109,7 @@ def measure(installed: Installed, kind: Kind, count: int) -> list[str]:
 
 
 def main() -> int:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument("--messages", type=int, default=1_000_000)
     parser.add_argument(

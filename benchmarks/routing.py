@@ -28,13 +28,13 @@ KINDS = (
 )
 SIZES = (10, 1_000, 100_000)
 MESSAGES = 20_000
-# A new key with very many queues takes long.
+# The number of new keys per round. It is small because each new key scans every queue.
 FIRST = 10
 ROUNDS = 5
 
 
 def add_bindings(kind: str, exchange: Exchange, count: int) -> None:
-    """Bind `count` queues, each so that it matches other messages than the rest."""
+    """Bind `count` queues, each of which receives different messages."""
     for number in range(count):
         destination = Destination(QUEUE, f"queue-{number}")
         if kind == "direct":
@@ -50,7 +50,7 @@ def add_bindings(kind: str, exchange: Exchange, count: int) -> None:
 
 
 def measure(kind: str, count: int) -> tuple[float, float]:
-    """Microseconds for routing a message, and for making a binding."""
+    """Return the microseconds needed to route one message, and to create one binding."""
     exchange = make_exchange("bench", kind.split()[0], True, False, False, {})
     started = time.perf_counter()
     add_bindings(kind, exchange, count)
@@ -72,7 +72,7 @@ def measure(kind: str, count: int) -> tuple[float, float]:
 
 
 def rounds(kind: str, key: str) -> list[list[str]]:
-    """The keys of the messages of each round."""
+    """Return the routing keys for each round."""
     if kind.endswith(" first"):
         return [[f"{kind} {number} {one}" for one in range(FIRST)] for number in range(ROUNDS)]
     return [[key] * MESSAGES] * ROUNDS

@@ -1,4 +1,4 @@
-"""CPU time per message, throughput and memory of a shovel, optionally beside RabbitMQ's.
+"""Measure a shovel's CPU time per message, throughput and memory, optionally against RabbitMQ's.
 
     python benchmarks/shovel.py
     python benchmarks/shovel.py --rabbitmq PREFIX    # also the RabbitMQ in this conda environment
@@ -33,7 +33,7 @@ SINGLE_CONSUMER = {"x-single-active-consumer": True}
 
 
 class Workload(NamedTuple):
-    """`share` scales the number of messages."""
+    """A message size and delivery mode. `share` scales the number of messages."""
 
     name: str
     body_bytes: int
@@ -44,7 +44,7 @@ class Workload(NamedTuple):
 WORKLOADS = (
     Workload("transient, 100 B", 100, False, 1.0),
     Workload("persistent, 1 KiB", 1024, True, 1.0),
-    # The default prefetch count of these messages is eight times the size of the window.
+    # At the default prefetch count, these messages total eight times the window's byte limit.
     Workload("persistent, 64 KiB", 65_536, True, 0.01),
 )
 

@@ -35,18 +35,18 @@ from _client import PROTOCOL_HEADER, Client
 
 KNOCK_S = 0.001
 QUEUE_PREFIX = "startup"
-# As amqload names its first durable queue.
+# The name that amqload gives its first durable queue.
 QUEUE = f"{QUEUE_PREFIX}-d-0"
 
 
 def free_port() -> int:
-    """A port that nobody listens on."""
+    """Return an unused TCP port."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         return int(server.getsockname()[1])
 
 
 def is_answered(port: int) -> bool:
-    """Whether a client gets a first byte."""
+    """Return whether the broker responds to a protocol header."""
     try:
         with socket.create_connection(("127.0.0.1", port), timeout=10.0) as client:
             client.sendall(PROTOCOL_HEADER)
@@ -56,7 +56,10 @@ def is_answered(port: int) -> bool:
 
 
 def start_once(installed: Installed, folder: Path, expected: int, end: int) -> tuple[float, float]:
-    """Seconds to the ready line and to the first answer; then check, and end the broker."""
+    """Start the broker, check its queue length, and stop it with the signal `end`.
+
+    Return the seconds until the "ready" log line and until the first reply to a client.
+    """
     broker = Broker(installed, folder, free_port())
     ready = answered = 0.0
     try:
@@ -79,7 +82,7 @@ def start_once(installed: Installed, folder: Path, expected: int, end: int) -> t
 
 
 def fill(installed: Installed, folder: Path, messages: int, size: int) -> None:
-    """Leave durable messages in a folder."""
+    """Store persistent messages in the data directory under `folder`."""
     options = ["--mode", "publish", "--durable", "--persistent", "--prefix", QUEUE_PREFIX]
     options += ["--confirms", "1000", "--size", str(size), "--count", str(messages)]
     amqload = build_amqload(folder)
@@ -90,7 +93,10 @@ def fill(installed: Installed, folder: Path, messages: int, size: int) -> None:
 def measure(
     installed: Installed, folder: Path, runs: int, expected: int, end: int
 ) -> dict[str, float]:
-    """Medians of several starts; one more comes first, to bring files into memory."""
+    """Return the median times of several starts.
+
+    If `runs` is more than 1, an additional first start warms the page cache.
+    """
     taken = []
     for _ in range(runs + 1 if runs > 1 else 1):
         if not expected:
@@ -103,7 +109,7 @@ def measure(
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument("--runs", type=int, default=10, help="starts of each kind (%(default)s)")
     parser.add_argument(

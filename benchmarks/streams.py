@@ -1,4 +1,4 @@
-"""Streams: CPU time per message, the cost of a long stream, and the cost of idle streams.
+"""Measure streams: CPU time per message, the cost of a long stream, and the cost of idle streams.
 
     python benchmarks/streams.py                               all parts, at small sizes
     python benchmarks/streams.py --part cpu --rabbitmq PREFIX  also the RabbitMQ in a conda prefix
@@ -49,7 +49,7 @@ MIB = 1024 * 1024
 SEEKS = 50
 IDLE_MESSAGES = 10
 ROUNDS = 4
-# The amqload options that select its stream, and the name that it gives this stream.
+# The options that make amqload use a stream, and the name that it gives this stream.
 STREAM = ("--durable", "--queue-arg", "x-queue-type=stream")
 STREAM_NAME = "amqload-d-0"
 

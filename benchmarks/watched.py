@@ -39,7 +39,7 @@ NOBODY: dict[str, Any] = {"management": {"listeners": [], "metrics_listeners": [
 
 
 def watch(ports: dict[str, int]) -> None:
-    """Ask until somebody ends this process."""
+    """Send the requests of the web UI and of Prometheus until this process is terminated."""
     second = 0
     while True:
         asked = PAGE if second % PAGE_S == 0 else ()
@@ -53,7 +53,7 @@ def watch(ports: dict[str, int]) -> None:
 
 @contextmanager
 def both(installed: Installed, folder: Path) -> Iterator[tuple[Broker, Broker]]:
-    """A broker that nobody watches, and one that is watched."""
+    """Provide an unmonitored broker and a monitored one."""
     homes = [folder / name for name in ("alone", "watched")]
     for home in homes:
         home.mkdir(parents=True)
@@ -77,7 +77,7 @@ def both(installed: Installed, folder: Path) -> Iterator[tuple[Broker, Broker]]:
 
 
 def idle_cost(installed: Installed, folder: Path, seconds: float) -> float:
-    """The share of a processor that it takes to be watched."""
+    """Return the fraction of one core that monitoring costs an idle broker."""
     with both(installed, folder) as brokers:
         before = [run_workloads.cpu_seconds([broker.pid]) for broker in brokers]
         time.sleep(seconds)
@@ -87,7 +87,7 @@ def idle_cost(installed: Installed, folder: Path, seconds: float) -> float:
 
 
 def measure(options: Any, installed: Installed, folder: Path, workload: str) -> list[list[Any]]:
-    """Pairs of runs of one workload."""
+    """Run one workload on both brokers, and return the pairs of runs."""
     with both(installed, folder / workload) as (alone, watched):
         options.endpoints = [
             Endpoint(f"alone={alone.address}"),
@@ -98,7 +98,7 @@ def measure(options: Any, installed: Installed, folder: Path, workload: str) -> 
 
 
 def main() -> int:
-    """Measure and report."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     run_workloads.add_options(parser)
     parser.set_defaults(workloads="W1,W2,W3,W4,W5,W6", seconds=5.0, warmup=1.0, retries=2)

@@ -50,16 +50,19 @@ FRAME_END = 0xCE
 
 
 def answer(kind: tuple[int, int], tag: int, *, requeue: bool = False) -> bytes:
-    """A basic.ack or basic.reject."""
+    """Encode a basic.ack or basic.reject."""
     return TAGGED.pack(METHOD, 1, 13, *kind, tag, requeue, FRAME_END)
 
 
 class Worker(Client):
-    """A client that answers deliveries."""
+    """A client that acknowledges or rejects deliveries."""
 
     def work(self, count: int, decide: Callable[[int, bool, bytes], bytes]) -> None:
-        """Until so many have come. `decide` gets the tag, whether the message was there before, and
-        its properties; it returns an answer."""
+        """Process deliveries until `count` have arrived.
+
+        `decide` receives the delivery tag, the redelivered flag and the encoded properties, and
+        returns the frames to send in response.
+        """
         data = b""
         tag, is_again = 0, False
         while count > 0:
@@ -73,7 +76,7 @@ class Worker(Client):
                 if kind == METHOD:
                     if struct.unpack_from(">HH", data, start) != DELIVER:
                         raise SystemExit(f"not a delivery: {data[start:end]!r}")
-                    # Behind the consumer's tag.
+                    # The delivery tag and the redelivered flag follow the consumer tag.
                     tag, is_again = struct.unpack_from(">Q?", data, start + 5 + data[start + 4])
                 elif kind == CONTENT_HEADER:
                     answers.append(decide(tag, is_again, data[start:end]))
@@ -84,22 +87,22 @@ class Worker(Client):
 
 
 def accept(tag: int, is_again: bool, properties: bytes) -> bytes:
-    """No message fails."""
+    """Acknowledge every message."""
     return answer(ACK, tag)
 
 
 def return_once(tag: int, is_again: bool, properties: bytes) -> bytes:
-    """The queue is to keep it."""
+    """Requeue a message on its first delivery, and acknowledge its redelivery."""
     return answer(ACK, tag) if is_again else answer(REJECT, tag, requeue=True)
 
 
 def refuse_once(tag: int, is_again: bool, properties: bytes) -> bytes:
-    """It is to be a dead letter."""
+    """Reject a message so that it is dead-lettered, and acknowledge it when it returns."""
     return answer(ACK if b"x-death" in properties else REJECT, tag)
 
 
 class Way(NamedTuple):
-    """How the messages are processed."""
+    """A method of processing messages: its queues and the behaviour of its consumers."""
 
     queues: dict[str, FieldTable]
     decide: Callable[[int, bool, bytes], bytes] = accept
@@ -131,7 +134,7 @@ EVERYWHERE = ("none", "dead letters", "partitions")
 
 
 def fill(port: int, way: Way, count: int) -> None:
-    """Declare the queues anew, and publish."""
+    """Recreate the queues, and publish `count` messages."""
     client = Client(port)
     for name, arguments in way.queues.items():
         client.call(commands.Queue.Delete(0, name))
@@ -153,12 +156,12 @@ def fill(port: int, way: Way, count: int) -> None:
             )
         )
         client.await_confirms(numbers[-1] + 1)
-    # Other confirms may follow.
+    # Skip the closing handshake, because more confirms may arrive.
     client.drop()
 
 
 def measure(port: int, way: Way, count: int) -> float:
-    """Microseconds of the broker's processor time for each message."""
+    """Return the broker's CPU time per message, in microseconds."""
     fill(port, way, count)
     worker, observer = Worker(port), Client(port)
     worker.call(commands.Basic.Qos(0, PREFETCH))
@@ -172,10 +175,10 @@ def measure(port: int, way: Way, count: int) -> float:
     ]
     worker.send(b"".join(consume))
     worker.work(count * way.attempts, way.decide)
-    # Until the broker has read the last ack.
+    # Wait until the broker has read the last ack.
     worker.drop()
     while any(observer.queue_depth(name) for name in way.queues):
-        # So that asking is not what is measured.
+        # Pause, so that polling does not distort the measurement.
         time.sleep(0.01)
     taken = cpu_seconds(pids) - before
     for name in way.queues:
@@ -185,7 +188,7 @@ def measure(port: int, way: Way, count: int) -> float:
 
 
 def main() -> int:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = parser_of(__doc__)
     parser.add_argument(
         "--messages", type=int, default=50_000, help="messages per run (%(default)s)"

@@ -20,14 +20,14 @@ from pathlib import Path
 FRAME_METHOD, FRAME_HEADER, FRAME_BODY = 1, 2, 3
 BASIC_PUBLISH = struct.pack(">HH", 60, 40)
 COUNT = 20_000
-EVERY = 1000  # the proxy spoils one message in so many
+EVERY = 1000  # the proxy tampers with one message in this many
 
 
 class Proxy:
     """Forwards connections to a broker, passing each published message through `spoil`.
 
-    `spoil(index, message, held)` returns the list of messages to send on instead; `held` is
-    a list that it may use to keep messages back.
+    `spoil(index, message, held)` returns the list of messages to forward instead; `held` is
+    a list that it may use to delay messages.
     """
 
     def __init__(self, broker, spoil):

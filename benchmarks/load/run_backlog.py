@@ -45,7 +45,7 @@ def accepts(endpoint):
 
 
 def start(options):
-    """Starts the broker; returns when it was told to, on the monotonic clock, in seconds."""
+    """Start the broker, and return the start time in seconds on the monotonic clock."""
     begun = time.monotonic()
     options.started.append(
         subprocess.Popen(
@@ -76,7 +76,7 @@ def alive(pid):
 
 
 def kill(options):
-    """kill -9 the processes that listen on the broker's port, and whatever they had started."""
+    """Send SIGKILL to the processes that listen on the broker's port, and to their descendants."""
     pids = listeners(options.endpoint.port)
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
@@ -88,9 +88,9 @@ def kill(options):
 
 
 def process_age(pid):
-    """When a process started, on the monotonic clock, in seconds.
+    """Return the start time of a process, in seconds on the monotonic clock.
 
-    On a machine that was never suspended.
+    The result is valid only if the machine has never been suspended.
     """
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return int(fields[19]) / os.sysconf("SC_CLK_TCK")

@@ -32,7 +32,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 DURABLE_1K = ["--durable", "--persistent", "--size", "1024", "--prefetch", "250"]
 
-# name: (what it is, amqload options, the measure to compare, whether more is better)
+# name: (description, amqload options, the metric to compare, whether higher is better)
 WORKLOADS = {
     "W1": ("transient 100 B, auto-ack", [], "consume_rate", True),
     "W2": (
@@ -120,7 +120,7 @@ SHOWN = [
 
 
 def listeners(port):
-    """The processes that listen on a TCP port, and their descendants."""
+    """Return the ids of the processes that listen on a TCP port, and of their descendants."""
     inodes = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         try:
@@ -148,11 +148,11 @@ def listeners(port):
 
 
 def busy_seconds():
-    """Processor seconds the machine has spent on anything, or lost to other machines on its host.
+    """Return the machine's total CPU time in seconds, including steal time.
 
-    Interrupts count, as the kernel (with tick accounting, the usual) charges them to the processes
-    they interrupt too: without them the noise would come out too low by what the network stack
-    uses, some 2 to 9 %.
+    Interrupt time is included, because with the usual tick accounting the kernel also charges it to
+    the interrupted processes. Omitting it would understate the noise by the CPU time of the network
+    stack, about 2 to 9%.
     """
     fields = Path("/proc/stat").read_text().split("\n", 1)[0].split()
     user, nice, system, irq, softirq, steal = (int(fields[i]) for i in (1, 2, 3, 6, 7, 8))
@@ -176,7 +176,7 @@ def children_cpu_seconds():
 
 
 class Noise:
-    """What share of the machine went to others than the given processes and our children."""
+    """The fraction of CPU time used by processes other than `pids` and this process's children."""
 
     def __init__(self, pids):
         self.pids = pids
@@ -191,13 +191,13 @@ class Noise:
         )
         return (busy - broker - children) / (
             wall * os.cpu_count()
-        )  # not clamped: well below 0 is a fault
+        )  # not clamped: a value well below 0 indicates a measurement error
 
 
 def wait_for_calm(limit, patience):
-    """Waits until the machine has been quiet for a second, at most `patience` seconds.
+    """Wait until the machine has been quiet for a second, but at most `patience` seconds.
 
-    Returns the seconds waited.
+    Return the number of seconds waited.
     """
     start = time.monotonic()
     while (waited := time.monotonic() - start) < patience:
@@ -276,9 +276,9 @@ def run_once(options, endpoint, workload):
 
 
 def measure(options, workload):
-    """The quietest pairs (or single runs, with one endpoint) out of all that were tried.
+    """Run a workload, and return the least noisy pairs of runs in chronological order.
 
-    In the order they were run.
+    With one endpoint, each pair is a single run.
     """
     pairs = []
     budget = options.patience
@@ -444,7 +444,7 @@ def parse_options():
 
 
 def add_options(parser):
-    """The options that say what is run, and how often."""
+    """Add the options that select the workloads and the number of runs."""
     parser.add_argument(
         "--workloads", default=",".join(WORKLOADS), help="comma-separated workloads (%(default)s)"
     )
@@ -478,7 +478,7 @@ def add_options(parser):
 
 
 def machine():
-    """Where the figures come from."""
+    """Return a description of this machine, and the current time."""
     model = [
         line.partition(":")[2].strip()
         for line in Path("/proc/cpuinfo").read_text().splitlines()
