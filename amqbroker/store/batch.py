@@ -26,7 +26,8 @@ class Batch:
        those in `truncations`. Truncation deletes a large segment in steps.
 
     `sequence` is the sequence number of the last block. `is_last` marks the batch of a clean
-    shutdown. `features` holds the directory's feature flags, for the mark.
+    shutdown. `features` holds the directory's feature flags, for the mark. `may_block` means that
+    no client would notice if the event loop waited for the write.
     """
 
     def __init__(
@@ -43,6 +44,7 @@ class Batch:
         self.sync = False
         self.sequence: i64 = 0
         self.is_last = False
+        self.may_block = False
         self.features = 0
         self.starts_file = starts_file
         self.snapshot = snapshot

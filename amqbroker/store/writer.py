@@ -3,7 +3,8 @@
 Batches are normally written by a thread, so that a slow disk delays only the clients that wait for
 it. But the round trip to a thread costs more than a small write. While the disk is fast, small
 batches are therefore written directly on the event loop, right after their turn has sent its
-output.
+output. So are larger batches if no client is waiting for the event loop, as on a node that only
+mirrors queues.
 
 Disk latency can be measured accurately only on the event loop. The thread's timings include waiting
 for the GIL, which takes long when the loop is busy, so only its fastest write is used.
@@ -30,9 +31,13 @@ WriteCallback = Callable[[Exception | None], object]
 
 # Small batches are written on the event loop while their average write time is below this limit.
 FAST_WRITE_S: Final = 0.0005
+# The factor by which that limit is higher for a batch that may block the event loop.
+BLOCKING_FACTOR: Final = 10
+# A larger batch is written by the thread even if it may block the event loop.
+BLOCKING_BATCH_BYTES_MAX: Final = 1024 * 1024
 # Weight of the latest write in the moving average of write durations.
 AVERAGE_WEIGHT: Final = 0.1
-# Number of small batches that the writer thread must time before writes move to the event loop.
+# Number of batches that the writer thread must time before writes move to the event loop.
 TRIAL_WRITES: Final = 20
 # Delay before the mark file (see mark.py) is updated after a write on the event loop.
 MARK_DELAY_S: Final = 0.1
@@ -49,16 +54,57 @@ class Files(Protocol):
 
 
 @final
+class DiskSpeed:
+    """Decides from measured durations whether the event loop may write one class of batches."""
+
+    def __init__(self, limit_factor: int) -> None:
+        self._limit_factor = limit_factor
+        self.is_fast = False
+        # Moving average of the duration of writes on the event loop.
+        self._average_write_s = 0.0
+        # Number of writes that the thread has timed since the disk was last considered fast.
+        self._trial_write_count = 0
+        self._fastest_write_s = math.inf
+
+    def record_direct_write(self, duration_s: float, fast_write_s: float) -> None:
+        """Record a direct write's duration, and fall back to the thread if the disk is slow."""
+        self._average_write_s += AVERAGE_WEIGHT * (duration_s - self._average_write_s)
+        if self._average_write_s >= fast_write_s * self._limit_factor:
+            self.is_fast = False
+            self._trial_write_count = 0
+            self._fastest_write_s = math.inf
+
+    def record_thread_write(self, duration_s: float, fast_write_s: float) -> None:
+        """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
+        self._trial_write_count += 1
+        self._fastest_write_s = min(self._fastest_write_s, duration_s)
+        if (
+            self._trial_write_count >= TRIAL_WRITES
+            and self._fastest_write_s < fast_write_s * self._limit_factor
+        ):
+            self.is_fast = True
+            self._average_write_s = self._fastest_write_s
+
+
+@final
 class WriteTask:
-    """A batch to write, with its completion callback."""
+    """A batch to write, with its completion callback. `speed` is None if the batch must always be
+    written by the thread.
+    """
 
-    __slots__ = ("batch", "is_small", "loop", "on_done")
+    __slots__ = ("batch", "loop", "on_done", "speed")
 
-    def __init__(self, batch: Batch, loop: asyncio.AbstractEventLoop, done: WriteCallback) -> None:
+    def __init__(
+        self,
+        batch: Batch,
+        loop: asyncio.AbstractEventLoop,
+        done: WriteCallback,
+        speed: DiskSpeed | None,
+    ) -> None:
         self.batch = batch
         self.loop = loop
         self.on_done = done
-        self.is_small = batch.only_appends() and batch.size() <= SMALL_BATCH_BYTES
+        self.speed = speed
 
 
 @final
@@ -89,12 +135,8 @@ class JournalWriter:
         # Whether writes on the event loop are allowed.
         self.allows_direct_writes = True
         self.fast_write_s = FAST_WRITE_S
-        self._disk_is_fast = False
-        # Moving average of the duration of writes on the event loop.
-        self._average_write_s = 0.0
-        # Number of small writes that the thread has timed since the disk was last considered fast.
-        self._trial_write_count = 0
-        self._fastest_write_s = math.inf
+        self._small_speed = DiskSpeed(1)
+        self._blocking_speed = DiskSpeed(BLOCKING_FACTOR)
         # The batch scheduled for a direct write on the event loop.
         self._direct_task: WriteTask | None = None
         self._is_mark_due = False
@@ -109,12 +151,21 @@ class JournalWriter:
         `done` is called on the event loop when the write and any required sync have finished. Its
         argument is the error, or None on success.
         """
-        task = WriteTask(batch, asyncio.get_running_loop(), done)
-        if task.is_small and self.allows_direct_writes and self._disk_is_fast:
+        speed = self._speed_for(batch)
+        task = WriteTask(batch, asyncio.get_running_loop(), done, speed)
+        if speed is not None and speed.is_fast and self.allows_direct_writes:
             self._direct_task = task
             task.loop.call_soon(self._write_directly)
         else:
             self._submit_to_thread(task)
+
+    def _speed_for(self, batch: Batch) -> DiskSpeed | None:
+        if not batch.only_appends():
+            return None
+        size = batch.size()
+        if batch.may_block and size <= BLOCKING_BATCH_BYTES_MAX:
+            return self._blocking_speed
+        return self._small_speed if size <= SMALL_BATCH_BYTES else None
 
     def between_batches(self) -> BetweenBatches:
         """Return an async context manager inside which no batch is written."""
@@ -136,7 +187,8 @@ class JournalWriter:
             try:
                 started_at = time.monotonic()
                 failure = self._write(task.batch, update_mark=False)
-                self._record_direct_write(time.monotonic() - started_at)
+                assert task.speed is not None
+                task.speed.record_direct_write(time.monotonic() - started_at, self.fast_write_s)
             finally:
                 self._write_lock.release()
             if not self._is_mark_due:
@@ -165,8 +217,8 @@ class JournalWriter:
             with self._write_lock:
                 started_at = time.monotonic()
                 failure = self._write(task.batch, update_mark=True)
-                if task.is_small and not self._disk_is_fast:
-                    self._record_thread_write(time.monotonic() - started_at)
+                if task.speed is not None and not task.speed.is_fast:
+                    task.speed.record_thread_write(time.monotonic() - started_at, self.fast_write_s)
             # The event loop may have been closed in the meantime.
             with suppress(RuntimeError):
                 task.loop.call_soon_threadsafe(task.on_done, failure)
@@ -179,19 +231,3 @@ class JournalWriter:
             # Return any exception, so that waiting clients are notified and the thread survives.
             return error
         return None
-
-    def _record_direct_write(self, duration_s: float) -> None:
-        """Record a direct write's duration, and fall back to the thread if the disk is slow."""
-        self._average_write_s += AVERAGE_WEIGHT * (duration_s - self._average_write_s)
-        if self._average_write_s >= self.fast_write_s:
-            self._disk_is_fast = False
-            self._trial_write_count = 0
-            self._fastest_write_s = math.inf
-
-    def _record_thread_write(self, duration_s: float) -> None:
-        """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
-        self._trial_write_count += 1
-        self._fastest_write_s = min(self._fastest_write_s, duration_s)
-        if self._trial_write_count >= TRIAL_WRITES and self._fastest_write_s < self.fast_write_s:
-            self._disk_is_fast = True
-            self._average_write_s = self._fastest_write_s

@@ -10,7 +10,7 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
-from amqbroker.store.writer import TRIAL_WRITES, JournalWriter
+from amqbroker.store.writer import BLOCKING_BATCH_BYTES_MAX, TRIAL_WRITES, JournalWriter
 from tests.store.helpers import write
 
 pytestmark = pytest.mark.anyio
@@ -156,4 +156,27 @@ async def test_a_disk_that_is_not_known_to_be_quick_holds_up_nobody() -> None:
         assert disk.written == []
         disk.may_go_on.set()
     assert disk.written == [1]
+    writer.close()
+
+
+def blocking(size: int) -> Batch:
+    batch = Batch(1, [bytes(size)], False, None, [])
+    batch.may_block = True
+    return batch
+
+
+async def test_a_larger_batch_that_may_block_needs_no_thread_while_the_disk_is_fast() -> None:
+    disk = Disk()
+    writer = patient_writer(disk)
+    for _ in range(TRIAL_WRITES + 1):
+        await write(writer, blocking(BLOCKING_BATCH_BYTES_MAX))
+    assert disk.threads == ["journal"] * TRIAL_WRITES + ["MainThread"]
+    await write(writer, blocking(BLOCKING_BATCH_BYTES_MAX + 1))
+    writer.allows_direct_writes = False
+    await write(writer, blocking(1))
+    assert disk.threads[-2:] == ["journal", "journal"]
+    writer.allows_direct_writes, writer.fast_write_s = True, 0.0
+    await write(writer, blocking(1))
+    await write(writer, blocking(1))
+    assert disk.threads[-2:] == ["MainThread", "journal"]
     writer.close()
