@@ -72,6 +72,8 @@ OPT_LEVEL = os.environ.get("AMQBROKER_OPT_LEVEL", "1")
 # The modules on the per-message path. They are compiled with HOT_OPTION, in one translation unit
 # with mypyc's runtime, so that the C compiler can inline small functions.
 HOT = (
+    "cluster.clients.forwarding",
+    "cluster.links.changes",
     "message",
     "queues.consumers",
     "queues.entry",

@@ -538,6 +538,9 @@ class Node:
         timer = self._broker.timers.next_deadline()
         if self.relay.is_active and (timer is None or self.relay.deadline < timer):
             timer = self.relay.deadline
+        held = None if self.cluster is None else self.cluster.deadline
+        if held is not None and (timer is None or held < timer):
+            timer = held
         batch = self._journal.deadline()
         if timer is None or batch is None:
             return batch if timer is None else timer
@@ -565,6 +568,8 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
+        if self.cluster is not None:
+            self.cluster.flush_changes()
         while self._broker.deferred_jobs:
             self._run_deferred()
         redelivered: list[Entry] = []
@@ -677,6 +682,7 @@ class Node:
         if batch.position != RELIEF_POSITION:
             self._broker.memory.batch_taken()
         self._batch_bytes = batch.size()
+        batch.may_block = self._gateway is not None and self._gateway.only_mirrors()
         return batch
 
     def _can_write_to_disk(self) -> bool:

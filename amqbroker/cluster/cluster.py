@@ -43,6 +43,12 @@ REMOVED_MESSAGE: Final = (
 CLOCK_WARNING_S: Final = 5.0
 # The first release that answers TIME_REQUEST.
 TIME_REQUESTS_MIN_RELEASE: Final = 4
+# The first release that knows APPEND_RUN.
+RUNS_MIN_RELEASE: Final = 4
+# Queue changes are not held back once a link has buffered this many bytes of messages.
+HELD_BYTES_MAX: Final = 1024 * 1024
+# After messages were replicated, settlements wait this long to share a packet with the next ones.
+SETTLEMENT_DELAY_S: Final = 0.005
 # The membership message types whose values are greater than DELETE_REQUEST. `Cluster` handles these
 # types and all types below DELETE_REQUEST.
 MEMBERSHIP_KINDS: Final = (
@@ -83,6 +89,9 @@ class Cluster:
         # The members that this node last reported as unreachable.
         self._unreachable_members: frozenset[str] = frozenset()
         self._clock_comparison = ClockComparison()
+        # The time at which `take_outputs` must be called again to send delayed settlements.
+        self.deadline: float | None = None
+        self._messages_sent_at = 0.0
 
     def is_empty(self) -> bool:
         """Return whether this node has no definitions."""
@@ -225,8 +234,10 @@ class Cluster:
 
     def _process_packet(self, link: Link, packet: Packet, now: float) -> None:
         is_awaited = False
+        only_replicates = True
         for kind, body in packet.messages:
             is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
+            only_replicates = only_replicates and kind in (protocol.APPEND_RUN, protocol.SETTLED)
             if kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
                 self._dispatch(link, kind, Unpacker(body), now)
             elif link.handshake_done:
@@ -235,7 +246,10 @@ class Cluster:
         # that the mirror ignored them, and the report must be handled first.
         link.record_acks(packet)
         if packet.messages:
-            link.record_processed(packet, self._journal.barrier_position(), is_awaited=is_awaited)
+            position = self._journal.barrier_position()
+            link.record_processed(
+                packet, position, is_awaited=is_awaited, only_replicates=only_replicates
+            )
 
     def _dispatch(self, link: Link, kind: int, unpacker: Unpacker, now: float) -> None:
         """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
@@ -344,6 +358,7 @@ class Cluster:
         while unpacker.has_more():
             neighbour.former_ids.append(unpacker.text())
         link.handshake_done = True
+        link.accepts_runs = release_of(version) >= RUNS_MIN_RELEASE
         if link.id == self.nodes.followed_controller:
             self._adopt_time(name, version, wall_s)
             # The peer may have become the controller since our last HELLO.
@@ -474,10 +489,13 @@ class Cluster:
         position = self._journal.position
         packets: list[tuple[str, bytes]] = []
         has_content = False
+        self.deadline = None
+        if not self._may_hold_changes(now):
+            self.flush_changes()
         for link in self.links.values():
             if link.is_socket_full:
                 continue
-            if link.is_packet_due() or now - link.last_sent_at >= HEARTBEAT_S:
+            if _needs_packet(link, now):
                 has_content = has_content or link.writer.size() > 0
                 packets.append((link.id, link.take_packet(position, now)))
         if has_content or self._journal.awaits_turn:
@@ -485,6 +503,42 @@ class Cluster:
             # cover later output.
             self._journal.advance_position()
         return packets
+
+    def flush_changes(self) -> None:
+        """Send all buffered queue changes at the end of this turn."""
+        for link in self.links.values():
+            link.flush_changes()
+
+    def _may_hold_changes(self, now: float) -> bool:
+        """Return whether the buffered queue changes may wait for a later turn.
+
+        New messages wait for the local journal batch that will contain them, because they cannot be
+        confirmed sooner anyway. Each mirror then gets one packet and does one sync per batch.
+        Settlements wait briefly for the next messages. Nothing waits beyond the next tick, or while
+        any peer is sent a packet, which could reveal the changes.
+        """
+        journal = self._journal
+        if journal.awaits_turn or journal.is_disk_full():
+            return False
+        has_messages = has_settlements = False
+        for link in self.links.values():
+            if link.changes.message_bytes > HELD_BYTES_MAX or _needs_packet(link, now):
+                return False
+            has_messages = has_messages or link.changes.message_bytes > 0
+            has_settlements = has_settlements or link.changes.has_settlements()
+        if journal.appended and not journal.is_idle():
+            return True
+        if has_messages:
+            self._messages_sent_at = now
+            return False
+        if has_settlements and 0 < now - self._messages_sent_at < SETTLEMENT_DELAY_S:
+            self.deadline = self._messages_sent_at + SETTLEMENT_DELAY_S
+            return True
+        return False
+
+
+def _needs_packet(link: Link, now: float) -> bool:
+    return link.is_packet_due() or now - link.last_sent_at >= HEARTBEAT_S
 
 
 def min_position(position: i64, limit: i64) -> i64:

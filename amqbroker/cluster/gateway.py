@@ -26,7 +26,7 @@ from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
-from amqbroker.cluster.replication.publish_numbers import PublishNumbers
+from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
 from amqbroker.cluster.replication.reports import ReplicationReports
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
@@ -74,7 +74,9 @@ class ClusterGateway(ClusterApi):
         self.placements = Placements(
             broker, nodes, cluster.commits, self.statuses, self.leader_counts
         )
-        self.publish_numbers = PublishNumbers(broker.journal, numbers)
+        self.publish_numbers = PublishNumbers(
+            broker.journal, numbers, source_id(nodes.own_id, self.incarnation)
+        )
         self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
         self.mirrored_queues = MirroredQueues(
             broker, nodes, self.placements, self.publish_numbers, self.queue_leaders
@@ -120,6 +122,8 @@ class ClusterGateway(ClusterApi):
         # the most frequent.
         if kind == protocol.PUBLISH:
             self.forwarding.on_publish(node, body)
+        elif kind == protocol.APPEND_RUN:
+            self.mirrored_queues.on_append_run(node, body)
         elif kind == protocol.APPEND:
             self.mirrored_queues.on_append(node, body)
         elif kind == protocol.SESSION_BYTES:
@@ -182,6 +186,12 @@ class ClusterGateway(ClusterApi):
     def is_cut_off(self) -> bool:
         """Return whether clients must wait because this node's definitions may be out of date."""
         return not self.nodes.is_ready or self.nodes.election.is_cut_off(self._broker.now)
+
+    def only_mirrors(self) -> bool:
+        """Return whether this node has no clients, and leads neither the cluster nor a replicated
+        queue.
+        """
+        return not (self._broker.clients or self.nodes.is_controller or self.queue_leaders.queues)
 
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)

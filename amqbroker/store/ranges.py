@@ -56,6 +56,13 @@ class Ranges:
         position = bisect_left(self._lasts, first)
         return position < len(self._firsts) and self._firsts[position] <= last
 
+    def intersection(self, first: i64, last: i64) -> list[tuple[int, int]]:
+        """Return the ranges, clipped to the indexes from `first` to `last`."""
+        return [
+            (max(self._firsts[at], int(first)), min(self._lasts[at], int(last)))
+            for at in range(bisect_left(self._lasts, first), bisect_right(self._firsts, last))
+        ]
+
     def items(self) -> list[tuple[int, int]]:
         """Return the ranges as sorted (first, last) pairs."""
         return list(zip(self._firsts, self._lasts, strict=True))

@@ -267,7 +267,7 @@ def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
     replica = stream(cluster, "a").storage.replica()
     cluster.until(lambda: replica.missing_until != 0)
     publish(publisher, [99])
-    assert stream(cluster, "a").storage.count() == len(committed) + 1
+    cluster.until(lambda: stream(cluster, "a").storage.count() == len(committed) + 1)
     if is_in_segment:
         replica.move_to_segments(0)
         cluster.advance(0.1)

@@ -6,6 +6,7 @@ The main kinds of run:
     messages      complete nodes, with clients of replicated queues (messages.py)
     handovers     like messages, with leader changes but no failures
     broken-links  like messages, but only links between nodes fail (broken_links.py)
+    local-clients like messages, with classic queues and clients on the leader (local_clients.py)
     mixed         like messages, plus several of the parts listed in mixed.py; each part can
                   also be run alone, by name
     features      queues with random options under overlapping failures (features/); the kinds
@@ -30,7 +31,16 @@ from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from itertools import count
 
-from tests.sim import breaks, broken_links, hashes, members, messages, mixed, returning_clients
+from tests.sim import (
+    breaks,
+    broken_links,
+    hashes,
+    local_clients,
+    members,
+    messages,
+    mixed,
+    returning_clients,
+)
 from tests.sim.features import runs
 from tests.sim.sites import runs as site_runs
 from tests.sim.streams import runs as stream_runs
@@ -40,6 +50,7 @@ RUNS = {
     "messages": messages.play,
     "handovers": messages.hand_over,
     "broken-links": broken_links.play,
+    "local-clients": local_clients.play,
     "one-by-one": returning_clients.one_by_one,
 }
 RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}

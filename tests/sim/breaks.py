@@ -9,14 +9,14 @@ from functools import cache, partial
 from amqbroker.cluster import broker, failover
 from amqbroker.cluster.clients import forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
-from amqbroker.cluster.links import link
+from amqbroker.cluster.links import changes, link
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.sessions import transactions
-from tests.sim import members, messages, mixed
+from tests.sim import local_clients, members, messages, mixed
 from tests.sim.scripted import SCRIPTED
 from tests.sim.sites import breaks as link_breaks
 from tests.sim.streams import breaks as stream_breaks
@@ -315,6 +315,15 @@ def _two_of_a_key(patch):
     patch(groups.MessageGroups, "assign_slot", lambda self, entry, key: None)
 
 
+def _omit_unsettled(patch):
+    """A leader omits a whole run of messages, although only some of them are settled."""
+
+    def omit_all(self, settled):
+        self.messages = [None] * len(self.messages)
+
+    patch(changes.Run, "omit", omit_all)
+
+
 BREAKS = {
     "controller-counts-late": _counts_late(election),
     "controller-adds-behind": _controller_adds_behind,
@@ -348,6 +357,7 @@ BREAKS = {
     "keep-ids": _keep_ids,
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
+    "omit-unsettled": _omit_unsettled,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
 }
@@ -392,6 +402,8 @@ def find(name, seeds):
         play = members.play
     elif name == "hand-over-early":
         play = messages.hand_over
+    elif name == "omit-unsettled":
+        play = local_clients.play
     elif name in SCRIPTED:
         play = SCRIPTED[name]
     elif name in PARTS:

@@ -295,6 +295,8 @@ class Client:
 class Run:
     """The cluster, clients, faults and checks of one seed."""
 
+    queue_type = "quorum"
+
     def __init__(
         self,
         seed,
@@ -354,7 +356,7 @@ class Run:
         """Declare the queues and exchanges of the run and its parts, before faults begin."""
         first = Peer(self.cluster.nodes["a"].transport())
         first.handshake()
-        arguments = {"x-queue-type": "quorum"}
+        arguments = {"x-queue-type": self.queue_type}
         if has_limits:
             # Full queues refuse publishes.
             arguments |= {"x-max-length": 20, "x-overflow": "reject-publish"}

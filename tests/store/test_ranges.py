@@ -35,6 +35,9 @@ def test_it_is_a_set(pieces: list[tuple[int, int]], bound: int) -> None:
         assert ranges.contains(index) == (index in model)
         assert ranges.covers(index, index + 2) == (model >= {index, index + 1, index + 2})
         assert ranges.overlaps(index, index + 2) == bool(model & {index, index + 1, index + 2})
+        assert members(ranges.intersection(index, index + 9)) == sorted(
+            model & set(range(index, index + 10))
+        )
     assert members(ranges.items_from(bound)) == sorted(i for i in model if i >= bound)
     ranges.remove_after(bound)
     assert members(ranges.items()) == sorted(i for i in model if i <= bound)

@@ -70,8 +70,6 @@ class Forwarding(ReplicaCountListener):
         self._nodes = nodes
         self._queue_leaders = led
         self._publish_numbers = numbers
-        # The id that identifies this process as the origin of a publish, for duplicate detection.
-        self._own_source_id: i64 = source_id(nodes.own_id, nodes.election.incarnation)
         # The buffered publishes for each leader, including this node.
         self._buffers: dict[str, PublishBuffer] = {}
         self._last_publish_number: i64 = 0
@@ -122,7 +120,7 @@ class Forwarding(ReplicaCountListener):
         return position
 
     def _admit_local(self, pending: PendingPublish, position: i64) -> i64:
-        source = self._own_source_id
+        source = self._publish_numbers.own_source_id
         publisher = NO_PUBLISHER if pending.publisher is None else pending.publisher.client_id
         result = self._admit(
             pending.queue, pending.message, source, pending.number, pending.flags, publisher

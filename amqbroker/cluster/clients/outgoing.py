@@ -154,8 +154,10 @@ class PublishBuffer:
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
         # position.
-        assert not self.publishes or self.publishes[-1].number < publish.number, publish.number
-        assert not self.publishes or self.publishes[-1].position <= position, position
+        if self.publishes:
+            last = self.publishes[-1]
+            assert last.number < publish.number, publish.number
+            assert last.position <= position, position
         self.publishes.append(publish)
         self.bytes += publish.message.cost
         if link is not None and publish.queue.id not in self._held_back_queues:
@@ -387,7 +389,7 @@ class PublishBuffer:
         if not is_same:
             size += 8 + len(message.address) + len(message.header) + len(message.body)
             flags |= PERSISTENT if message.persistent else 0
-        out = link.writer.begin(protocol.PUBLISH, size)
+        out = link.begin(protocol.PUBLISH, size)
         write_i64_be(out, publish.number)
         write_i64_be(out, publish.queue.id)
         out.append(int(flags | (SAME_MESSAGE if is_same else 0)))

@@ -63,7 +63,7 @@ class RemoteSessions:
         """Send frames to a client's proxy, or from a proxy to its client."""
         link = self._nodes.links.get(node)
         if link is not None:
-            out = link.writer.begin(protocol.SESSION_BYTES, 8 + len(data))
+            out = link.begin(protocol.SESSION_BYTES, 8 + len(data))
             write_i64_be(out, client_id)
             out.write(data)
 

@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
+from amqbroker.cluster.links.changes import Changes
 from amqbroker.cluster.links.packets import MESSAGE_HEADER_BYTES, Packet, PacketReader, PacketWriter
 
 # Publishers to a peer's queues are paused when this many bytes are in flight to it. A longer
@@ -23,6 +25,9 @@ IN_FLIGHT_BYTES_MAX: Final = 512 * 1024
 # Acknowledge immediately after receiving this many bytes, because the peer limits its bytes in
 # flight.
 UNACKED_BYTES_MAX: Final = 32 * 1024
+# The same limit for replicated messages. It is higher because no publisher waits for them to be
+# seen, and they are acknowledged anyway once they are stored.
+UNACKED_REPLICATED_BYTES_MAX: Final = IN_FLIGHT_BYTES_MAX // 2
 
 
 @final
@@ -34,6 +39,10 @@ class Link:
         self.last_received_at = now
         self.reader = PacketReader()
         self.writer = PacketWriter()
+        # The queue changes that follow the messages in `writer`.
+        self.changes = Changes()
+        # Whether the peer's release knows APPEND_RUN.
+        self.accepts_runs = False
         # Whether the socket's send buffer is full.
         self.is_socket_full = False
         # Whether the peer's HELLO has been accepted.
@@ -69,16 +78,28 @@ class Link:
 
     def send(self, kind: int, body: bytes) -> None:
         """Queue a message to be sent at the end of this turn."""
-        self.writer.add(kind, body)
+        self.begin(kind, len(body)).write(body)
+
+    def begin(self, kind: int, size: i64) -> BytesWriter:
+        """Like `send`, but the caller must write the `size` body bytes to the returned buffer."""
+        self.flush_changes()
+        return self.writer.begin(kind, size)
+
+    def flush_changes(self) -> None:
+        """Send the buffered queue changes at the end of this turn."""
+        if not self.changes.is_empty():
+            self.changes.move_to(self.writer)
 
     def send_later(self, kind: int, body: bytes) -> None:
         """Queue a non-urgent message, which does not trigger a packet by itself."""
+        self.flush_changes()
         if self.writer.size() == self._deferred_bytes:
             self._deferred_bytes += MESSAGE_HEADER_BYTES + len(body)
         self.writer.add(kind, body)
 
     def flush_deferred(self) -> None:
         """Send all deferred messages at the end of this turn."""
+        self.flush_changes()
         self._deferred_bytes = 0
 
     def is_packet_due(self) -> bool:
@@ -94,24 +115,28 @@ class Link:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
 
     def bytes_in_flight(self) -> i64:
-        """Return the number of bytes that are buffered or unacknowledged."""
+        """Return the number of bytes that are encoded but unacknowledged."""
         return self._in_flight_bytes + self.writer.size()
 
     def is_full(self) -> bool:
         """Return whether the bytes in flight exceed the limit at which publishers are paused."""
         return self.bytes_in_flight() > IN_FLIGHT_BYTES_MAX
 
-    def record_processed(self, packet: Packet, own_position: i64, *, is_awaited: bool) -> None:
+    def record_processed(
+        self, packet: Packet, own_position: i64, *, is_awaited: bool, only_replicates: bool = False
+    ) -> None:
         """Record that this node processed a peer's packet at local journal position `own_position`.
 
         If `is_awaited`, the packet is acknowledged as soon as `own_position` is on disk.
+        `only_replicates` means that the packet contains nothing but queue changes.
         """
         self.seen_position = packet.position
         self.pending_acks.append((int(packet.position), int(own_position)))
         self._unacked_bytes += packet.size
         if is_awaited:
             self._awaited_position = packet.position
-        if self._unacked_bytes > UNACKED_BYTES_MAX:
+        limit = UNACKED_REPLICATED_BYTES_MAX if only_replicates else UNACKED_BYTES_MAX
+        if self._unacked_bytes > limit:
             self.ack_due = True
 
     def advance_acks(self, stored: i64, done: i64) -> None:
@@ -139,6 +164,7 @@ class Link:
             self.stored_position,
             self.seen_position,
         )
+        self.flush_changes()
         self.last_sent_at = now
         self.ack_due = False
         self._unacked_bytes = 0

@@ -60,6 +60,8 @@ class PacketWriter:
 
     def __init__(self) -> None:
         self._out = _new_buffer()
+        # The offset of the body that `begin_unsized` started.
+        self._body_offset: i64 = 0
 
     def add(self, kind: int, body: bytes) -> None:
         self.begin(kind, len(body)).write(body)
@@ -71,6 +73,16 @@ class PacketWriter:
         self._out.append(kind)
         write_i32_be(self._out, i32(size))
         return self._out
+
+    def begin_unsized(self, kind: int) -> BytesWriter:
+        """Start a message of unknown size. The caller writes the body, then calls `end_unsized`."""
+        out = self.begin(kind, 0)
+        self._body_offset = len(out)
+        return out
+
+    def end_unsized(self) -> None:
+        """Fill in the size of the message that `begin_unsized` started."""
+        _patch_int(self._out, self._body_offset - 4, 4, len(self._out) - self._body_offset)
 
     def size(self) -> int:
         """Return the number of buffered bytes, excluding the packet header."""

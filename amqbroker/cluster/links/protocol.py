@@ -126,6 +126,8 @@ NOT_FOLLOWING: Final = 43
 PUBLISH_NUMBERS: Final = 44
 # Replicates one client message to a mirror. The fields are listed in replication/append.py.
 APPEND: Final = 45
+# Replicates consecutive client messages. The fields are listed in changes.py. Since 0.4.
+APPEND_RUN: Final = 62
 # Notifies a mirror of settled messages. Fields: queue id, priority, repeated index ranges.
 SETTLED: Final = 46
 # Updates a message's delivery count on a mirror. Fields: queue id, priority, index, delivery count.
@@ -156,4 +158,6 @@ LINK_LOST: Final = 66
 
 # Message types whose senders wait for an acknowledgement. For all other types, the acknowledgement
 # can be deferred to the next packet (links/link.py).
-NEEDS_PROMPT_ACK: Final = frozenset((PUBLISH, APPEND, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE))
+NEEDS_PROMPT_ACK: Final = frozenset(
+    (PUBLISH, APPEND, APPEND_RUN, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE)
+)

@@ -4,6 +4,9 @@
 
 `source` and `number` identify the original publish (publish_numbers.py). Both are 0 if that publish
 can no longer be resent.
+
+APPEND is used for catch-up and for mirrors of release 0.3. Other mirrors receive new messages as
+APPEND_RUN (links/changes.py).
 """
 
 from __future__ import annotations
@@ -58,7 +61,7 @@ class Append:
 def begin_append(link: Link, message: Message) -> BytesWriter:
     """Start an APPEND. The caller writes the first five fields, then calls `end_append`."""
     size = APPEND_HEADER_BYTES + 8 + len(message.address) + len(message.header) + len(message.body)
-    return link.writer.begin(protocol.APPEND, size)
+    return link.begin(protocol.APPEND, size)
 
 
 def end_append(out: BytesWriter, message: Message, source: i64, number: i64, flags: i64) -> None:

@@ -177,7 +177,7 @@ class QueueLeader(Replicator):
         attach(line, self).begin_term(self.placement.term)
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
-        """Send a new message to all mirrors, at the end of the turn."""
+        """Queue a new message for all mirrors."""
         led = self._led_queues
         position = led.position()
         if self.has_lagging_replica:
@@ -186,14 +186,26 @@ class QueueLeader(Replicator):
                 led.current_publish_number,
             )
             self.hold_confirms()
+        queue = self.queue
+        source, number = led.current_source_id, led.current_publish_number
+        # A mirror needs even a settled message to store its deduplication id, its stream offset, or
+        # the publish number that another node may resend.
+        may_omit = (
+            queue.deduplication is None
+            and queue.stream is None
+            and source == led.publish_numbers.own_source_id
+        )
         for link in self._links:
+            if link.accepts_runs:
+                link.changes.append(queue.id, entry, source, number, may_omit)
+                continue
             out = begin_append(link, entry.message)
-            write_i64_be(out, self.queue.id)
-            write_i64_be(out, line.id - self.queue.id)
+            write_i64_be(out, queue.id)
+            write_i64_be(out, line.id - queue.id)
             write_i64_be(out, entry.index)
             write_i64_be(out, entry.expires_at)
             write_i64_be(out, entry.deliveries)
-            end_append(out, entry.message, led.current_source_id, led.current_publish_number, 0)
+            end_append(out, entry.message, source, number, 0)
         for link in self._in_sync_links:
             link.required_position = position
 
@@ -264,7 +276,13 @@ class QueueLeader(Replicator):
         """
         settled, self._settled_ranges = self._settled_ranges, {}
         for line_id, ranges in settled.items():
-            self._send_settled(self._links, line_id, ranges)
+            # A stream's removals must keep their order among its messages, and a handover waits for
+            # the settlements. Neither can be buffered.
+            if self.queue.stream is not None or self.handover_position != 0:
+                self._send_settled(self._links, line_id, ranges)
+                continue
+            for link in self._links:
+                link.changes.settle(self.queue.id, line_id, ranges)
         if self._overflow_drops:
             self._send_overflow_drops()
         for mirror in self.mirrors.values():

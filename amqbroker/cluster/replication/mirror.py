@@ -12,6 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.changes import read_run
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import Append
@@ -208,6 +209,28 @@ class MirroredQueues:
         cache = replica.line.queue.deduplication
         if cache is not None:
             cache.record(append.message, append.priority, append.index)
+
+    def on_append_run(self, node: str, body: bytes) -> None:
+        """Store consecutive replicated messages. Raises PacketError."""
+        run = read_run(body)
+        priority = run.line_id - run.queue_id
+        replica = self._followed_replica(node, run.queue_id, priority)
+        if replica is None:
+            return
+        self._publish_numbers.record_replicated(
+            run.queue_id, run.source_id, run.last_publish_number, is_catch_up=False
+        )
+        line = replica.line
+        cache = line.queue.deduplication
+        index = run.first_index
+        for message in run.messages:
+            if message is not None:
+                replica.put(message, index, run.expires_at, run.deliveries)
+                if cache is not None:
+                    cache.record(message, priority, index)
+            index += 1
+        # This node has received the omitted messages too, as far as a later leader is concerned.
+        line.next_index = max(line.next_index, index)
 
     def on_deduplication_ids(self, node: str, unpacker: Unpacker) -> None:
         """Store deduplication ids from the leader."""

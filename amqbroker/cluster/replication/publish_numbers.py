@@ -31,8 +31,12 @@ class PublishNumbers:
     process).
     """
 
-    def __init__(self, journal: Journal, numbers: dict[int, dict[int, int]]) -> None:
+    def __init__(
+        self, journal: Journal, numbers: dict[int, dict[int, int]], own_source_id: i64 = -1
+    ) -> None:
         """Initialize with the `numbers` recovered from disk."""
+        # The id that identifies this process as the origin of a publish.
+        self.own_source_id: i64 = own_source_id
         self._journal = journal
         self._numbers = numbers
         # Consecutive publishes usually share a queue and source, so the latest publish number is
@@ -68,13 +72,17 @@ class PublishNumbers:
     def flush(self) -> None:
         """Write the cached publish number to the journal. Called before each journal batch, so that
         the number is stored together with its messages.
+
+        This process's own numbers are kept only in memory, because it resends nothing after a
+        restart. A batch whose messages are all settled then has nothing to write.
         """
         if self._is_dirty:
             self._is_dirty = False
             queue_id, source = int(self._last_queue_id), int(self._last_source)
             number = int(self._last_number)
             self._numbers.setdefault(queue_id, {})[source] = number
-            self._journal.numbers.advance(queue_id, source, number)
+            if source != self.own_source_id:
+                self._journal.numbers.advance(queue_id, source, number)
 
     def last_numbers_of(self, queue_id: i64) -> dict[int, int]:
         """Return a queue's last publish number from each source."""

@@ -100,3 +100,13 @@ def test_a_message_that_can_wait_makes_no_packet():
     assert link.is_packet_due()
     assert [body for _, body in take(link).messages] == [b"first", b"second", b"third"]
     assert not link.is_packet_due()
+
+
+def test_replicated_messages_are_acknowledged_before_they_fill_the_link():
+    link = Link("b", 0.0)
+    packet = Packet(1, 0, 0, 0)
+    packet.size = IN_FLIGHT_BYTES_MAX // 2
+    link.record_processed(packet, 1, is_awaited=True, only_replicates=True)
+    assert not link.ack_due
+    link.record_processed(packet, 1, is_awaited=True, only_replicates=True)
+    assert link.ack_due

@@ -96,3 +96,11 @@ def test_two_replacements_before_a_batch_both_reach_the_disk():
     numbers.replace(QUEUE, {}, is_complete=False)
     numbers.replace(QUEUE, {}, is_complete=True)
     assert not restart(disk, numbers).has_received(QUEUE, SOURCE, 5)
+
+
+def test_a_process_keeps_its_own_numbers_only_in_memory():
+    journal = MemoryDisk().open()[0]
+    numbers = PublishNumbers(journal, {}, SOURCE)
+    numbers.record(QUEUE, SOURCE, 5)
+    assert numbers.last_numbers_of(QUEUE) == {SOURCE: 5}
+    assert journal.numbers.latest_numbers == {}

@@ -1,0 +1,123 @@
+"""A leader sends its mirrors one packet per journal batch, and delays nothing for long."""
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.cluster.cluster import HELD_BYTES_MAX, SETTLEMENT_DELAY_S
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.packets import PacketReader
+from amqbroker.management.policies import set_policy
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import bodies
+from tests.cluster.test_sessions import broker, channel, queue
+from tests.core.test_older_nodes import run_version
+
+PERSISTENT = Basic.Properties(delivery_mode=2)
+
+
+@pytest.fixture
+def cluster():
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "p", "^q$", {"ha-mode": "all"}, 0, "queues")
+    channel(cluster, "b").declare_queue("q", durable=True)
+    cluster.advance(1.0)
+    return cluster
+
+
+def publish(cluster, *contents):
+    ch = channel(cluster, "b")
+    ch.confirm()
+    for body in contents:
+        ch.publish(body, key="q", properties=PERSISTENT)
+    return ch
+
+
+def test_messages_wait_for_the_leaders_next_batch(cluster):
+    cluster.slow_disks = {"b"}
+    ch = publish(cluster, b"1", b"2", b"3")
+    assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
+    cluster.slow_disks = set()
+    cluster.run()
+    assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1", b"2", b"3"]
+    ch.expect_confirms(3)
+
+
+def test_a_stalled_disk_delays_replication_only_until_the_next_tick(cluster):
+    cluster.slow_disks = {"b"}
+    publish(cluster, b"1", b"2")
+    cluster.advance(0.15)
+    assert bodies(cluster, "a") == [b"1", b"2"]
+
+
+def test_the_size_of_the_waiting_messages_is_limited(cluster):
+    cluster.slow_disks = {"b"}
+    publish(cluster, b"1", bytes(HELD_BYTES_MAX))
+    assert len(bodies(cluster, "a")) == 2
+
+
+def test_a_message_that_is_settled_while_it_waits_is_stored_nowhere(cluster):
+    consumer = channel(cluster, "b")
+    consumer.consume("q")
+    cluster.slow_disks = {"b"}
+    ch = publish(cluster, b"first message", b"second message")
+    consumer.expect_delivery()
+    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    cluster.slow_disks = set()
+    cluster.run()
+    ch.expect_confirms(2)
+    for name, node in cluster.nodes.items():
+        assert bodies(cluster, name) == [b"first message"]
+        assert not node.has_on_disk(b"second message")
+        assert queue(cluster, name).line.next_index == queue(cluster, "b").line.next_index
+
+
+def test_a_settlement_waits_briefly_for_the_next_message(cluster):
+    consumer = channel(cluster, "b")
+    consumer.consume("q")
+    publish(cluster, b"1")
+    cluster.advance(SETTLEMENT_DELAY_S / 2)
+    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    assert bodies(cluster, "a") == [b"1"]
+    assert cluster.nodes["b"].node.next_deadline() < cluster.now + SETTLEMENT_DELAY_S
+    cluster.advance(SETTLEMENT_DELAY_S)
+    assert bodies(cluster, "a") == []
+
+
+def test_a_settlement_is_sent_before_the_leader_stops(cluster):
+    consumer = channel(cluster, "b")
+    consumer.consume("q")
+    publish(cluster, b"1")
+    cluster.advance(SETTLEMENT_DELAY_S / 2)
+    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    cluster.nodes["b"].node.stop(cluster.now)
+    cluster.run()
+    assert bodies(cluster, "a") == []
+
+
+def test_a_mirror_of_release_0_3_is_sent_no_runs(cluster):
+    run_version(cluster, "c", "0.3.0")
+    kinds = {name: set() for name in cluster.nodes}
+    packets_of = cluster.packets_of
+
+    def record(node):
+        packets = packets_of(node)
+        for peer, data in packets:
+            kinds[peer].update(kind for kind, _ in PacketReader().receive(data)[0].messages)
+        return packets
+
+    cluster.packets_of = record
+    publish(cluster, b"1").expect_confirms(1)
+    appends = {protocol.APPEND, protocol.APPEND_RUN}
+    assert kinds["a"] & appends == {protocol.APPEND_RUN}
+    assert kinds["c"] & appends == {protocol.APPEND}
+    assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
+
+
+def test_only_a_node_without_other_duties_may_block_on_its_disk(cluster):
+    def only_mirroring():
+        return [name for name in "abc" if broker(cluster, name).cluster.only_mirrors()]
+
+    # Node a is the controller, and node b leads the queue.
+    assert only_mirroring() == ["c"]
+    channel(cluster, "c")
+    assert only_mirroring() == []
