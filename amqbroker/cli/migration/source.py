@@ -9,7 +9,7 @@ from base64 import b64encode
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, NamedTuple, final
-from urllib.parse import SplitResult, quote, unquote, urlsplit
+from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
 
@@ -124,7 +124,9 @@ class Source:
         Parts that `given` lacks are taken from the API's URL and from the source's listeners.
         """
         url = given or self._listener_url()
-        if url.password is not None or "password_file=" in url.query or "external" in url.query:
+        options = dict(parse_qsl(url.query))
+        uses_certificate = options.get("auth_mechanism", "").upper() == "EXTERNAL"
+        if url.password is not None or "password_file" in options or uses_certificate:
             return url
         login = f"{url.username or quote(self._user, safe='')}:{quote(self._password, safe='')}"
         return url._replace(netloc=f"{login}@{url.netloc.rpartition('@')[2]}")

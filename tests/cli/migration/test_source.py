@@ -87,6 +87,8 @@ def test_a_queue_that_is_down_is_not_empty(totals):
         ("amqp://h", "amqp://admin:p%2F@h"),
         ("amqp://other@h:1?heartbeat=5", "amqp://other:p%2F@h:1?heartbeat=5"),
         ("amqp://other:own@h", "amqp://other:own@h"),
+        ("amqps://h?auth_mechanism=EXTERNAL", "amqps://h?auth_mechanism=EXTERNAL"),
+        ("amqps://h?cacertfile=/external/ca", "amqps://admin:p%2F@h?cacertfile=/external/ca"),
         ("amqp://other@h?password_file=/f", "amqp://other@h?password_file=/f"),
     ],
 )
