@@ -133,6 +133,10 @@ class User:
         if not self.has_permission(permission, kind, name, vhost):
             raise permission_error(permission, kind, name, vhost, self.name)
 
+    def has_topic_restrictions(self) -> bool:
+        """Return whether `check_topic` can refuse any key."""
+        return self.grants is not None or len(self.topic_permissions) > 0
+
     def check_topic(self, permission: str, exchange: str, key: str, vhost: str) -> None:
         """Raise 403 unless the user may WRITE this routing key or READ this binding key."""
         if not self._has_topic_permission(permission, exchange, key, vhost):

@@ -49,9 +49,9 @@ if TYPE_CHECKING:
 EVENT_VHOST: Final = "/"
 # The size limit of the route cache, needed because clients can use any number of routing keys.
 ROUTES_MAX: Final = 20_000
-# Of the routes that the class cache supplies, only one in this many enters the route cache. Keys
-# that repeat get there soon, and keys that never repeat do not displace them as quickly.
-ADMISSION_INTERVAL: Final = 16
+# Routes from the class cache enter the route cache only while it is smaller than this. Beyond that
+# size it outgrows the CPU cache, and a lookup costs as much as finding the key's class.
+CLASS_ROUTES_ADMITTED_MAX: Final = 2048
 # The maximum number of bindings removed in one turn when a queue or exchange is deleted.
 UNBINDS_PER_TURN: Final = 2048
 # The name prefix of the internal queues that hold delayed messages.
@@ -67,29 +67,36 @@ class Route:
     """
 
     __slots__ = (
+        "_routing_key",
         "address",
         "exchange",
         "is_reply",
         "needs_per_message_routing",
         "queues",
-        "routing_key",
     )
 
     def __init__(
         self,
         address: bytes,
         exchange: Exchange,
-        routing_key: str,
         queues: list[Queue],
         by_headers: bool,
         is_reply: bool,
+        routing_key: str | None = None,
     ):
         self.address = address
         self.exchange = exchange
-        self.routing_key = routing_key
+        self._routing_key = routing_key
         self.queues = queues
         self.needs_per_message_routing = by_headers
         self.is_reply = is_reply
+
+    def routing_key(self) -> str:
+        """Return the routing key, which most messages never need decoded."""
+        key = self._routing_key
+        if key is None:
+            key = self._routing_key = decode_name(self.address[2 + self.address[0] :])
+        return key
 
 
 @final
@@ -143,7 +150,6 @@ class VirtualHost(QueueHost):
         self.is_traced = False
         self.routes: dict[bytes, Route] = {}
         self.class_routes = ClassRoutes()
-        self._routes_not_admitted: i64 = 0
         # Incremented whenever a route may have changed. A channel discards its cached route when
         # this number changes.
         self.routing_version: i64 = 0
@@ -496,21 +502,19 @@ class VirtualHost(QueueHost):
         end: i64 = 1 + i64(address[0])
         if exchange is None:
             exchange = self.exchange(decode_name(address[1:end]))
-        routing_key = decode_name(address[end + 1 :])
-        key_class = exchange.key_class(routing_key)
+        key_class = exchange.key_class(address, end + 1)
         queues = None if key_class is None else self.class_routes.find(exchange, key_class)
         by_headers = self.is_traced
         is_cached = True
         if queues is None:
-            result = self.find_queues(exchange, [routing_key], None)
+            result = self.find_queues(exchange, [decode_name(address[end + 1 :])], None)
             queues = list(result.queues.values())
             by_headers = by_headers or result.depends_on_headers
             if key_class is not None and not result.is_indirect:
                 self.class_routes.add(exchange, key_class, queues)
         else:
-            self._routes_not_admitted = (self._routes_not_admitted + 1) % ADMISSION_INTERVAL
-            is_cached = self._routes_not_admitted == 0
-        route = Route(address, exchange, routing_key, queues, by_headers, is_reply_address(address))
+            is_cached = len(self.routes) < CLASS_ROUTES_ADMITTED_MAX
+        route = Route(address, exchange, queues, by_headers, is_reply_address(address))
         if is_cached:
             if len(self.routes) >= ROUTES_MAX:
                 self.routes = {}

@@ -277,9 +277,10 @@ class Exchange:
             found.extend(self.route(routing_key, headers))
         return found
 
-    def key_class(self, routing_key: str) -> object:
+    def key_class(self, address: bytes, start: i64) -> object:
         """Return a hashable value such that keys with equal values have the same destinations.
 
+        The encoded routing key is `address[start:]`.
         Return None if this exchange type cannot tell. Values are valid until a binding changes.
         """
         return None

@@ -24,9 +24,11 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Binding, Bucket, Destination, Exchange, Table, merge
+from amqbroker.exchanges.words import Words
 
 ONE_WORD: Final = "*"
 ANY_WORDS: Final = "#"
+DOT: Final = 0x2E
 
 
 @final
@@ -88,17 +90,6 @@ class _Node:
         )
 
 
-@final
-class _Word:
-    """A word that occurs `uses` times in binding keys."""
-
-    __slots__ = ("number", "uses")
-
-    def __init__(self, number: int) -> None:
-        self.number = number
-        self.uses: i64 = 0
-
-
 def split_words(key: str) -> list[str]:
     """Split a binding key or routing key into words. The empty key has none."""
     return key.split(".") if key else []
@@ -129,21 +120,25 @@ class TopicExchange(Exchange):
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
         self._root = _Node(False)
         self._step: i64 = 0
-        # The words of all binding keys. `key_class` uses `_next_number` as the base of its digits,
-        # and a base must be at least 2.
-        self._words: dict[str, _Word] = {}
-        self._next_number = 2
+        self._words = Words()
 
-    def key_class(self, routing_key: str) -> object:
+    def key_class(self, address: bytes, start: i64) -> object:
         """Return the numbers of the key's words as the digits of one integer.
 
         Words that occur in no binding key all have the number 0, because only wildcards match them.
         With the binding `order.*`, the keys `order.17` and `order.18` are thus in the same class.
         """
+        size: i64 = len(address)
+        if start == size:
+            return 0
+        words = self._words
         digits = 1
-        for text in split_words(routing_key):
-            word = self._words.get(text)
-            digits = digits * self._next_number + (0 if word is None else word.number)
+        while start <= size:
+            end = start
+            while end < size and address[end] != DOT:
+                end += 1
+            digits = digits * int(words.number_limit) + int(words.number(address, start, end))
+            start = end + 1
         return digits
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
@@ -172,10 +167,7 @@ class TopicExchange(Exchange):
         node = self._root
         for word in split_words(binding.key):
             node = node.make_child(word)
-            if word not in self._words:
-                self._words[word] = _Word(self._next_number)
-                self._next_number += 1
-            self._words[word].uses += 1
+            self._words.add(word)
         if node.bucket is None:
             node.bucket = Bucket()
         node.bucket.add(binding)
@@ -189,9 +181,7 @@ class TopicExchange(Exchange):
             assert child is not None, (self.name, binding.key)
             node = child
             path.append(node)
-            self._words[word].uses -= 1
-            if self._words[word].uses == 0:
-                del self._words[word]
+            self._words.remove(word)
         bucket = node.bucket
         assert bucket is not None, (self.name, binding.key)
         bucket.remove(binding)

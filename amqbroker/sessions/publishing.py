@@ -138,7 +138,8 @@ def _find_route(channel: Channel, address: bytes) -> Route:
     if route.exchange.internal:
         resource = exchange_resource(route.exchange.name, channel.vhost.name)
         raise access_refused(f"cannot publish to internal {resource}")
-    access.check_topic(channel.client, access.WRITE, route.exchange, route.routing_key)
+    if channel.client.user.has_topic_restrictions():
+        access.check_topic(channel.client, access.WRITE, route.exchange, route.routing_key())
     return _cache_route(channel, route)
 
 
@@ -159,7 +160,7 @@ def _route_to_target_queue(channel: Channel, address: bytes) -> Route:
     queue = vhost.queues.get(client.target_queue)
     queues = [] if queue is None else [queue]
     exchange = vhost.exchanges[DEFAULT_EXCHANGE]
-    route = Route(address, exchange, client.target_queue, queues, False, False)
+    route = Route(address, exchange, queues, False, False, client.target_queue)
     return _cache_route(channel, route)
 
 
@@ -184,6 +185,9 @@ def _process_properties(
     channel: Channel, message: Message, route: Route, flags: i64
 ) -> list[Queue]:
     """Validate and rewrite the message's properties, and return its target queues."""
+    # A message with plain properties is here only because of its route.
+    if message.bits & PLAIN_PROPERTIES != 0:
+        flags = 0
     if flags & properties.REPLY_TO != 0:
         reply_to = properties.property_text(message.header, properties.REPLY_TO)
         if reply_to == REPLY_QUEUE:
@@ -191,7 +195,7 @@ def _process_properties(
     if flags & properties.EXPIRATION != 0:
         check_expiration(properties.property_text(message.header, properties.EXPIRATION) or "")
     queues = route.queues
-    keys = [route.routing_key]
+    keys = [route.routing_key()]
     if (
         message.bits & WITHOUT_CC == 0
         and may_have_cc(message.header)

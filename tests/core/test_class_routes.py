@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.core import class_routes
-from amqbroker.core.vhost import VirtualHost
+from amqbroker.core.vhost import CLASS_ROUTES_ADMITTED_MAX, VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.turn import Turn
@@ -71,13 +71,13 @@ def test_headers_routes(changes, messages, alternate):
             assert found is None or found == list(expected.values())
 
 
-def test_unique_keys_share_one_class_and_mostly_bypass_the_route_cache():
+def test_unique_keys_share_one_class_and_do_not_fill_the_route_cache():
     vhost = make_vhost()
     vhost.bind(vhost.exchange("amq.topic"), Binding(Destination(QUEUE, "a"), "order.*", {}))
-    for number in range(1000):
+    for number in range(2 * CLASS_ROUTES_ADMITTED_MAX):
         assert vhost.route(topic_address(f"order.{number}")).queues == [vhost.queue("a")]
     assert vhost.class_routes.count == 1
-    assert len(vhost.routes) < 100
+    assert len(vhost.routes) == CLASS_ROUTES_ADMITTED_MAX
 
 
 def test_number_of_classes_is_limited():
