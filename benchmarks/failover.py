@@ -102,7 +102,9 @@ def shown(taken: list[float]) -> str:
 
 def main() -> None:
     """Run the benchmark and print the results."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--times", type=int, default=50, help="number of leader kills")
     parser.add_argument(
         "--queues", type=int, default=1000, help="number of queues in the last case"

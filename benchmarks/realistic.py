@@ -13,35 +13,21 @@ from __future__ import annotations
 
 import argparse
 import json
-import socket
 import ssl
 import sys
-import tempfile
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import ExitStack
 from dataclasses import dataclass, field
-from pathlib import Path
+from functools import partial
 from typing import Any
 
-import trustme
-from _broker import (
-    Broker,
-    Installed,
-    build_amqload,
-    machine_line,
-    median,
-    parser_of,
-    run_amqload,
-    table,
-)
+import _testbed
+from _broker import machine_line, parser_of, table
 from _client import Client
-from load.run_workloads import cpu_seconds, listeners
+from _testbed import OTHER, THIS, Figures, Target, Testbed, in_turns, testbed
+from load.run_workloads import cpu_seconds
 from pamqp import body, commands, frame, header
-
-from interop.beside import brokers
-from interop.beside.installed import in_prefix
 
 NAME = "realistic"
 # Each body starts with this mark, so that the consumer can count messages without parsing.
@@ -129,20 +115,6 @@ TITLES = {name: workload.title for name, workload in WORKLOADS.items()} | {
 }
 
 
-@dataclass(frozen=True)
-class Target:
-    """A running broker."""
-
-    port: int
-    tls_port: int
-    pids: list[int]
-
-    def load(self, amqload: Path, *options: str) -> dict[str, float]:
-        """Run the load generator against this broker."""
-        pids = ",".join(map(str, self.pids))
-        return run_amqload(amqload, f"127.0.0.1:{self.port}", "--pid", pids, *options)
-
-
 def measure(
     target: Target, workload: Workload, batches: list[Batch], seconds: float, tls: ssl.SSLContext
 ) -> float:
@@ -158,7 +130,8 @@ def measure(
     consumer.call(commands.Basic.Consume(0, NAME, "c", no_ack=True))
     sent = received = 0
     tail = b""
-    before, deadline = cpu_seconds(target.pids), time.monotonic() + seconds
+    pids = target.pids()
+    before, deadline = cpu_seconds(pids), time.monotonic() + seconds
     while received == 0 or time.monotonic() < deadline:
         for data, count in batches:
             publisher.send(data)
@@ -166,7 +139,7 @@ def measure(
             while sent - received > 2 * count:
                 tail = tail[1 - len(MARK) :] + consumer.read_some()
                 received += tail.count(MARK)
-    used = cpu_seconds(target.pids) - before
+    used = cpu_seconds(pids) - before
     consumer.drop()
     publisher.call(commands.Queue.Delete(0, NAME))
     publisher.call(commands.Exchange.Delete(0, NAME))
@@ -174,106 +147,64 @@ def measure(
     return used / received * 1e6
 
 
-def measure_fill(target: Target, amqload: Path, count: int) -> float:
+def measure_fill(target: Target, count: int) -> float:
     """Return the CPU time to enqueue one of `count` persistent messages, in microseconds."""
     queue = ("--prefix", NAME, "--count", str(count))
-    found = target.load(amqload, "--mode", "publish", *BACKLOG, *queue)
-    target.load(amqload, "--mode", "drain", *BACKLOG, *queue, "--delete")
+    found = target.load("--mode", "publish", *BACKLOG, *queue)
+    target.load("--mode", "drain", *BACKLOG, *queue, "--delete")
     return found["broker_cpu_us_per_message"]
 
 
-def measure_connect(target: Target, amqload: Path, count: int) -> float:
+def measure_connect(target: Target, count: int) -> float:
     """Return the CPU time to open one of `count` connections, in microseconds."""
-    found = target.load(amqload, "--mode", "idle", "--connections", str(count), "--seconds", "0.1")
+    found = target.load("--mode", "idle", "--connections", str(count), "--seconds", "0.1")
     return found["broker_cpu_ms_per_open"] * 1000
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
+def measure_workload(bed: Testbed, key: str, options: argparse.Namespace) -> dict[str, Figures]:
+    """Return each broker's median CPU time for a workload, as the figure `cpu_us`."""
+    batches = WORKLOADS[key].encode(options.distinct) if key in WORKLOADS else []
+
+    def run(target: Target) -> Figures:
+        if key == "fill":
+            return {"cpu_us": measure_fill(target, options.messages)}
+        if key == "connect":
+            return {"cpu_us": measure_connect(target, options.connections)}
+        return {"cpu_us": measure(target, WORKLOADS[key], batches, options.seconds, bed.tls)}
+
+    runs = {name: partial(run, target) for name, target in bed.targets.items()}
+    return in_turns(runs, options.rounds)
 
 
-def start_targets(
-    stack: ExitStack, directory: Path, certificate: Path, options: argparse.Namespace
-) -> dict[str, Target]:
-    """Start this build and the brokers to compare it with."""
-    builds = {"amqbroker": Installed(options.python)}
-    if options.against:
-        builds["against"] = Installed.at(options.against, options.python)
-    targets = {}
-    for name, installed in builds.items():
-        home, tls_port = directory / name, free_port()
-        home.mkdir()
-        settings = {
-            "tls_listeners": [f"127.0.0.1:{tls_port}"],
-            "tls": {"certificate": str(certificate)},
-        }
-        (home / "config.yaml").write_text(json.dumps(settings))
-        broker = Broker(installed, home, arguments=("--config", str(home / "config.yaml")))
-        stack.enter_context(broker)
-        targets[name] = Target(broker.port, tls_port, [broker.pid])
-    if options.rabbitmq:
-        tls_port = free_port()
-        settings_text = (
-            f"listeners.ssl.1 = 127.0.0.1:{tls_port}\nssl_options.verify = verify_none\n"
-            f"ssl_options.certfile = {certificate}\nssl_options.keyfile = {certificate}\n"
-        )
-        installed_rabbitmq = in_prefix(options.rabbitmq.resolve())
-        node = brokers.rabbitmq("", False, installed=installed_rabbitmq, settings=settings_text)
-        port = stack.enter_context(node).address.port
-        targets["RabbitMQ"] = Target(port, tls_port, sorted(listeners(port)))
-    return targets
-
-
-def measure_all(options: argparse.Namespace) -> dict[str, dict[str, float]]:
-    """Return the median CPU time of each workload and broker."""
-    found = {}
-    with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name, ExitStack() as stack:
-        directory = Path(name)
-        authority, tls = trustme.CA(), ssl.create_default_context()
-        authority.configure_trust(tls)
-        certificate = directory / "broker.pem"
-        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
-        amqload = build_amqload(directory)
-        targets = start_targets(stack, directory, certificate, options)
-        for key in options.workloads.split(","):
-            batches = WORKLOADS[key].encode(options.distinct) if key in WORKLOADS else []
-            runs: dict[str, list[float]] = {broker: [] for broker in targets}
-            for _ in range(options.rounds):
-                for broker, target in targets.items():
-                    if key == "fill":
-                        cpu_us = measure_fill(target, amqload, options.messages)
-                    elif key == "connect":
-                        cpu_us = measure_connect(target, amqload, options.connections)
-                    else:
-                        cpu_us = measure(target, WORKLOADS[key], batches, options.seconds, tls)
-                    runs[broker].append(cpu_us)
-            found[key] = {broker: median(values) for broker, values in runs.items()}
-    return found
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that select the brokers and the size of the workloads."""
+    _testbed.add_options(parser)
+    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each run")
+    parser.add_argument("--distinct", type=int, default=50_000, help="distinct messages to encode")
+    parser.add_argument("--messages", type=int, default=1_000_000, help="messages in a backlog")
+    parser.add_argument("--connections", type=int, default=900, help="connections to open")
 
 
 def main() -> int:
     """Print a table, or JSON."""
     parser = parser_of(__doc__)
     parser.add_argument("--workloads", default=",".join(TITLES), help="default: %(default)s")
-    parser.add_argument("--against", type=Path, help="another checkout or virtual environment")
-    parser.add_argument("--rabbitmq", type=Path, metavar="PREFIX", help="compare with RabbitMQ")
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=1.0, help="duration of each round")
-    parser.add_argument("--distinct", type=int, default=50_000, help="distinct messages to encode")
-    parser.add_argument("--messages", type=int, default=1_000_000, help="messages for `fill`")
-    parser.add_argument("--connections", type=int, default=900, help="connections for `connect`")
+    add_options(parser)
     options = parser.parse_args()
     if unknown := set(options.workloads.split(",")) - set(TITLES):
         parser.error(f"unknown workloads: {', '.join(sorted(unknown))}")
-    found = measure_all(options)
+    found = {}
+    with testbed(options) as bed:
+        for key in options.workloads.split(","):
+            by_broker = measure_workload(bed, key, options)
+            found[key] = {broker: figures["cpu_us"] for broker, figures in by_broker.items()}
     if options.json:
         print(json.dumps({"cpu_us": found}))
         return 0
     heads = ["workload", *next(iter(found.values())), *(["ratio"] if options.against else [])]
     rows = [
         [f"{key}: {TITLES[key]}", *(f"{value:.2f}" for value in values.values())]
-        + ([f"{values['amqbroker'] / values['against']:.2f}"] if options.against else [])
+        + ([f"{values[THIS] / values[OTHER]:.2f}"] if options.against else [])
         for key, values in found.items()
     ]
     print(f"CPU time in µs, on {machine_line()}\n\n{table(heads, rows)}")

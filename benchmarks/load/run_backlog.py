@@ -87,7 +87,7 @@ def kill(options):
     return pids
 
 
-def process_age(pid):
+def process_start_time(pid):
     """Return the start time of a process, in seconds on the monotonic clock.
 
     The result is valid only if the machine has never been suspended.
@@ -221,7 +221,7 @@ def restart(options):
     begun = start(options)
     probe = amqload(options, "--mode", "probe", *QUEUE)
     pids = listeners(options.endpoint.port)
-    broker_begun = min(process_age(pid) for pid in pids) if pids else begun
+    broker_begun = min(process_start_time(pid) for pid in pids) if pids else begun
     wall, busy, *_ = (b - a for a, b in zip(noise.before, noise.read(), strict=True))
     broker_cpu, rss = run_workloads.cpu_seconds(pids), rss_mib(pids)
     calm(options)

@@ -235,12 +235,14 @@ def rabbitmq(
 
 
 @contextmanager
-def rabbitmq_cluster(count: int) -> Iterator[list[Broker]]:
-    """Run an empty cluster of `count` nodes of the system's RabbitMQ."""
+def rabbitmq_cluster(count: int, installed: Installed = SYSTEM) -> Iterator[list[Broker]]:
+    """Run an empty cluster of `count` RabbitMQ nodes."""
     with ExitStack() as stack:
-        epmd = stack.enter_context(_names(SYSTEM))
+        epmd = stack.enter_context(_names(installed))
         names = [f"beside{os.getpid()}-{number}@localhost" for number in range(count)]
-        nodes = [stack.enter_context(_rabbitmq(SYSTEM, epmd, name, False, 0, ())) for name in names]
+        nodes = [
+            stack.enter_context(_rabbitmq(installed, epmd, name, False, 0, ())) for name in names
+        ]
         for node in nodes[1:]:
             assert node.controls is not None
             for command in (["stop_app"], ["join_cluster", names[0]], ["start_app"]):

@@ -1,0 +1,133 @@
+"""Brokers that take turns in one benchmark run: this build, another build, and RabbitMQ."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import ssl
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trustme
+from _broker import Broker, Installed, build_amqload, median, run_amqload
+from load.run_workloads import listeners
+
+from interop.beside import brokers
+from interop.beside.installed import in_prefix
+
+# The names of the brokers in results.
+THIS, OTHER, RABBITMQ = "amqbroker", "against", "RabbitMQ"
+
+# The named figures of one run.
+Figures = dict[str, float]
+
+
+@dataclass(frozen=True)
+class Target:
+    """A running broker. `crash` kills it with SIGKILL, and restarts it on the same ports."""
+
+    port: int
+    tls_port: int
+    amqload: Path
+    crash: Callable[[], None]
+
+    def pids(self) -> list[int]:
+        """Return the ids of the broker's processes."""
+        return listeners(self.port)
+
+    def load(self, *options: str) -> Figures:
+        """Run the load generator against this broker."""
+        pids = ",".join(map(str, self.pids()))
+        return run_amqload(self.amqload, f"127.0.0.1:{self.port}", "--pid", pids, *options)
+
+
+@dataclass(frozen=True)
+class Testbed:
+    """The brokers by name, and a TLS context that trusts their certificate."""
+
+    targets: dict[str, Target]
+    tls: ssl.SSLContext
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that select the brokers and the number of rounds."""
+    parser.add_argument("--against", type=Path, help="another checkout or virtual environment")
+    parser.add_argument("--rabbitmq", type=Path, metavar="PREFIX", help="compare with RabbitMQ")
+    parser.add_argument("--rounds", type=int, default=3, help="runs per broker (%(default)s)")
+
+
+def builds(options: argparse.Namespace) -> dict[str, Installed]:
+    """Return the amqbroker builds to measure."""
+    found = {THIS: Installed(options.python)}
+    if options.against:
+        found[OTHER] = Installed.at(options.against, options.python)
+    return found
+
+
+@contextmanager
+def testbed(options: argparse.Namespace) -> Iterator[Testbed]:
+    """Start the brokers that the options select, with empty data directories."""
+    with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name, ExitStack() as stack:
+        directory = Path(name)
+        amqload = build_amqload(directory)
+        authority, tls = trustme.CA(), ssl.create_default_context()
+        authority.configure_trust(tls)
+        certificate = directory / "broker.pem"
+        authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(certificate)
+        targets = {
+            name: _start_amqbroker(stack, installed, directory / name, certificate, amqload)
+            for name, installed in builds(options).items()
+        }
+        if options.rabbitmq:
+            targets[RABBITMQ] = _start_rabbitmq(stack, options.rabbitmq, certificate, amqload)
+        yield Testbed(targets, tls)
+
+
+def _start_amqbroker(
+    stack: ExitStack, installed: Installed, home: Path, certificate: Path, amqload: Path
+) -> Target:
+    tls_port = brokers.free_port()
+    home.mkdir()
+    config = home / "config.yaml"
+    tls = {"tls_listeners": [f"127.0.0.1:{tls_port}"], "tls": {"certificate": str(certificate)}}
+    config.write_text(json.dumps(tls))
+    arguments = ("--config", str(config))
+    broker = stack.enter_context(Broker(installed, home, arguments=arguments))
+
+    def crash() -> None:
+        nonlocal broker
+        os.kill(broker.pid, signal.SIGKILL)
+        broker.stop()
+        broker = stack.enter_context(Broker(installed, home, broker.port, arguments))
+
+    return Target(broker.port, tls_port, amqload, crash)
+
+
+def _start_rabbitmq(stack: ExitStack, prefix: Path, certificate: Path, amqload: Path) -> Target:
+    tls_port = brokers.free_port()
+    settings = (
+        f"listeners.ssl.1 = 127.0.0.1:{tls_port}\nssl_options.verify = verify_none\n"
+        f"ssl_options.certfile = {certificate}\nssl_options.keyfile = {certificate}\n"
+    )
+    installed = in_prefix(prefix.resolve())
+    broker = stack.enter_context(brokers.rabbitmq("", False, 0, installed, settings=settings))
+
+    def crash() -> None:
+        broker.controls.kill()
+        broker.controls.start()
+
+    return Target(broker.address.port, tls_port, amqload, crash)
+
+
+def in_turns(runs: dict[str, Callable[[], Figures]], rounds: int) -> dict[str, Figures]:
+    """Call each broker's function once per round, and return the median of every figure."""
+    results = [{broker: run() for broker, run in runs.items()} for _ in range(rounds)]
+    return {
+        broker: {name: median(each[broker][name] for each in results) for name in figures}
+        for broker, figures in results[0].items()
+    }
