@@ -44,6 +44,7 @@ COMPILED = (
     "exchanges",
     "node.py",
     "queues",
+    "server/bursts.py",
     "server/connection.py",
     "server/log_text.py",
     "server/runner.py",

@@ -192,8 +192,8 @@ store:
   journal_pending_bytes_max: 64MiB
   # How small journal writes are performed. direct: on the main thread, as long as the disk syncs within 0.3 ms. This saves two
   # thread switches, but a disk stall blocks the whole broker. thread: always on a separate thread, so that a stall affects only
-  # clients that publish, acknowledge or declare. With direct, a cluster node that only mirrors queues and has no clients also
-  # performs larger writes on the main thread, as long as they take less than 5 ms.
+  # clients that publish, acknowledge or declare. With direct, larger writes also use the main thread while they take less than
+  # 5 ms and no other client is active: on a cluster node that only mirrors queues, or while one publisher fills a long queue.
   small_writes: direct
 
 # Encryption of the data directory and its backups. Needs the extra `encryption`. Set at most one source of keys. A key is 64

@@ -32,6 +32,7 @@ from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError, DiskError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.server.authentication import repeat_until_authorized, run_check
+from amqbroker.server.bursts import Bursts
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.logs import write_line
@@ -52,8 +53,6 @@ PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
 READ_THREADS: Final = 4
 # The maximum number of segment reads per turn that try the page cache before using a thread.
 CACHED_READS_PER_TURN: Final = 8
-# A turn with at least this much input is likely to be followed by more. See `_awaits_more_input`.
-BURST_BYTES_MIN: Final = 16_384
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -127,9 +126,7 @@ class Runner:
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline = 0.0
         self._batch: Batch | None = None
-        # The size of the clients' input in this turn, and since a batch could last be started.
-        self._turn_input_bytes = 0
-        self._batch_input_bytes = 0
+        self._bursts = Bursts()
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
         self._running_hashes = 0
         self._tasks: TaskGroup | None = None
@@ -181,8 +178,7 @@ class Runner:
 
     def on_data_received(self, connection_id: int, data: bytes) -> None:
         """Pass a client's input to the node."""
-        self._turn_input_bytes += len(data)
-        self._batch_input_bytes += len(data)
+        self._bursts.record_traffic(connection_id, len(data))
         try:
             self.node.client_received(connection_id, data, self.now)
         except Exception:
@@ -238,6 +234,7 @@ class Runner:
 
     def take_output(self, connection_id: int) -> list[Piece]:
         """Take a connection's output from the node, which unblocks its waiting consumers."""
+        self._bursts.record_traffic(connection_id, 0)
         pieces = self.node.take_output(connection_id)
         if self.node.has_work() or self.paused_connections:
             self.end_turn()
@@ -325,7 +322,7 @@ class Runner:
         if node.needs_disk_check():
             self.disk_check_requested.set()
         self._start_batch(now)
-        self._turn_input_bytes = 0
+        self._bursts.end_turn()
         for connection_id in node.outputs():
             connection = self.connections.get(connection_id)
             if connection is not None:
@@ -373,27 +370,21 @@ class Runner:
     def _start_batch(self, now: float) -> None:
         if self._batch is not None:
             return
-        if self._awaits_more_input():
+        node = self.node
+        extends_backlog = node.broker.memory.is_backlog_growing and not self.is_stopping
+        if extends_backlog and self._bursts.is_arriving():
+            # The next turn does not wait for input, so this delays the batch only while the rest
+            # of the burst is processed.
             self.end_turn()
             return
-        self._batch_input_bytes = 0
-        self._batch = self.node.take_batch(now)
-        if self._batch is not None:
-            self._write(self._batch, self._batch_written)
-
-    def _awaits_more_input(self) -> bool:
-        """Return whether to postpone the next batch by one turn, because a burst is arriving.
-
-        A burst for a queue with a long backlog goes directly to a segment if it fits into one
-        batch. Otherwise its first part is written to the journal too, with an additional fsync.
-        The next turn does not wait for input, so the delay is only the time to process the burst.
-        """
-        return (
-            self._turn_input_bytes >= BURST_BYTES_MIN
-            and self._batch_input_bytes < READ_BYTES
-            and self.node.broker.memory.is_backlog_growing
-            and not self.is_stopping
-        )
+        is_sole_burst = self._bursts.start_batch()
+        batch = self._batch = node.take_batch(now)
+        if batch is None:
+            return
+        # Peers and links are not counted as clients, but would wait for the event loop too.
+        if extends_backlog and is_sole_burst and node.cluster is None and not node.relay.is_active:
+            batch.may_block = True
+        self._write(batch, self._batch_written)
 
     def _batch_written(self, error: Exception | None) -> None:
         batch = self._batch

@@ -55,13 +55,12 @@ class Batch:
         self.quarantined: list[str] = []
 
     def only_appends(self) -> bool:
-        """Return whether the batch appends to the current journal file and does nothing else."""
+        """Return whether the batch appends to existing files and does nothing else."""
+        for write in self.segments:
+            if write.offset == 0:
+                return False
         has_other_work = (
-            self.segments
-            or self.deletable_files
-            or self.unlinks
-            or self.truncations
-            or self.quarantined
+            self.deletable_files or self.unlinks or self.truncations or self.quarantined
         )
         return not (self.starts_file or self.snapshot is not None or has_other_work)
 

@@ -4,7 +4,7 @@ Batches are normally written by a thread, so that a slow disk delays only the cl
 it. But the round trip to a thread costs more than a small write. While the disk is fast, small
 batches are therefore written directly on the event loop, right after their turn has sent its
 output. So are larger batches if no client is waiting for the event loop, as on a node that only
-mirrors queues.
+mirrors queues, or whose only active client waits for that batch.
 
 Disk latency can be measured accurately only on the event loop. The thread's timings include waiting
 for the GIL, which takes long when the loop is busy, so only its fastest write is used.
@@ -163,9 +163,9 @@ class JournalWriter:
         if not batch.only_appends():
             return None
         size = batch.size()
-        if batch.may_block and size <= BLOCKING_BATCH_BYTES_MAX:
+        if batch.may_block and size <= BLOCKING_BATCH_BYTES_MAX and len(batch.segments) <= 1:
             return self._blocking_speed
-        return self._small_speed if size <= SMALL_BATCH_BYTES else None
+        return self._small_speed if size <= SMALL_BATCH_BYTES and not batch.segments else None
 
     def between_batches(self) -> BetweenBatches:
         """Return an async context manager inside which no batch is written."""

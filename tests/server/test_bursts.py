@@ -1,0 +1,41 @@
+"""Only complete bursts from the only active client may be written on the event loop."""
+
+import pytest
+
+from amqbroker.server.bursts import BURST_BYTES_MAX, BURST_BYTES_MIN, SOLE_BURSTS_MIN, Bursts
+
+
+def send_burst(bursts, size=BURST_BYTES_MIN):
+    """Send a burst from connection 1, and start a batch in the next turn."""
+    bursts.record_traffic(1, size)
+    bursts.end_turn()
+    return bursts.start_batch()
+
+
+def with_sole_client():
+    bursts = Bursts()
+    assert not any(send_burst(bursts) for _ in range(SOLE_BURSTS_MIN - 1))
+    assert send_burst(bursts)
+    return bursts
+
+
+@pytest.mark.parametrize("input_bytes", [0, 8])
+def test_traffic_of_another_client_restarts_the_count(input_bytes):
+    bursts = with_sole_client()
+    bursts.record_traffic(2, input_bytes)
+    assert not any(send_burst(bursts) for _ in range(SOLE_BURSTS_MIN - 1))
+    assert send_burst(bursts)
+
+
+@pytest.mark.parametrize("size", [BURST_BYTES_MIN - 1, BURST_BYTES_MAX])
+def test_little_or_endless_input_is_not_a_burst(size):
+    assert not send_burst(with_sole_client(), size)
+
+
+def test_a_burst_is_incomplete_until_a_turn_has_little_input():
+    bursts = with_sole_client()
+    bursts.record_traffic(1, BURST_BYTES_MIN)
+    assert bursts.is_arriving()
+    assert not bursts.start_batch()
+    bursts.end_turn()
+    assert not bursts.is_arriving()
