@@ -180,6 +180,7 @@ crash: $(DEV)/.ready
 	$(DEV)/bin/python -m tests.durability $(ARGS)
 
 bench: compiled
+	@$(if $(findstring --chart,$(ARGS)),$(INSTALL) -r benchmarks/requirements.txt)
 	@set -e -- $(ARGS); export PYTHONPATH=.; if [ $$# = 0 ]; then \
 		for each in benchmarks/[a-z]*.py; do echo "$$each"; $(DEV)/bin/python $$each; done; \
 	elif [ -f "benchmarks/$$1.py" ]; then \

@@ -29,8 +29,7 @@ import realistic
 from _broker import build_amqload, machine_line, parser_of, run_amqload, table
 from _testbed import OTHER, RABBITMQ, THIS, Figures, Target, builds, in_turns, testbed
 from cluster import cluster
-from load.run_backlog import rss_mib
-from load.run_workloads import WORKLOADS, listeners
+from load.run_workloads import WORKLOADS, listeners, rss_mib
 
 from interop.beside.brokers import rabbitmq_cluster
 from interop.beside.installed import in_prefix

@@ -28,7 +28,7 @@ import time
 from pathlib import Path
 
 import run_workloads
-from run_workloads import Endpoint, Noise, listeners, wait_for_calm
+from run_workloads import Endpoint, Noise, listeners, rss_mib, wait_for_calm
 
 QUEUE = ["--durable", "--prefix", "backlog"]
 BACKLOG = [*QUEUE, "--persistent", "--size", "100", "--confirms", "1000"]
@@ -94,17 +94,6 @@ def process_start_time(pid):
     """
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return int(fields[19]) / os.sysconf("SC_CLK_TCK")
-
-
-def rss_mib(pids):
-    kib = 0
-    for pid in pids:
-        try:
-            lines = Path(f"/proc/{pid}/status").read_text().splitlines()
-        except OSError:
-            continue
-        kib += sum(int(line.split()[1]) for line in lines if line.startswith("VmRSS:"))
-    return kib / 1024
 
 
 def amqload(options, *extra):

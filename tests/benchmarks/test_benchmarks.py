@@ -65,6 +65,14 @@ def test_realistic_traffic() -> None:
     assert all(each["amqbroker"] >= 0 for each in found["cpu_us"].values())
 
 
+@needs_compiler
+def test_a_comparison() -> None:
+    sizes = ("--rounds", "1", "--messages", "100", "--connections", "5")
+    found = run("comparison.py", "--parts", "backlog,connections", *sizes)
+    assert found["backlog"]["W11: restart after kill -9"]["amqbroker"]["first_message_s"] > 0
+    assert len(found["connections"]) == 1
+
+
 def test_a_shovel() -> None:
     results = run("shovel.py", "--messages", "100", "--runs", "1", "--route", "push")
     assert [result["per_second"] > 0 for result in results] == [True] * 3

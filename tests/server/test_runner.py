@@ -21,6 +21,7 @@ from amqbroker.auth.passwords import verify
 from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
 from amqbroker.server import authentication, runner
+from amqbroker.server.bursts import SOLE_BURSTS_MIN
 from amqbroker.server.connection import SLICE_BYTES
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
@@ -112,6 +113,31 @@ def test_a_burst_for_a_backlog_postpones_the_batch_briefly(
         return count
 
     assert anyio.run(count_turns) == turns
+
+
+@pytest.mark.parametrize(("has_backlog", "clients"), [(True, 1), (True, 2), (False, 1)])
+def test_only_a_lone_publisher_to_a_backlog_may_block_the_event_loop(has_backlog, clients):
+    house = House()
+    house.is_unfinished = True
+    ids = [house.core_client(house.connect()).id for _ in range(clients)]
+    heartbeats = b"\x08\0\0\0\0\0\0\xce" * (SLICE_BYTES // 8)
+    written = []
+
+    async def write_bursts():
+        made = runner.Runner(
+            house.node, lambda *task: written.append(task), read_nothing, lambda *_: None
+        )
+        for number in range(SOLE_BURSTS_MIN):
+            house.node.broker.journal.define(b"k", b"%d" % number)
+            house.node.broker.memory.is_backlog_growing = has_backlog
+            made.on_data_received(ids[number % clients], heartbeats)
+            while len(written) == number:
+                await made.wait_turn()
+            written[-1][1](None)
+        made.halt()
+
+    anyio.run(write_bursts)
+    assert sum(batch.may_block for batch, _ in written) == (has_backlog and clients == 1)
 
 
 async def read_nothing(_name: str, _offset: int, _length: int) -> bytes:

@@ -10,6 +10,8 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
+from amqbroker.store.segment import Segment
+from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.writer import BLOCKING_BATCH_BYTES_MAX, TRIAL_WRITES, JournalWriter
 from tests.store.helpers import write
 
@@ -163,6 +165,27 @@ def blocking(size: int) -> Batch:
     batch = Batch(1, [bytes(size)], False, None, [])
     batch.may_block = True
     return batch
+
+
+@pytest.mark.parametrize(
+    ("may_block", "offsets", "thread"),
+    [
+        (True, [64], "MainThread"),
+        (True, [0], "journal"),
+        (True, [64, 64], "journal"),
+        (False, [64], "journal"),
+    ],
+)
+async def test_the_event_loop_appends_to_at_most_one_segment(may_block, offsets, thread) -> None:
+    disk = Disk()
+    writer = patient_writer(disk)
+    for _ in range(TRIAL_WRITES + 1):
+        batch = blocking(1)
+        batch.may_block = may_block
+        batch.segments = [SegmentWrite(Segment(1, 1, bytes(8), 1), offset) for offset in offsets]
+        await write(writer, batch)
+    assert disk.threads[-1] == thread
+    writer.close()
 
 
 async def test_a_larger_batch_that_may_block_needs_no_thread_while_the_disk_is_fast() -> None:
