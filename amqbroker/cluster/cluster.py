@@ -92,6 +92,7 @@ class Cluster:
         # The time at which `take_outputs` must be called again to send delayed settlements.
         self.deadline: float | None = None
         self._messages_sent_at = 0.0
+        self._is_flush_requested = False
 
     def is_empty(self) -> bool:
         """Return whether this node has no definitions."""
@@ -490,8 +491,10 @@ class Cluster:
         packets: list[tuple[str, bytes]] = []
         has_content = False
         self.deadline = None
-        if not self._may_hold_changes(now):
-            self.flush_changes()
+        if self._is_flush_requested or not self._may_hold_changes(now):
+            self._is_flush_requested = False
+            for link in self.links.values():
+                link.flush_changes()
         for link in self.links.values():
             if link.is_socket_full:
                 continue
@@ -505,9 +508,8 @@ class Cluster:
         return packets
 
     def flush_changes(self) -> None:
-        """Send all buffered queue changes at the end of this turn."""
-        for link in self.links.values():
-            link.flush_changes()
+        """Send all queue changes at the end of this turn, including those not yet buffered."""
+        self._is_flush_requested = True
 
     def _may_hold_changes(self, now: float) -> bool:
         """Return whether the buffered queue changes may wait for a later turn.
@@ -531,8 +533,9 @@ class Cluster:
         if has_messages:
             self._messages_sent_at = now
             return False
-        if has_settlements and 0 < now - self._messages_sent_at < SETTLEMENT_DELAY_S:
-            self.deadline = self._messages_sent_at + SETTLEMENT_DELAY_S
+        deadline = self._messages_sent_at + SETTLEMENT_DELAY_S
+        if has_settlements and self._messages_sent_at < now < deadline:
+            self.deadline = deadline
             return True
         return False
 

@@ -295,6 +295,9 @@ class ClusterGateway(ClusterApi):
         """Return whether some member has all of the queue's messages."""
         return self.forwarding.can_have_leader(queue)
 
+    def flush_changes(self) -> None:
+        self.cluster.flush_changes()
+
     def await_mirrors(self, queue: Queue) -> None:
         """Delay this turn's replies until the queue's mirrors have stored everything sent to
         them.

@@ -129,6 +129,10 @@ class ClusterApi(Forwarder):
         """Return whether any cluster member stores the queue's messages and so could lead it."""
         raise NotImplementedError
 
+    def flush_changes(self) -> None:
+        """Send all queue changes to the mirrors in this turn, because a reply reports them."""
+        raise NotImplementedError
+
     def await_mirrors(self, queue: Queue) -> None:
         """Keep this turn from becoming durable until the queue's mirrors have stored all sent
         data.

@@ -65,6 +65,8 @@ def purge_queue(broker: Broker, vhost: str, name: str) -> int:
         refuse_on_stream(queue, vhost, "queue.purge")
     except AmqpError as error:
         raise refused_error(error) from None
+    if broker.cluster is not None:
+        broker.cluster.flush_changes()
     return queue.purge()
 
 

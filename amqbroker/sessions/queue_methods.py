@@ -262,6 +262,9 @@ def purge(channel: Channel, frame: Frame) -> None:
     if defer_until_committed(channel, queue, frame):
         return
     count = queue.purge()
+    cluster = channel.client.broker.cluster
+    if cluster is not None:
+        cluster.flush_changes()
     if not method.nowait:
         channel.send(m.QueuePurgeOk(count))
 

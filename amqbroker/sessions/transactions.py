@@ -127,9 +127,10 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
         _apply_publish(channel, transaction, transaction.publishes.pop())
     if transaction.has_refused_publish:
         return False
-    must_wait = transaction.settlements and broker.cluster is not None
-    if must_wait and not broker.is_durable(transaction.position):
-        return False
+    if transaction.settlements and broker.cluster is not None:
+        if not broker.is_durable(transaction.position):
+            return False
+        broker.cluster.flush_changes()
     journal = broker.journal
     journal.is_replacing = transaction.position > 0 and broker.cluster is None
     is_complete = _apply_settlements(channel, transaction, work_max)

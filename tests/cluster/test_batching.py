@@ -1,11 +1,12 @@
 """A leader sends its mirrors one packet per journal batch, and delays nothing for long."""
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Tx
 
 from amqbroker.cluster.cluster import HELD_BYTES_MAX, SETTLEMENT_DELAY_S
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packets import PacketReader
+from amqbroker.management import actions
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import bodies
@@ -121,3 +122,39 @@ def test_only_a_node_without_other_duties_may_block_on_its_disk(cluster):
     assert only_mirroring() == ["c"]
     channel(cluster, "c")
     assert only_mirroring() == []
+
+
+def test_a_delayed_settlement_is_sent_at_its_deadline(cluster):
+    consumer = channel(cluster, "b")
+    consumer.consume("q")
+    publish(cluster, b"1")
+    cluster.advance(SETTLEMENT_DELAY_S / 2)
+    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    cluster.advance(cluster.nodes["b"].node.next_deadline() - cluster.now)
+    assert bodies(cluster, "a") == []
+
+
+def commit_an_ack(cluster):
+    ch = channel(cluster, "b")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.ack(ch.must_get("q").method.delivery_tag)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+
+
+def purge(cluster):
+    assert channel(cluster, "b").purge("q") == 1
+
+
+def purge_as_operator(cluster):
+    assert actions.purge_queue(broker(cluster, "b"), "/", "q") == 1
+    cluster.run()
+
+
+@pytest.mark.parametrize("remove", [commit_an_ack, purge, purge_as_operator])
+def test_a_removal_is_not_delayed_beyond_the_reply_that_reports_it(cluster, remove):
+    publish(cluster, b"1").expect_confirms(1)
+    cluster.advance(SETTLEMENT_DELAY_S / 2)
+    remove(cluster)
+    cluster.nodes["b"].stop()
+    cluster.advance(6.0)
+    assert channel(cluster, "a").get_bodies("q") == []
