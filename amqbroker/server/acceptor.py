@@ -16,7 +16,7 @@ from typing import Final, final
 
 from amqbroker.config import Listener
 from amqbroker.node import PeerInfo
-from amqbroker.server.connection import address_of
+from amqbroker.server.connection import Connection, address_of
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates
@@ -87,10 +87,9 @@ class Acceptor:
                 accepted, listener.mechanisms
             )
             return
+        protocol = ClientProtocol(Connection(runner, listener.mechanisms, None, peer))
         try:
-            await runner.loop.connect_accepted_socket(
-                lambda: ClientProtocol(runner, listener.mechanisms, None, peer), accepted
-            )
+            await runner.loop.connect_accepted_socket(lambda: protocol, accepted)
         except OSError:
             accepted.close()  # The peer has already disconnected.
 

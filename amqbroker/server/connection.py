@@ -28,9 +28,7 @@ import os
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
-
-from mypy_extensions import mypyc_attr
+from typing import TYPE_CHECKING, Final, cast, final
 
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.node import PeerInfo
@@ -53,7 +51,7 @@ YIELD_S: Final = 0.001
 DRAIN_READS_MAX: Final = 128
 
 
-@mypyc_attr(allow_interpreted_subclasses=True)
+@final
 class Connection:
     """The asyncio protocol callbacks and the flow control of one client socket."""
 
@@ -121,11 +119,11 @@ class Connection:
     def buffer_updated(self, nbytes: int) -> None:
         """Split the received bytes into slices and pass the first slice to the node."""
         data = self._runner.read_buffer[:nbytes]
-        step = SLICE_BYTES
-        if nbytes > step and self._runner.node.awaits_large_frame(self.id):
-            step = nbytes
-        starts = range(0, nbytes, step)
-        self._slices = [bytes(data[at : at + step]) for at in reversed(starts)]
+        if nbytes <= SLICE_BYTES or self._runner.node.awaits_large_frame(self.id):
+            self._slices = [data.tobytes()]
+        else:
+            starts = range(0, nbytes, SLICE_BYTES)
+            self._slices = [data[at : at + SLICE_BYTES].tobytes() for at in reversed(starts)]
         # Also pause after a large read. Otherwise libuv would read this socket up to 32 more times
         # before serving another one.
         if self._feed_slice() or nbytes > SLICE_BYTES:

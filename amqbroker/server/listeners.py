@@ -12,7 +12,7 @@ from amqbroker.config import Config, Listener, Tls
 from amqbroker.config.addresses import listeners_overlap
 from amqbroker.extras import MissingExtraError, require_extra
 from amqbroker.server.acceptor import Acceptor
-from amqbroker.server.connection import address_of
+from amqbroker.server.connection import Connection, address_of
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.tls import Certificates, TlsError
@@ -129,7 +129,7 @@ class Listeners:
 
     async def _add_server(self, bound: socket.socket, mechanisms: tuple[str, ...]) -> None:
         server = await asyncio.get_running_loop().create_server(
-            lambda: ClientProtocol(self._runner, mechanisms),
+            lambda: ClientProtocol(Connection(self._runner, mechanisms)),
             sock=bound,
             # asyncio accepts up to `backlog` connections in a row, even after file descriptors run
             # out. The real backlog is set by `_listen`.

@@ -20,6 +20,7 @@ from amqbroker.auth.certificates import (
     distinguished_name,
 )
 from amqbroker.node import PeerInfo
+from amqbroker.server.connection import Connection
 from amqbroker.server.linger import CLOSE_TIMEOUT_S
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
@@ -63,9 +64,10 @@ class TlsHandshake:
 
     async def run(self, accepted: socket.socket, mechanisms: tuple[str, ...]) -> None:
         """Perform the handshake, and start an AMQP connection if it succeeds."""
+        connection = Connection(self._runner, mechanisms, self._describe_peer, self._peer)
         try:
             await self._runner.loop.connect_accepted_socket(
-                lambda: ClientProtocol(self._runner, mechanisms, self._describe_peer, self._peer),
+                lambda: ClientProtocol(connection),
                 accepted,
                 ssl=self._certificates.context,
                 ssl_handshake_timeout=self._timeout_s,
