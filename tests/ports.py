@@ -1,5 +1,6 @@
 """Port allocation for test servers, including servers that restart on the same port."""
 
+import itertools
 import os
 import random
 import socket
@@ -9,12 +10,14 @@ PORTS = range(20_000, 32_000)
 # Each pytest-xdist worker gets a disjoint subset, so that workers cannot take each other's ports.
 if worker := os.environ.get("PYTEST_XDIST_WORKER"):
     PORTS = PORTS[int(worker.removeprefix("gw")) % 32 :: 32]
+# Ports are handed out in rotation, because a server may not have bound the previous one yet.
+_CANDIDATES = itertools.cycle(random.sample(PORTS, len(PORTS)))
 
 
 def free_port():
     """Return an unused loopback port."""
     while True:
-        port = random.choice(PORTS)
+        port = next(_CANDIDATES)
         try:
             with socket.create_server(("127.0.0.1", port)):
                 return port
