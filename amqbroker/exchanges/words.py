@@ -33,7 +33,7 @@ class _Word:
         encoded = self.encoded
         if len(encoded) != end - start:
             return False
-        for offset in range(end - start):  # noqa: SIM110 - mypyc would not inline a generator
+        for offset in range(end - start):  # noqa: SIM110 - hot path, benchmarked as a loop
             if encoded[offset] != data[start + offset]:
                 return False
         return True

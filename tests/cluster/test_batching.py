@@ -72,12 +72,16 @@ def test_a_message_that_is_settled_while_it_waits_is_stored_nowhere(cluster):
         assert queue(cluster, name).line.next_index == queue(cluster, "b").line.next_index
 
 
-def test_a_settlement_waits_briefly_for_the_next_message(cluster):
+def ack_during_the_settlement_delay(cluster):
     consumer = channel(cluster, "b")
     consumer.consume("q")
     publish(cluster, b"1")
     cluster.advance(SETTLEMENT_DELAY_S / 2)
     consumer.ack(consumer.expect_delivery().method.delivery_tag)
+
+
+def test_a_settlement_waits_briefly_for_the_next_message(cluster):
+    ack_during_the_settlement_delay(cluster)
     assert bodies(cluster, "a") == [b"1"]
     assert cluster.nodes["b"].node.next_deadline() < cluster.now + SETTLEMENT_DELAY_S
     cluster.advance(SETTLEMENT_DELAY_S)
@@ -85,11 +89,7 @@ def test_a_settlement_waits_briefly_for_the_next_message(cluster):
 
 
 def test_a_settlement_is_sent_before_the_leader_stops(cluster):
-    consumer = channel(cluster, "b")
-    consumer.consume("q")
-    publish(cluster, b"1")
-    cluster.advance(SETTLEMENT_DELAY_S / 2)
-    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    ack_during_the_settlement_delay(cluster)
     cluster.nodes["b"].node.stop(cluster.now)
     cluster.run()
     assert bodies(cluster, "a") == []
@@ -125,11 +125,7 @@ def test_only_a_node_without_other_duties_may_block_on_its_disk(cluster):
 
 
 def test_a_delayed_settlement_is_sent_at_its_deadline(cluster):
-    consumer = channel(cluster, "b")
-    consumer.consume("q")
-    publish(cluster, b"1")
-    cluster.advance(SETTLEMENT_DELAY_S / 2)
-    consumer.ack(consumer.expect_delivery().method.delivery_tag)
+    ack_during_the_settlement_delay(cluster)
     cluster.advance(cluster.nodes["b"].node.next_deadline() - cluster.now)
     assert bodies(cluster, "a") == []
 

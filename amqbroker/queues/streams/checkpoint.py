@@ -32,7 +32,7 @@ class Bookmark:
     __slots__ = ("created_position", "progress")
 
     def __init__(self, progress: Progress) -> None:
-        # The progress of the last active consumer. It stays here when that consumer is
+        # The progress of the last active consumer. It is kept after that consumer is
         # cancelled, so that its remaining acknowledgements still count.
         self.progress = progress
         # The journal position at which the name is durable on all in-sync replicas.

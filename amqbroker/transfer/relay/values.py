@@ -80,7 +80,7 @@ class Fields:
         return cast("int", value)
 
     def seconds(self, key: str, default: float) -> float:
-        """Return a duration in seconds, raising a nonzero value to at least SECONDS_MIN."""
+        """Return a duration in seconds. A nonzero value is clamped to at least SECONDS_MIN."""
         value = self._values.get(key, default)
         if type(value) not in (int, float) or not 0 <= cast("float", value) <= INT32_MAX:
             raise self.invalid(key, "a number of seconds")
