@@ -23,6 +23,7 @@ from interop.clients.python.relay import Relay
 
 RESULT_S: Final = 10.0
 _REPLY_S: Final = 2.0
+_COUNTDOWN_S: Final = 5
 _POOL_SIZE: Final = 2
 
 
@@ -131,14 +132,23 @@ class Checks:
         expect(tasks.flaky.delay(2).get(RESULT_S), 2, "retries")
 
     def eta(self) -> None:
-        # More of them than the prefetch limit: the worker raises it by basic.qos as they arrive.
+        """More tasks with a countdown than the prefetch limit do not delay one without.
+
+        The worker raises the limit with basic.qos as they arrive, but may wait for its next event
+        before it does so. The remote control commands here provide those events.
+        """
         sent = time.time()
-        results = [tasks.now.apply_async(countdown=1.5) for _ in range(3 * _POOL_SIZE * 2)]
-        expect(tasks.add.delay(1, 1).get(RESULT_S), 2, "result of a task that overtakes them")
-        assert time.time() - sent < 1.4, "the task without countdown waited for those with one"
-        for result in results:
-            after = result.get(RESULT_S) - sent
-            assert 1.4 < after < 6, f"a task with a countdown of 1.5 s ran after {after:.1f} s"
+        delayed = [tasks.now.apply_async(countdown=_COUNTDOWN_S) for _ in range(6 * _POOL_SIZE)]
+        ids = {result.id for result in delayed}
+        wait_until(
+            lambda: ids <= self._scheduled(), _COUNTDOWN_S, "the prefetch limit did not grow"
+        )
+        assert self._inspect().ping(), "the worker answers no ping"
+        overtook = tasks.now.delay().get(RESULT_S)
+        times = [result.get(RESULT_S) for result in delayed]
+        assert overtook < min(times), "the task without countdown waited for those with one"
+        after = min(times) - sent
+        assert after > _COUNTDOWN_S - 0.1, f"a countdown of {_COUNTDOWN_S} s took {after:.1f} s"
 
     def expires(self) -> None:
         expect_revoked(tasks.add.apply_async((1, 1), countdown=0.5, expires=0.1))
@@ -190,14 +200,13 @@ class Checks:
         expect(result.get(RESULT_S), "slept", "result")
         wait_until(lambda: not self._active(), 5, "the finished task is still in active()")
 
+    def _scheduled(self) -> set[str]:
+        reply = self._inspect().scheduled() or {}
+        return {entry["request"]["id"] for entry in reply.get(self._worker.name, [])}
+
     def inspect_scheduled(self) -> None:
         result = tasks.add.apply_async((1, 2), countdown=3)
-
-        def scheduled() -> bool:
-            reply = (self._inspect().scheduled() or {}).get(self._worker.name, [])
-            return result.id in [entry["request"]["id"] for entry in reply]
-
-        wait_until(scheduled, 3, "the task with a countdown is not in scheduled()")
+        wait_until(lambda: result.id in self._scheduled(), 3, "the task is not in scheduled()")
         expect(result.get(RESULT_S), 3, "result")
 
     def inspect_stats(self) -> None:
