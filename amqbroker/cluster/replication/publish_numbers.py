@@ -32,7 +32,7 @@ class PublishNumbers:
     """
 
     def __init__(
-        self, journal: Journal, numbers: dict[int, dict[int, int]], own_source_id: i64 = -1
+        self, journal: Journal, numbers: dict[int, dict[int, int]], own_source_id: i64
     ) -> None:
         """Initialize with the `numbers` recovered from disk."""
         # The id that identifies this process as the origin of a publish.

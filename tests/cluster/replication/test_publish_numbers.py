@@ -10,6 +10,7 @@ from tests.semantics.transports import MemoryDisk
 from tests.store.helpers import make_message
 
 QUEUE, SOURCE = 1, 7
+OWN_SOURCE = 99
 
 
 def restart(disk, numbers):
@@ -22,14 +23,14 @@ def restart(disk, numbers):
     assert numbers._journal.numbers.latest_numbers == {}
     disk.write(batch)
     journal, recovered = disk.open()
-    return PublishNumbers(journal, recovered.numbers)
+    return PublishNumbers(journal, recovered.numbers, OWN_SOURCE)
 
 
 def replica_with_publish_5(disk):
     """Store a message and its number, and restart. The message keeps its journal file alive."""
     journal = disk.open()[0]
     journal.open_queue(QUEUE).append(Entry(make_message(), QUEUE, 0))
-    numbers = PublishNumbers(journal, {})
+    numbers = PublishNumbers(journal, {}, OWN_SOURCE)
     numbers.record(QUEUE, SOURCE, 5)
     numbers = restart(disk, restart(disk, numbers))
     assert numbers.has_received(QUEUE, SOURCE, 5)
@@ -46,7 +47,7 @@ def test_a_publish_that_a_mirror_had_to_drop_may_come_again_after_a_restart():
 
 def test_each_publish_comes_in_once_whatever_comes_between():
     random = Random(1)
-    numbers = PublishNumbers(MemoryDisk().open()[0], {})
+    numbers = PublishNumbers(MemoryDisk().open()[0], {}, OWN_SOURCE)
     last = {}
     for number in range(1, 300):
         place = (random.randrange(3), random.randrange(3))
@@ -61,7 +62,7 @@ def test_each_publish_comes_in_once_whatever_comes_between():
 
 
 def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
-    numbers = PublishNumbers(MemoryDisk().open()[0], {})
+    numbers = PublishNumbers(MemoryDisk().open()[0], {}, OWN_SOURCE)
     numbers.begin_catch_up(QUEUE)
     numbers.record_replicated(QUEUE, SOURCE, 9, is_catch_up=False)
     numbers.record_replicated(QUEUE, SOURCE, 5, is_catch_up=True)
@@ -87,7 +88,7 @@ def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders
         journal.retry(tries_all=False)
     disk.write(journal.take_batch())
     journal, recovered = disk.open()
-    assert not PublishNumbers(journal, recovered.numbers).has_received(QUEUE, SOURCE, 5)
+    assert not PublishNumbers(journal, recovered.numbers, OWN_SOURCE).has_received(QUEUE, SOURCE, 5)
 
 
 def test_two_replacements_before_a_batch_both_reach_the_disk():
