@@ -79,7 +79,11 @@ THIRD_PARTY = {
         *("amqbroker.wire", "amqbroker.sessions", "amqbroker.management.session"),
         "amqbroker.admin.commands.topology",
     ],
-    "msgspec": ["amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"],
+    "msgspec": [
+        *("amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"),
+        # For immutable records: defining a frozen dataclass adds a millisecond to every start.
+        *("amqbroker.transfer", "amqbroker.management.links"),
+    ],
     "aiohttp": [
         "amqbroker.api.bodies",
         "amqbroker.api.server",

@@ -151,6 +151,19 @@ def _startup_signal_handlers() -> Iterator[None]:
             signal.signal(number, handler)
 
 
+@contextmanager
+def _garbage_collection_paused() -> Iterator[None]:
+    """Pause the garbage collector, because importing hundreds of modules creates no garbage.
+
+    The broker enables it again when it is ready.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
 @click.group(
     cls=_MainGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -200,6 +213,7 @@ def main() -> None:
     help="Minimum severity to log.",
 )
 @_startup_signal_handlers()
+@_garbage_collection_paused()
 def serve(
     config_file: str | None,
     bind: tuple[str, ...],
@@ -285,13 +299,8 @@ def _check_login_settings(config: Config) -> None:
 
 
 def _serve(config: Config, reread: Callable[[], Config] | None) -> NoReturn:
-    # Importing hundreds of modules creates no garbage, so running the garbage collector would only
-    # slow startup.
-    gc.disable()
     from amqbroker.config import unknown_variables
     from amqbroker.server import logs, startup
-
-    gc.enable()
 
     logs.configure(config.log.level, config.log.format)
     for problem in unknown_variables(os.environ):

@@ -8,9 +8,10 @@ nodes. Each link has exactly one row, even if two nodes run it or its node is do
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 from hashlib import blake2b
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.errors import NOT_FOUND, REFUSED, ManagementError

@@ -16,8 +16,9 @@ Source: RabbitMQ's `rabbit_federation_exchange_link`.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar, Final
+
+from msgspec.structs import replace
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
@@ -49,8 +50,7 @@ if TYPE_CHECKING:
 QUEUE_NAME_BYTES_MAX: Final = NAME_BYTES_MAX - len(" A")
 
 
-@dataclass(frozen=True, kw_only=True)
-class ExchangeLinkSpec(FederationSpec):
+class ExchangeLinkSpec(FederationSpec, frozen=True, kw_only=True):
     """A link to a federated exchange."""
 
     object_type: ClassVar[str] = EXCHANGE

@@ -13,7 +13,6 @@ Source: RabbitMQ's `rabbit_federation_queue` and `rabbit_federation_queue_link`.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from amqbroker.core.broker import Broker
@@ -36,8 +35,7 @@ from amqbroker.transfer.relay.spec import LinkDriver, Peer, Subscription
 LINK_PRIORITY: Final = -1
 
 
-@dataclass(frozen=True, kw_only=True)
-class QueueLinkSpec(FederationSpec):
+class QueueLinkSpec(FederationSpec, frozen=True, kw_only=True):
     """A link to a federated queue."""
 
     object_type: ClassVar[str] = QUEUE
@@ -46,8 +44,7 @@ class QueueLinkSpec(FederationSpec):
         return QueueLink(broker, self)
 
 
-@dataclass(frozen=True, kw_only=True)
-class HomeLinkSpec(FederationSpec):
+class HomeLinkSpec(FederationSpec, frozen=True, kw_only=True):
     """A link from an outbox to the queue's home."""
 
     object_type: ClassVar[str] = QUEUE

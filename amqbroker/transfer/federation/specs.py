@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import ClassVar, Final, Self
 
 from amqbroker.transfer.federation.upstreams import Settings, Upstream
@@ -17,8 +16,7 @@ INTERNAL_PURPOSE: Final = "x-internal-purpose"
 NAME_BYTES_MAX: Final = 255
 
 
-@dataclass(frozen=True, kw_only=True)
-class FederationSpec(LinkSpec):
+class FederationSpec(LinkSpec, frozen=True, kw_only=True):
     """A link from one upstream to a federated exchange or queue."""
 
     # EXCHANGE or QUEUE.

@@ -6,8 +6,10 @@ Source: RabbitMQ's `rabbit_federation_parameters` and `rabbit_federation_upstrea
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, replace
 from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from amqbroker.core.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
@@ -42,8 +44,7 @@ _SETTING_KEYS: Final = (
 )
 
 
-@dataclass(frozen=True, kw_only=True)
-class Settings:
+class Settings(Struct, frozen=True, kw_only=True):
     """The settings of an upstream, apart from its URIs."""
 
     # The names of the exchange and the queue upstream; "" means the same name as downstream.
@@ -61,8 +62,7 @@ class Settings:
     deletes_queue: bool = True
 
 
-@dataclass(frozen=True, kw_only=True)
-class Upstream:
+class Upstream(Struct, frozen=True, kw_only=True):
     """An upstream as a policy selects it, with the overrides of its set applied."""
 
     name: str

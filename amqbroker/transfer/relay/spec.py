@@ -8,8 +8,9 @@ running link has a `LinkDriver`, whose hooks are scripts (scripts.py).
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct, field
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
@@ -25,8 +26,7 @@ DEFAULT_PREFETCH_COUNT: Final = 1000
 DEFAULT_RECONNECT_DELAY_S: Final = 5.0
 
 
-@dataclass(frozen=True, order=True)
-class LinkId:
+class LinkId(Struct, frozen=True, order=True):
     """The identity of a link, which is the same on all nodes."""
 
     # "shovel" or "federation".
@@ -38,8 +38,7 @@ class LinkId:
         return f"{self.kind} '{self.name}' in vhost '{self.vhost}'"
 
 
-@dataclass(frozen=True)
-class EndSpec:
+class EndSpec(Struct, frozen=True):
     """The source or the destination of a link."""
 
     # Alternative addresses, which are tried in order.
@@ -52,8 +51,7 @@ class EndSpec:
     keeps_address: bool = False
 
 
-@dataclass(frozen=True, kw_only=True)
-class LinkSpec:
+class LinkSpec(Struct, frozen=True, kw_only=True):
     """A link as the definitions describe it. Subclasses add the settings of their kind."""
 
     id: LinkId
@@ -81,8 +79,7 @@ class LinkSpec:
         raise NotImplementedError
 
 
-@dataclass(frozen=True)
-class Peer:
+class Peer(Struct, frozen=True):
     """The broker at one end of a link."""
 
     uri: Uri
@@ -101,8 +98,7 @@ class Peer:
         return isinstance(capabilities, dict) and capabilities.get(name) is True
 
 
-@dataclass(frozen=True)
-class Subscription:
+class Subscription(Struct, frozen=True):
     """The instructions for consuming from a source that has been prepared."""
 
     queue: str

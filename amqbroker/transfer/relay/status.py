@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
+
+from msgspec import Struct
 
 from amqbroker.transfer.relay.spec import LinkSpec
 
@@ -17,8 +18,7 @@ TERMINATED: Final = "terminated"
 PAUSED: Final = "paused"
 
 
-@dataclass(frozen=True, kw_only=True)
-class LinkStatus:
+class LinkStatus(Struct, frozen=True, kw_only=True):
     """A snapshot of one link. Only `spec` contains credentials, inside its `Uri` objects."""
 
     spec: LinkSpec

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -99,8 +98,7 @@ def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
     )
 
 
-@dataclass(frozen=True, kw_only=True)
-class ShovelSpec(LinkSpec):
+class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
     """The specification of a valid shovel."""
 
     settings: ShovelSettings

@@ -8,6 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from amqbroker.transfer.relay.spec import (
     DEFAULT_PREFETCH_COUNT,
     DEFAULT_RECONNECT_DELAY_S,
@@ -43,8 +45,7 @@ KEYS: Final = (
 PUBLISH_PROPERTIES: Final = tuple(name for name in properties.FLAGS if name != "headers")
 
 
-@dataclass(frozen=True)
-class ShovelEnd:
+class ShovelEnd(Struct, frozen=True):
     """The settings that a source (`src-*`) and a destination (`dest-*`) have in common."""
 
     spec: EndSpec
