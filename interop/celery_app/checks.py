@@ -132,10 +132,10 @@ class Checks:
         expect(tasks.flaky.delay(2).get(RESULT_S), 2, "retries")
 
     def eta(self) -> None:
-        """More tasks with a countdown than the prefetch limit do not delay one without.
+        """An ordinary task overtakes delayed tasks, even if they exceed the prefetch limit.
 
-        The worker raises the limit with basic.qos as they arrive, but may wait for its next event
-        before it does so. The remote control commands here provide those events.
+        The worker raises the limit for each delayed task, but may block in poll() before it sends
+        the basic.qos. The remote control commands below wake it up.
         """
         sent = time.time()
         delayed = [tasks.now.apply_async(countdown=_COUNTDOWN_S) for _ in range(6 * _POOL_SIZE)]
@@ -144,11 +144,14 @@ class Checks:
             lambda: ids <= self._scheduled(), _COUNTDOWN_S, "the prefetch limit did not grow"
         )
         assert self._inspect().ping(), "the worker answers no ping"
+        published = time.time()
         overtook = tasks.now.delay().get(RESULT_S)
+        assert time.time() - published < 1.4, "the task without countdown was late"
         times = [result.get(RESULT_S) for result in delayed]
         assert overtook < min(times), "the task without countdown waited for those with one"
-        after = min(times) - sent
-        assert after > _COUNTDOWN_S - 0.1, f"a countdown of {_COUNTDOWN_S} s took {after:.1f} s"
+        for ran in times:
+            late = ran - sent - _COUNTDOWN_S
+            assert -0.1 < late < 4.5, f"a task ran {late:+.1f} s from the end of its countdown"
 
     def expires(self) -> None:
         expect_revoked(tasks.add.apply_async((1, 1), countdown=0.5, expires=0.1))

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -122,10 +124,12 @@ def test_many_hashes_and_many_words_are_quick() -> None:
     exchange.bind(B, ".".join(["#.a.*"] * hashes), {})
     exchange.bind(C, ".".join(["#.a"] * hashes), {})
     words = ".".join(["a"] * 200)
-    # Trying each split in turn would never finish, and the test would time out.
+    started = time.perf_counter()
     assert exchange.route(words, None) == [B, C]
     assert exchange.route(words + ".end", None) == [A, B]
     assert exchange.route(words + ".b.b", None) == []
+    # Trying each split in turn would take longer than the age of the universe.
+    assert time.perf_counter() - started < 1.0
 
 
 PATTERNS = st.lists(st.sampled_from(["a", "b", "", "*", "#"]), max_size=6).map(".".join)
