@@ -153,9 +153,9 @@ def _startup_signal_handlers() -> Iterator[None]:
 
 @contextmanager
 def _garbage_collection_paused() -> Iterator[None]:
-    """Pause the garbage collector, because importing hundreds of modules creates no garbage.
+    """Disable garbage collection during startup, which allocates mostly long-lived objects.
 
-    The broker enables it again when it is ready.
+    `startup.run` re-enables it once the broker is ready.
     """
     gc.disable()
     try:

@@ -33,7 +33,8 @@ class _Word:
         encoded = self.encoded
         if len(encoded) != end - start:
             return False
-        for offset in range(end - start):  # noqa: SIM110 - hot path, benchmarked as a loop
+        # This runs for every word of every routing key, and a slice of `data` would allocate.
+        for offset in range(end - start):  # noqa: SIM110 - all() is slower when compiled
             if encoded[offset] != data[start + offset]:
                 return False
         return True

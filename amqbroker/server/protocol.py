@@ -25,7 +25,7 @@ CALLBACKS: Final = (
 
 @final
 class ClientProtocol(asyncio.BufferedProtocol):
-    """A buffered protocol whose callbacks are the bound methods of a `Connection`."""
+    """A buffered protocol that delegates its callbacks to a `Connection`."""
 
     __slots__ = CALLBACKS
 
