@@ -1,7 +1,8 @@
 """Splits the arguments of a forwarded command so that nodes of older releases accept it.
 
-A node rejects an unknown argument or column, but ignores extra data at the end of a request. The
-packet therefore has one JSON object per release, and the receiver merges the objects that it reads.
+A node rejects an unknown argument or column. The packet therefore has one JSON object per release,
+and the receiver merges the objects that it reads. Releases 0.2 and 0.3 ignore the objects of later
+releases. From 0.4 on, a node reads every object, so the sender omits those of later releases.
 For `list_queues` with the columns name (0.2), deduplicated (0.3) and messages_blocked (0.4):
 
     0.2   {"columns": ["name"], "vhost": "", "name": null}
@@ -16,7 +17,8 @@ from typing import Final
 from amqbroker.admin.registry import Arguments, ArgumentSpec, Command
 
 # The minor releases (3 means 0.3) that each append their own JSON object to a forwarded command.
-RELEASES: Final = (3, 4)
+RELEASES: Final = (3, 4, 5)
+FIRST_RELEASE_READING_ALL: Final = 4
 COLUMNS: Final = "columns"
 
 
@@ -32,19 +34,25 @@ def essential_parameters_in_use(command: Command, arguments: Arguments) -> list[
     ]
 
 
-def split_by_release(command: Command, arguments: Arguments) -> list[Arguments]:
-    """Return the arguments that release 0.2 knows, then one dict of additions per later release."""
+def split_by_release(command: Command, arguments: Arguments, receiver: int) -> list[Arguments]:
+    """Return the arguments that release 0.2 knows, then one dict of additions per later release.
+
+    `receiver` is the release of the node that will run the command, or 0 if it is unknown.
+    """
     oldest = dict(arguments)
     additions = {
         release: _pop_added_in_release(command, oldest, release) for release in RELEASES[::-1]
     }
     first = RELEASES[0]
-    if any(spec.since.release == first for spec in essential_parameters_in_use(command, arguments)):
+    essential = [spec.since.release for spec in essential_parameters_in_use(command, arguments)]
+    if first in essential:
         # A 0.2 node would silently ignore the essential arguments. Hide a required argument from
         # 0.2 nodes, so that they reject the command instead.
         *_, required = (name for name, spec in command.parameters.items() if spec.is_required)
         additions[first][required] = oldest.pop(required)
-    return [oldest, *(additions[release] for release in RELEASES)]
+    # An essential argument is always sent: a node that does not know it must reject the command.
+    last = max(FIRST_RELEASE_READING_ALL, receiver, *essential)
+    return [oldest, *(additions[release] for release in RELEASES if release <= last)]
 
 
 def _pop_added_in_release(command: Command, arguments: Arguments, release: int) -> Arguments:

@@ -211,7 +211,9 @@ class CommandDispatcher:
         packer = Packer()
         packer.number(call_id)
         packer.text(command.name)
-        oldest, *additions = split_by_release(command, arguments)
+        neighbour = self._gateway.nodes.election.neighbours.get(node)
+        release = 0 if neighbour is None else release_of(neighbour.version)
+        oldest, *additions = split_by_release(command, arguments, release)
         packer.blob(json.dumps(oldest).encode())
         packer.number(ACCEPTS_PARTS)
         for added in additions:

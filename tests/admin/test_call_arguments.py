@@ -16,7 +16,7 @@ QUEUE = {"vhost": "/", "name": "q"}
 
 
 def split(command, **given):
-    return split_by_release(COMMANDS[command], COMMANDS[command].check(given))
+    return split_by_release(COMMANDS[command], COMMANDS[command].check(given), 4)
 
 
 @pytest.mark.parametrize("more", [{"rate": 1}, {"count": 1}, {"where": {"a": 1}}, {"wait": False}])

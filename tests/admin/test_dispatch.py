@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import Sequence
+from types import SimpleNamespace
 from typing import Annotated
 
 import pytest
@@ -38,7 +39,8 @@ class OtherNodes:
         self.is_there = True
         self.bytes_under_way = 0
         self._calls = []
-        self.nodes = self
+        self.nodes = self.election = self
+        self.neighbours = {}
 
     def is_controller(self):
         return self.controls
@@ -364,3 +366,33 @@ def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_
         assert list(answer.rows) == [["new", 1, 2], ["old", None, 5]]
 
     asyncio.run(test())
+
+
+def test_a_0_4_node_receives_a_later_argument_only_if_it_is_essential():
+    async def add_user_0_4(name: str):
+        return {"given": [name]}
+
+    async def add_user_0_5(
+        name: str,
+        note: Annotated[str, Since(5)] = "",
+        dry_run: Annotated[bool, Since(5, essential=True)] = False,
+    ):
+        return {"given": [name, note, dry_run]}
+
+    async def call(version, handler, **arguments):
+        runner, caller, controller = Runner(), OtherNodes("a"), OtherNodes("b")
+        caller.other, controller.other, controller.controls = controller, caller, True
+        caller.neighbours["b"] = SimpleNamespace(version=version)
+        own, remote = Commands(), Commands()
+        own.add(On.CONTROLLER, add_user_0_5, name="add_user")
+        remote.add(On.CONTROLLER, handler, name="add_user")
+        runner.everywhere = [
+            CommandDispatcher(runner, own, caller),
+            CommandDispatcher(runner, remote, controller),
+        ]
+        return (await own.run("add_user", {"name": "ann", **arguments}))["given"]
+
+    assert asyncio.run(call("0.5.0", add_user_0_5, note="n")) == ["ann", "n", False]
+    assert asyncio.run(call("0.4.0", add_user_0_4, note="n")) == ["ann"]
+    with pytest.raises(CommandError, match="add_user takes no argument"):
+        asyncio.run(call("0.4.0", add_user_0_4, dry_run=True))
