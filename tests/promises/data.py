@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import tarfile
 from hashlib import sha256
+from itertools import islice
 from pathlib import Path
+
+from pika.adapters.blocking_connection import BlockingChannel
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.testing import Broker
@@ -19,6 +22,17 @@ IDENTITY = (
 BODY_SHOWN_MAX = 50
 # The deduplication ids that the queue `once` remembers, from release 0.3.0 on.
 REMEMBERED_IDS = ("order-17", 5, 2**40, b"\x00\xff")
+# The link id that the queue `linked` remembers, from release 0.4.0 on. Its first byte marks it as
+# received over a link.
+REMEMBERED_LINK_ID = b"\x01" + bytes(range(16))
+# The suffix of a release's encrypted data directory, and the key of that directory.
+ENCRYPTED = "-encrypted"
+KEY = "1" * 64
+
+
+def settings_for(release: str) -> dict[str, object]:
+    """Return the settings that a broker needs to open the data directory of a release."""
+    return {"encryption": {"keys": KEY}} if release.endswith(ENCRYPTED) else {}
 
 
 def ask(running: Broker, command: str, **arguments: object) -> dict[str, object]:
@@ -58,11 +72,30 @@ def contents(running: Broker) -> dict[str, object]:
             ]
             for row in table(running, "list_queues", columns=["name"])
         },
+        "paused": [
+            row["name"]
+            for row in table(running, "list_queues", columns=["name", "state"])
+            if row["state"] == "paused"
+        ],
+        "stream_offsets": {
+            f"{row['stream']} {row['name']}": row["offset"]
+            for row in table(running, "list_stream_offsets")
+        },
+        "paused_links": sorted(
+            row["name"] for row in table(running, "list_links") if row["state"] == "paused"
+        ),
         "passwords": {
             name: bool(ask(running, "authenticate_user", name=name, password=password))
             for name, password in PASSWORDS.items()
         },
     }
+
+
+def link_ids(channel: BlockingChannel, queue: str) -> list[str]:
+    """Consume all messages of a queue as a link does, and return their link ids."""
+    count = channel.queue_declare(queue, passive=True).method.message_count
+    deliveries = channel.consume(queue, auto_ack=True, arguments={"x-link-ids": True})
+    return [properties.headers["x-link-id"].hex() for _, properties, _ in islice(deliveries, count)]
 
 
 def shown(body: object) -> object:

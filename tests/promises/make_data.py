@@ -1,6 +1,7 @@
 """Record a data directory that uses every stored feature of a release.
 
-The archive is saved next to a JSON file of the contents that every later release must find in it.
+The directory is recorded twice, plain and encrypted. Each archive is saved next to a JSON file of
+the contents that every later release must find in it.
 Run this in a checkout of the release, with these tests copied to tests/promises/:
 
     python -m tests.promises.make_data VERSION
@@ -28,32 +29,48 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from amqbroker.testing import Broker, broker
 
-from .data import HERE, PASSWORDS, REMEMBERED_IDS, ask, contents
+from .data import (
+    ENCRYPTED,
+    HERE,
+    PASSWORDS,
+    REMEMBERED_IDS,
+    REMEMBERED_LINK_ID,
+    ask,
+    contents,
+    link_ids,
+    settings_for,
+)
 
-# Small files and little memory, so that there are several files, and messages outside of them.
-SETTINGS: dict[str, object] = {
-    "store": {"journal_file_size_bytes": 65536, "settle_delay_ms": 0},
-    "memory": {"queue_bytes_max": "1MiB"},
-}
+# Small journal files, so that there are several.
+SETTINGS: dict[str, object] = {"store": {"journal_file_size_bytes": 65536, "settle_delay_ms": 0}}
+# Far below the minimum of `memory.queue_bytes_max`, so that a few messages fill segments. An
+# encrypted directory cannot be compressed.
+QUEUE_BYTES_MAX = 32 * 1024
+STREAM_LENGTH = 40
 # The release wrote at this time, and so its messages do not expire for as long as anybody may care.
 WRITTEN_AT = datetime(2100, 1, 1, tzinfo=UTC).timestamp()
 LONG_MS = 4_000_000_000
 
 
-def make(folder: Path) -> None:
+def make(folder: Path, settings: dict[str, object]) -> None:
     """Leave in `folder` what a broker that was killed leaves."""
     data = folder.with_name("running")
-    with broker(data_dir=str(data), **SETTINGS) as running:
+    with broker(data_dir=str(data), **settings) as running:
         make_rules(running)
+        make_links(running)
         with connected(running) as channel:
             make_topology(channel)
+            with little_memory(running):
+                fill_segments(channel)
             fill(channel)
+            fill_streams_and_links(running, channel)
             fill_features(running, channel)
     # After a clean stop the folder has a second run in it.
-    with broker(data_dir=str(data), **SETTINGS) as running, connected(running) as channel:
+    with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
-        # A broker that is killed now leaves exactly this.
-        shutil.copytree(data, folder, ignore=shutil.ignore_patterns("*.sock"))
+        # A broker that is killed now leaves exactly this. The reserve files hold no data, but
+        # are large and incompressible.
+        shutil.copytree(data, folder, ignore=shutil.ignore_patterns("*.sock", "reserve*"))
 
 
 @contextmanager
@@ -63,6 +80,17 @@ def connected(running: Broker) -> Iterator[BlockingChannel]:
         channel = connection.channel()
         channel.confirm_delivery()
         yield channel
+
+
+@contextmanager
+def little_memory(running: Broker) -> Iterator[None]:
+    """Make the broker page out messages early."""
+    thread = running._require_thread()
+    memory = thread.runner.node.broker.memory
+    usual = memory.bytes_max
+    thread.call(lambda: setattr(memory, "bytes_max", QUEUE_BYTES_MAX))
+    yield
+    thread.call(lambda: setattr(memory, "bytes_max", usual))
 
 
 def salted(algorithm: str, password: str) -> str:
@@ -83,7 +111,6 @@ def make_rules(running: Broker) -> None:
     ]
     top = {"pattern": ".*", "definition": {"max-length-bytes": 50_000_000}, "apply-to": "queues"}
     dead = {"dead-letter-exchange": "graves", "max-length": 500}
-    shovel = {"src-queue": "a", "n": [1, 2.5, None, True]}
     ask(running, "add_user", name="ann", password=PASSWORDS["ann"], tags=["monitoring", "own"])
     document = {
         "vhosts": [
@@ -110,7 +137,6 @@ def make_rules(running: Broker) -> None:
         ],
         "parameters": [
             {"vhost": "/", "component": "operator_policy", "name": "top", "value": top},
-            {"vhost": "/", "component": "shovel", "name": "s", "value": shovel},
             {
                 "vhost": "shop",
                 "component": "vhost-limits",
@@ -126,6 +152,26 @@ def make_rules(running: Broker) -> None:
     ask(running, "import_definitions", definitions=document)
     limits = {"max-connections": 9, "max-channels": 99, "max-publish-rate": 1000}
     ask(running, "set_user_limits", name="ann", limits=limits)
+
+
+def make_links(running: Broker) -> None:
+    """Create a shovel and a federation upstream. Both are paused, so neither opens a socket."""
+    remote = "amqp://link:secret@127.0.0.1:1"
+    shovel = {"src-uri": "amqp://", "src-queue": "linked", "dest-uri": remote, "dest-queue": "far"}
+    policy = {"pattern": "^federated$", "definition": {"federation-upstream": "east"}}
+    document = {
+        "parameters": [
+            {"vhost": "/", "component": "shovel", "name": "west", "value": shovel},
+            {
+                "vhost": "/",
+                "component": "federation-upstream",
+                "name": "east",
+                "value": {"uri": remote},
+            },
+        ],
+        "policies": [{"vhost": "/", "name": "federated", **policy}],
+    }
+    ask(running, "import_definitions", definitions=document, pause_links=True)
 
 
 EXCHANGES: dict[str, tuple[str, dict[str, object]]] = {
@@ -173,6 +219,9 @@ QUEUES: dict[str, dict[str, object]] = {
     },
     "changed": {"x-max-length": 5},
     "paused": {},
+    "events": {"x-queue-type": "stream", "x-max-age": "100Y"},
+    "linked": {"x-link-ids": True},
+    "federated": {},
 }
 
 
@@ -202,6 +251,28 @@ def publish(
     channel.basic_publish(exchange, key, body, given)
 
 
+def fill_segments(channel: BlockingChannel) -> None:
+    """Publish more than fits in memory to a queue and a stream, and consume part of the queue."""
+    for number in range(STREAM_LENGTH - 2):
+        body = f"{number:8}".encode() * 128
+        publish(channel, "backlog", body)
+        publish(channel, "events", body, headers={"x-stream-filter-value": f"f{number % 3}"})
+    for _ in range(5):
+        method, _, _ = channel.basic_get("backlog")
+        channel.basic_ack(method.delivery_tag)
+
+
+def fill_streams_and_links(running: Broker, channel: BlockingChannel) -> None:
+    """Add stream messages in the journal, a consumer's offset, and stored and remembered ids."""
+    for number in range(2):
+        publish(channel, "events", f"in the journal {number}".encode())
+    ask(running, "set_stream_offset", vhost="/", name="events", consumer_name="search", offset=7)
+    publish(channel, "linked", b"consumed", headers={"x-link-id": REMEMBERED_LINK_ID})
+    channel.basic_get("linked", auto_ack=True)
+    for number in range(3):
+        publish(channel, "linked", f"body {number}".encode())
+
+
 def fill(channel: BlockingChannel) -> None:
     """Messages of every kind; some are taken out again, in every way."""
     for number in range(4):
@@ -225,12 +296,6 @@ def fill(channel: BlockingChannel) -> None:
     channel.queue_delete("gone")
     method, _, _ = channel.basic_get("dying")
     channel.basic_nack(method.delivery_tag, requeue=False)
-    # More than memory may hold: goes to files of its own. The first of them are consumed.
-    for number in range(30):
-        publish(channel, "backlog", f"{number:8}".encode() * 8192)
-    for _ in range(5):
-        method, _, _ = channel.basic_get("backlog")
-        channel.basic_ack(method.delivery_tag)
     other = channel.connection.channel()
     other.tx_select()
     publish(other, "transaction", b"committed")
@@ -297,20 +362,23 @@ def hold(channel: BlockingChannel) -> None:
     publish(channel, "classic", b"the last one")
 
 
-def main(release: str) -> None:
+def record(release: str) -> None:
     """Make a folder, pack it, and write down what is in it."""
+    settings = SETTINGS | settings_for(release)
     ahead = WRITTEN_AT - time.time()
     clock = time.time
     with tempfile.TemporaryDirectory() as name:
         made = Path(name, "data")
         with patch("time.time", lambda: clock() + ahead):
-            make(made)
+            make(made, settings)
         with tarfile.open(HERE / f"data-{release}.tar.xz", "w:xz") as packed:
             packed.add(made, "data")
-        with broker(data_dir=str(made), **SETTINGS) as running:
-            found = json.dumps(contents(running), ensure_ascii=False, indent=1, sort_keys=True)
-    (HERE / f"data-{release}.json").write_text(found + "\n")
+        with broker(data_dir=str(made), **settings) as running, connected(running) as channel:
+            found = contents(running) | {"link_ids": link_ids(channel, "linked")}
+    text = json.dumps(found, ensure_ascii=False, indent=1, sort_keys=True)
+    (HERE / f"data-{release}.json").write_text(text + "\n")
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    record(sys.argv[1])
+    record(sys.argv[1] + ENCRYPTED)

@@ -69,12 +69,14 @@ def package() -> Iterator[str]:
 def names() -> Iterator[str]:
     """Yield the documented Python names and the names that the pytest plugin provides."""
     yield f"import amqbroker.__version__ {type(amqbroker.__version__).__name__}"
-    for name in ("broker", "Broker"):
+    for name in ("broker", "Broker", "cluster"):
         yield f"import amqbroker.testing.{name}{inspect.signature(getattr(testing, name))}"
-    for name, thing in inspect.getmembers(testing.Broker):
-        if not name.startswith("_"):
+    for owner in (testing.Broker, testing.Cluster):
+        for name, thing in inspect.getmembers(owner):
+            if name.startswith("_"):
+                continue
             shown = [""] if isinstance(thing, property) else signatures(inspect.signature(thing))
-            yield from (f"import amqbroker.testing.Broker.{name}{each}" for each in shown)
+            yield from (f"import amqbroker.testing.{owner.__name__}.{name}{each}" for each in shown)
     assert pytest_plugin.amqp_broker
     yield "pytest fixtures amqp_broker"
     markers: list[str] = []

@@ -4,16 +4,35 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from amqbroker.testing import broker
 
-from .data import HERE, REMEMBERED_IDS, contents, unpack
-from .make_data import connected, publish
+from .data import (
+    ENCRYPTED,
+    HERE,
+    REMEMBERED_IDS,
+    REMEMBERED_LINK_ID,
+    contents,
+    link_ids,
+    settings_for,
+    unpack,
+)
+from .make_data import STREAM_LENGTH, connected, publish
 
-RELEASES = [file.stem.removeprefix("data-") for file in sorted(HERE.glob("data-*.json"))]
+RELEASES = sorted(file.stem.removeprefix("data-") for file in HERE.glob("data-*.json"))
+SINCE_0_4 = RELEASES[RELEASES.index("0.4.0") :]
+
+
+def recorded(release: str) -> dict[str, object]:
+    return json.loads((HERE / f"data-{release}.json").read_text())
+
+
+def opened(release: str, tmp_path: Path):
+    return broker(data_dir=str(unpack(release, tmp_path)), **settings_for(release))
 
 
 def lost(was: object, now: object, path: str = "") -> Iterator[str]:
@@ -30,10 +49,11 @@ def lost(was: object, now: object, path: str = "") -> Iterator[str]:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_all_that_a_release_left_is_found(release: str, tmp_path: Path) -> None:
-    expected = json.loads((HERE / f"data-{release}.json").read_text())
+    expected = recorded(release)
+    expected.pop("link_ids", None)  # Reading them consumes the messages.
     folder = unpack(release, tmp_path)
     for start in ("the first start", "the next start"):
-        with broker(data_dir=str(folder)) as running:
+        with broker(data_dir=str(folder), **settings_for(release)) as running:
             found = contents(running)
         assert not list(lost(expected, found)), start
         # What was deleted, or had to go with the process, is not back.
@@ -44,12 +64,43 @@ def test_all_that_a_release_left_is_found(release: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("release", RELEASES[RELEASES.index("0.3.0") :])
 def test_remembered_ids_still_match(release: str, tmp_path: Path) -> None:
-    with broker(data_dir=str(unpack(release, tmp_path))) as running, connected(running) as channel:
+    with opened(release, tmp_path) as running, connected(running) as channel:
         for value in (*REMEMBERED_IDS, "new"):
             publish(
                 channel, "once", repr(value).encode(), headers={"x-deduplication-header": value}
             )
         assert channel.basic_get("once")[2] == b"'new'"
+
+
+@pytest.mark.parametrize("release", SINCE_0_4)
+def test_a_stream_consumer_resumes_and_offsets_continue(release: str, tmp_path: Path) -> None:
+    start = recorded(release)["stream_offsets"]["events search"]
+    with opened(release, tmp_path) as running, connected(running) as channel:
+        publish(channel, "events", b"new")
+        channel.basic_qos(prefetch_count=100)
+        deliveries = channel.consume("events", arguments={"x-stream-consumer-name": "search"})
+        received = list(islice(deliveries, STREAM_LENGTH + 1 - start))
+    offsets = [properties.headers["x-stream-offset"] for _, properties, _ in received]
+    assert offsets == list(range(start, STREAM_LENGTH + 1))
+    assert received[-1][2] == b"new"
+
+
+@pytest.mark.parametrize("release", SINCE_0_4)
+def test_link_ids_are_unchanged_and_still_remembered(release: str, tmp_path: Path) -> None:
+    with opened(release, tmp_path) as running, connected(running) as channel:
+        publish(channel, "linked", b"duplicate", headers={"x-link-id": REMEMBERED_LINK_ID})
+        assert link_ids(channel, "linked") == recorded(release)["link_ids"]
+
+
+@pytest.mark.parametrize("release", SINCE_0_4)
+def test_a_recorded_directory_has_every_kind_of_file(release: str, tmp_path: Path) -> None:
+    folder = unpack(release, tmp_path)
+    segments = list(folder.glob("queues/*.seg"))
+    assert len({segment.name.partition("-")[0] for segment in segments}) == 2
+    assert len(list(folder.glob("journal-*"))) > 1
+    assert (folder / "definitions").exists()
+    is_plain = any(b"x-stream-offset" in segment.read_bytes() for segment in segments)
+    assert is_plain != release.endswith(ENCRYPTED)
 
 
 def test_a_loss_is_seen() -> None:

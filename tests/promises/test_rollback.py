@@ -1,7 +1,10 @@
-"""Release 0.3.0 refuses a data directory that has a stream, and leaves it unchanged."""
+"""Earlier releases either read a current data directory completely, or leave it unchanged."""
 
 from __future__ import annotations
 
+import json
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,16 +14,25 @@ import pytest
 from amqbroker.store.directory import LOCK_NAME
 from amqbroker.testing import broker
 
-from .make_data import connected
+from .data import ENCRYPTED, contents, settings_for
+from .make_data import SETTINGS, connected, make
+from .test_data import lost
 
 ROOT = Path(__file__).parents[2]
-RELEASE_COMMIT = "be1eaf17"
+RELEASE_COMMITS = {"0.3.0": "be1eaf17", "0.4.0": "9f6ef2d0"}
+PRINT_CONTENTS = """
+import json, sys
+import amqbroker.testing
+from tests.promises.data import contents, settings_for
+
+with amqbroker.testing.broker(data_dir="data", **settings_for(sys.argv[1])) as running:
+    print(json.dumps([amqbroker.__version__, contents(running)]))
+"""
 
 
-@pytest.fixture
-def release(tmp_path: Path) -> Path:
-    """A directory with the package of release 0.3.0, taken from the repository's history."""
-    command = ["git", "archive", RELEASE_COMMIT, "amqbroker"]
+def extract(version: str, tmp_path: Path) -> Path:
+    """Return a directory with the package of a release, taken from the repository's history."""
+    command = ["git", "archive", RELEASE_COMMITS[version], "amqbroker"]
     try:
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
@@ -36,7 +48,8 @@ def files_in(directory: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_directory_with_a_stream_is_refused_and_unchanged(release: Path, crashes: bool) -> None:
+def test_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: bool) -> None:
+    release = extract("0.3.0", tmp_path)
     directory = release / "data"
     with broker(data_dir=directory) as running:
         with connected(running) as channel:
@@ -55,3 +68,25 @@ def test_a_directory_with_a_stream_is_refused_and_unchanged(release: Path, crash
     assert files_in(directory) == before
     with broker(data_dir=directory) as running:
         assert [message.body for message in running.messages("log")] == [b"kept"]
+
+
+@pytest.mark.parametrize("kind", ["plain", ENCRYPTED])
+def test_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> None:
+    release = extract("0.4.0", tmp_path)
+    make(release / "data", SETTINGS | settings_for(kind))
+    copy = shutil.copytree(release / "data", tmp_path / "copy")
+    with broker(data_dir=copy, **settings_for(kind)) as running:
+        current = contents(running)
+    # The working directory precedes PYTHONPATH, so the release's package is imported.
+    output = subprocess.check_output(
+        [sys.executable, "-c", PRINT_CONTENTS, kind],
+        cwd=release,
+        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        timeout=15,
+    )
+    version, found = json.loads(output)
+    assert version == "0.4.0"
+    assert not list(lost(found, current))
+    assert found["messages"].keys() == current["messages"].keys()
+    for section, entries in current["definitions"].items():
+        assert found["definitions"][section].keys() == entries.keys()
