@@ -139,6 +139,18 @@ ATTRIBUTE_COUNTS = {
     "sessions/client.py:Client": 47,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
+    "queues/turn.py:Turn": 34,
+}
+# How often other modules assign the attributes of these classes. An attribute that one module sets
+# for another to read is a hidden argument, and a nested call can overwrite it. Pass an argument, or
+# give the class a method.
+OUTSIDE_ASSIGNMENT_COUNTS = {
+    "queues/queue.py:Queue": 48,
+    "store/journal.py:Journal": 7,
+    "sessions/client.py:Client": 20,
+    "core/broker.py:Broker": 39,
+    "sessions/channel.py:Channel": 64,
+    "queues/turn.py:Turn": 39,
 }
 
 # Entry points and dynamically imported modules, which no import statement mentions.
@@ -158,6 +170,7 @@ TESTED_BY = {
     "api/routes.py": "api/test_access.py",
     "api/samples.py": "api/test_nodes.py",
     "api/http.py": "api/test_server.py",
+    "queues/admission.py": "sessions/test_transactions.py",
     "queues/dead_letter_backlog.py": "core/test_dead_lettering.py",
     "queues/idle_timeout.py": "core/test_broker.py",
     "queues/pruner.py": "queues/test_limits.py",
@@ -447,6 +460,20 @@ def state_problems(text: str, name: str, recorded: int) -> list[str]:
     return []
 
 
+def outside_assignments(text: str, name: str, attributes: set[str]) -> int:
+    """Count the assignments to attributes of the class `name` in another module.
+
+    An instance is recognized by its name: `channel`, `self._channel` or `old_channel`.
+    """
+    return sum(
+        isinstance(node, ast.Attribute)
+        and isinstance(node.ctx, ast.Store)
+        and node.attr in attributes
+        and _name_of(node.value).rpartition("_")[2] == name.lower()
+        for node in nodes_of(parsed(text))
+    )
+
+
 def by_path(file: Path) -> str:
     return str(file.relative_to(ROOT))
 
@@ -478,6 +505,21 @@ def test_large_classes_have_their_recorded_attribute_counts(where: str, recorded
     path, name = where.split(":")
     text = (ROOT / PACKAGE / path).read_text(encoding="utf-8")
     assert state_problems(text, name, recorded) == []
+
+
+def test_large_classes_have_their_recorded_outside_assignment_counts() -> None:
+    texts = {file: file.read_text(encoding="utf-8") for file in MODULES}
+    classes = []
+    for where in ATTRIBUTE_COUNTS:
+        path, name = where.split(":")
+        home = ROOT / PACKAGE / path
+        classes.append((where, home, name, attributes_of(texts[home], name)))
+    counts = dict.fromkeys(ATTRIBUTE_COUNTS, 0)
+    for file, text in texts.items():
+        for where, home, name, attributes in classes:
+            if file != home:
+                counts[where] += outside_assignments(text, name, attributes)
+    assert counts == OUTSIDE_ASSIGNMENT_COUNTS
 
 
 def test_the_cluster_has_no_import_cycles() -> None:
@@ -610,6 +652,15 @@ def test_long_code_todo_comments_and_print_are_reported() -> None:
         "line 1: # TO" + "DO later",
     ]
     assert print_problems("print('x')") == ["line 1: print"]
+
+
+def test_assignments_from_other_modules_are_counted() -> None:
+    text = (
+        "turn.work += 1\n"
+        "self._turn.now, queue.turn.work = 0, turn.work\n"
+        "turn.unknown = turn.memory.work = self.work = overturn.work = 0\n"
+    )
+    assert outside_assignments(text, "Turn", {"work", "now", "memory"}) == 3
 
 
 def test_a_changed_attribute_count_is_reported() -> None:

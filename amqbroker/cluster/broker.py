@@ -40,22 +40,19 @@ class BrokerDefinitions(Definitions):
         self._broker = broker
 
     def apply(self, changes: list[Change]) -> None:
-        """Apply replicated definition changes. No events are emitted, because the originating node
-        has already emitted them.
+        """Apply replicated definition changes."""
+        self._apply(changes, from_snapshot=False)
 
-        The journal writes can be deferred because the changes are already on disk as pending.
-        """
-        events, journal = self._broker.events, self._broker.journal
-        events.is_muted = True
-        was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
-        journal.delays_definitions = True
+    def _apply(self, changes: list[Change], *, from_snapshot: bool) -> None:
+        journal = self._broker.journal
+        journal.begin_remote_changes()
         for change in changes:
-            apply_definition(self._broker, change.key, change.value, change.is_transient)
+            apply_definition(
+                self._broker, change.key, change.value, change.is_transient, from_snapshot
+            )
             if not self.is_committed:
                 journal.record_definition_change(change.key)
-        journal.delays_definitions = False
-        journal.replicates_definitions = was_replicating
-        events.is_muted = False
+        journal.end_remote_changes()
 
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
@@ -77,9 +74,7 @@ class BrokerDefinitions(Definitions):
             or key[:1] == definitions.BINDING_KIND
         ]
         updated.sort(key=_dependency_order)
-        self.gateway.is_applying_snapshot = True
-        self.apply(removed + updated)
-        self.gateway.is_applying_snapshot = False
+        self._apply(removed + updated, from_snapshot=True)
         self.gateway.awaits_first_snapshot = False
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
@@ -142,8 +137,7 @@ class BrokerHost(ClusterHost):
         return [Change(key, value, is_transient) for key, value, is_transient in recorded]
 
     def set_change_recording(self, is_controller: bool) -> None:
-        self._broker.journal.replicates_definitions = is_controller
-        self._broker.journal.definitions_to_replicate = []
+        self._broker.journal.collect_definitions(is_controller)
 
     def changes_abandoned(self, first: i64) -> None:
         self.gateway.uncommitted_changes.abandon(first)

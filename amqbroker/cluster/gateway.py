@@ -106,8 +106,6 @@ class ClusterGateway(ClusterApi):
         self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
         # Whether an administrator is draining this node. A draining node should lead no queues.
         self.is_draining = False
-        # True while a snapshot of the definitions is being applied.
-        self.is_applying_snapshot = False
         # True until this node has applied its first snapshot of the definitions.
         self.awaits_first_snapshot = True
         self._position_advanced = False
@@ -235,14 +233,10 @@ class ClusterGateway(ClusterApi):
             queue.leader = self.placements.first_leader(queue, client_node)
         queue.placement = self.placements.initial_placement(queue, queue.leader)
 
-    def queue_created(self, queue: Queue) -> None:
+    def queue_created(self, queue: Queue, from_snapshot: bool) -> None:
         """Set up this node's role in a new queue."""
         placement = queue.placement
-        if (
-            self.is_applying_snapshot
-            and placement is not None
-            and self.node_id in placement.in_sync
-        ):
+        if from_snapshot and placement is not None and self.node_id in placement.in_sync:
             # The snapshot lists this node as in sync, but this node either lost the queue or never
             # received the queue's first messages.
             self.mirrored_queues.mark_replica_lost(queue)
@@ -250,7 +244,7 @@ class ClusterGateway(ClusterApi):
             # Delete a transient queue that has been orphaned. Either the queue belonged to this
             # node's previous process and no controller cleaned it up, or its owner disconnected
             # before the declaration was committed.
-            is_stale = self.is_applying_snapshot and self.awaits_first_snapshot
+            is_stale = from_snapshot and self.awaits_first_snapshot
             if is_stale or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.request(queue)
         self.leader_counts.leader_changed("", queue.leader)
@@ -317,16 +311,14 @@ class ClusterGateway(ClusterApi):
     # Clients.
 
     def publish(
-        self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
+        self, queue: Queue, message: Message, flags: i64, publisher: Publisher, sequence: i64
     ) -> i64:
         """Publish to a queue that is replicated or has a remote leader."""
-        return self.forwarding.publish(queue, message, publisher, sequence)
+        return self.forwarding.publish(queue, message, flags, publisher, sequence)
 
-    def forward(self, queue: Queue, message: Message) -> i64:
-        """Forward a message that has no publisher, such as a dead letter, bypassing the queue's
-        limits.
-        """
-        return self.forwarding.publish(queue, message, None, 0)
+    def forward(self, queue: Queue, message: Message, flags: i64) -> i64:
+        """Forward a message that has no publisher, such as a dead letter."""
+        return self.forwarding.publish(queue, message, flags, None, 0)
 
     def is_behind(self) -> bool:
         """Return whether the unacknowledged forwarded publishes exceed the limit at which

@@ -49,7 +49,9 @@ def is_shared(key: bytes) -> bool:
     return delay_queues.is_shared(reader.name())
 
 
-def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transient: bool) -> None:
+def apply_definition(
+    broker: Broker, key: bytes, value: bytes | None, is_transient: bool, from_snapshot: bool = False
+) -> None:
     """Create or replace one definition, or delete it if `value` is None."""
     reader = KeyReader(key)
     table: Table | None = None
@@ -76,7 +78,7 @@ def apply_definition(broker: Broker, key: bytes, value: bytes | None, is_transie
             _apply_exchange(vhost, name, table, is_transient)
             return
         if reader.kind == definitions.QUEUE_KIND:
-            _apply_queue(broker, vhost, name, table, is_transient)
+            _apply_queue(broker, vhost, name, table, is_transient, from_snapshot)
             return
         if reader.kind == definitions.PARAMETER_KIND:
             component, name = name, reader.name()
@@ -157,7 +159,12 @@ def _apply_exchange(vhost: VirtualHost, name: str, table: Table | None, is_trans
 
 
 def _apply_queue(
-    broker: Broker, vhost: VirtualHost, name: str, table: Table | None, is_transient: bool
+    broker: Broker,
+    vhost: VirtualHost,
+    name: str,
+    table: Table | None,
+    is_transient: bool,
+    from_snapshot: bool,
 ) -> None:
     is_delay_queue = name.startswith(DELAY_QUEUE_PREFIX)
     queue = vhost.find_delay_queue(name) if is_delay_queue else vhost.queues.get(name)
@@ -177,9 +184,9 @@ def _apply_queue(
     queue = read_queue(broker, name, table, not is_transient)
     if is_delay_queue:
         queue.is_delay_queue = True
-        delay_queues.add_shared_delay_queue(broker, vhost, queue)
+        delay_queues.add_shared_delay_queue(broker, vhost, queue, from_snapshot)
     else:
-        broker.add_queue(vhost, queue)
+        broker.add_queue(vhost, queue, from_snapshot)
 
 
 def _apply_binding(vhost: VirtualHost, reader: KeyReader, exists: bool) -> None:

@@ -286,8 +286,12 @@ class Broker:
             self.cluster.assign_replicas(client_node or self.cluster.node_id, queue)
         return queue, self.add_queue(vhost, queue)
 
-    def add_queue(self, vhost: VirtualHost, queue: Queue) -> int:
-        """Register a new queue, and return the journal position to wait for."""
+    def add_queue(self, vhost: VirtualHost, queue: Queue, from_snapshot: bool = False) -> int:
+        """Register a new queue, and return the journal position to wait for.
+
+        `from_snapshot` means that the queue comes from a snapshot of the cluster's definitions, and
+        so may have existed for a long time on other nodes.
+        """
         if self.cluster is not None:
             queue.role = SOLE_REPLICA if queue.leader == self.cluster.node_id else REMOTE_LEADER
             self.queues_by_id[queue.id] = queue
@@ -295,7 +299,7 @@ class Broker:
             self.exclusive_queues.setdefault(queue.owner, {})[queue.id] = queue
         position = vhost.add_queue(queue)
         if self.cluster is not None:
-            self.cluster.queue_created(queue)
+            self.cluster.queue_created(queue, from_snapshot)
         if queue.role != REMOTE_LEADER:
             self.churn.queues_created += 1
             self.start_expiry(vhost, queue)

@@ -153,7 +153,7 @@ class ClusterApi(Forwarder):
         """Apply the controller's new choice of leader and replicas for a queue."""
         raise NotImplementedError
 
-    def queue_created(self, queue: Queue) -> None:
+    def queue_created(self, queue: Queue, from_snapshot: bool) -> None:
         """Handle a queue that was just added to this node."""
         raise NotImplementedError
 
@@ -190,11 +190,11 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def publish(
-        self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
+        self, queue: Queue, message: Message, flags: i64, publisher: Publisher, sequence: i64
     ) -> i64:
         """Publish to a remote or mirrored queue, and return the journal position to wait for.
 
-        If `publisher` is None, the queue accepts the message regardless of its limits.
+        `flags` are those of queues/admission.py.
         """
         raise NotImplementedError
 

@@ -38,6 +38,7 @@ from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange
 from amqbroker.message import PENDING, Message
+from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
@@ -483,25 +484,22 @@ class DeadLettering(TimerTarget):
         cluster, it also inherits the redelivered flag of the source entry, unless that flag was set
         because a consumer requeued the message.
         """
-        turn = self._broker.turn
         pending, message, target = letter.pending, letter.message, letter.target
         entry = pending.entry
-        turn.may_be_duplicate = (
+        may_be_duplicate = (
             letter.may_be_duplicate
             or entry.is_from_earlier_term()
             or (pending.queue.is_delay_queue and entry.redelivered)
             or (self._broker.cluster is not None and entry.redelivered and entry.deliveries == 0)
         )
-        turn.may_be_refused = not letter.may_wait
-        position = target.enqueue(message)
-        turn.may_be_refused = False
+        flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
+        position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)
         if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
             self._sent_letters[key] = letter
             pending.sent_letter_keys.append(key)
-        if turn.may_be_duplicate and target.role == SOLE_REPLICA:
+        if may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
-        turn.may_be_duplicate = False
         return position
 
     def _copy_arrived(self, pending: PendingDeadLetter, position: i64) -> None:

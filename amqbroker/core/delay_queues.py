@@ -82,7 +82,9 @@ def create_shared_delay_queues(broker: Broker, vhost: VirtualHost, exchange: Exc
     return position
 
 
-def add_shared_delay_queue(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:
+def add_shared_delay_queue(
+    broker: Broker, vhost: VirtualHost, queue: Queue, from_snapshot: bool = False
+) -> int:
     """Register a cluster-wide delay queue, and return the journal position to wait for."""
     cluster = broker.cluster
     assert cluster is not None, queue.name
@@ -90,7 +92,7 @@ def add_shared_delay_queue(broker: Broker, vhost: VirtualHost, queue: Queue) -> 
     broker.queues_by_id[queue.id] = queue
     vhost.add_delay_queue(queue)
     position = _persist(broker, vhost, queue)
-    cluster.queue_created(queue)
+    cluster.queue_created(queue, from_snapshot)
     return position
 
 

@@ -34,9 +34,6 @@ class Events:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        # Suppresses events while this node applies changes made on another node, which has already
-        # published the events.
-        self.is_muted = False
 
     # Topology events.
 
@@ -111,7 +108,8 @@ class Events:
 
     def has_listeners(self) -> bool:
         """Return whether events are enabled and the event exchange has a binding."""
-        if self.is_muted:
+        if self._broker.journal.is_applying_remote_changes():
+            # The node that made the changes has already published their events.
             return False
         vhost = self._broker.vhosts.get(EVENT_VHOST)
         exchange = None if vhost is None else vhost.exchanges.get(EVENT_EXCHANGE)

@@ -183,7 +183,7 @@ class VirtualHost(QueueHost):
         self.invalidate_routes()
         if self._events is not None:
             self._events.exchange_created(self.name, exchange)
-        if self.journal is not None and (exchange.durable or self.journal.replicates_definitions):
+        if self.journal is not None and (exchange.durable or self.journal.replicates_definitions()):
             key = definitions.exchange_key(self.name, exchange.name)
             value = definitions.exchange_value(exchange)
             return self.journal.define(key, value, exchange.durable)
@@ -219,7 +219,7 @@ class VirtualHost(QueueHost):
             if self._events is not None:
                 self._events.exchange_deleted(self.name, exchange)
             if self.journal is not None and (
-                exchange.durable or self.journal.replicates_definitions
+                exchange.durable or self.journal.replicates_definitions()
             ):
                 key = definitions.exchange_key(self.name, exchange.name)
                 position = self.journal.undefine(key, exchange.durable)
@@ -265,7 +265,7 @@ class VirtualHost(QueueHost):
             return 0
         if queue.durable:
             queue.open_log(self.journal)
-        elif not self.journal.replicates_definitions:
+        elif not self.journal.replicates_definitions():
             return 0
         key = definitions.queue_key(self.name, queue.name)
         return self.journal.define(key, definitions.queue_value(queue), queue.durable)
@@ -279,7 +279,7 @@ class VirtualHost(QueueHost):
             Destination(QUEUE, queue.name), queue.durable, to_remove
         )
         position = max(position, self._remove_exchanges(to_remove))
-        if self.journal is not None and (queue.durable or self.journal.replicates_definitions):
+        if self.journal is not None and (queue.durable or self.journal.replicates_definitions()):
             key = definitions.queue_key(self.name, queue.name)
             position = self.journal.undefine(key, queue.durable)
         return position
@@ -310,7 +310,7 @@ class VirtualHost(QueueHost):
         if self.journal is None:
             return 0
         durable = self.is_durable(source, binding.destination)
-        if not durable and not self.journal.replicates_definitions:
+        if not durable and not self.journal.replicates_definitions():
             return 0
         key = definitions.binding_key(self.name, source.name, binding)
         return self.journal.define(key, b"\0\0\0\0", durable)
@@ -411,7 +411,7 @@ class VirtualHost(QueueHost):
         if self.journal is None:
             return 0
         durable = self.is_durable(source, binding.destination)
-        if not durable and not self.journal.replicates_definitions:
+        if not durable and not self.journal.replicates_definitions():
             return 0
         key = definitions.binding_key(self.name, source.name, binding)
         return self.journal.undefine(key, durable)

@@ -35,8 +35,10 @@ from amqbroker.sessions.client import Client
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.publishing import publish
+from amqbroker.sessions.queue_methods import declare_for_node
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.wire import methods as m
+from amqbroker.wire.methods import QueueDeclare
 
 NAME: Final = "amqbroker ctl"
 # The connection id of a session. The ids of real connections start at 1.
@@ -83,21 +85,21 @@ class Session:
         broker.internal_channels.append(self._channel)
 
     def execute(self, frame: Frame, client_node: str = "") -> int:
-        """Execute an AMQP method as if a client connected to `client_node` had sent it.
+        """Execute an AMQP method. Return the journal position to wait for (0 if none), or raise
+        `ManagementError`.
 
-        `client_node` defaults to this node. Return the journal position to wait for (0 if none), or
-        raise `ManagementError`.
+        A new queue is placed as if a client of `client_node` (default: this node) had declared it.
         """
-        self._client.proxy_for = client_node
         try:
-            HANDLERS[type(frame)](self._channel, frame)
+            if isinstance(frame, QueueDeclare):
+                declare_for_node(self._channel, frame, client_node)
+            else:
+                HANDLERS[type(frame)](self._channel, frame)
         except Redirect:
             # A redirect here means that the object already exists and is equivalent.
             return 0
         except AmqpError as error:
             raise invalid_request_error(error) from None
-        finally:
-            self._client.proxy_for = ""
         return int(self._channel.waiting_position)
 
     def publish(self, message: Message) -> tuple[bool, int]:

@@ -357,11 +357,11 @@ class DeduplicationCache(TimerTarget):
         if records:
             self._append(records, old[0].message.persistent)
         if self._log is not None:
-            self._log.journal.is_replacing = True
+            self._log.journal.begin_replacing()
         for entry in old:
             self._settle(entry)
         if self._log is not None:
-            self._log.journal.is_replacing = False
+            self._log.journal.end_replacing()
 
     def _track_entry(self, entry: Entry) -> None:
         self._queue.turn.memory.hold(entry.message)

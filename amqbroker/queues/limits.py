@@ -25,6 +25,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import MOVED
 from amqbroker.queues import delays
+from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
@@ -39,7 +40,7 @@ if TYPE_CHECKING:
 REFUSED: Final = -1
 
 
-def enqueue(queue: Queue, line: Line, message: Message) -> i64:
+def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
     """Enqueue a message, applying deduplication, length limits and TTLs. Return the journal
     position that its confirm must wait for, or REFUSED.
     """
@@ -47,7 +48,7 @@ def enqueue(queue: Queue, line: Line, message: Message) -> i64:
         return delays.enqueue(queue, message)
     if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
         return queue.deduplication.confirm_position()
-    if not queue.turn.limits_checked and refuses(queue, message):
+    if flags & CAPACITY_CHECKED == 0 and refuses(queue, message):
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if refuses(queue, message):
@@ -272,9 +273,9 @@ def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> 
     if log is None:
         queue.discard(dropped, reason)
         return
-    log.journal.is_replacing = True
+    log.journal.begin_replacing()
     queue.discard(dropped, reason)
-    log.journal.is_replacing = False
+    log.journal.end_replacing()
 
 
 def _excess(amount: i64, limit: i64) -> i64:
@@ -300,7 +301,7 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
         return True
     # Mirrors must also keep the segment until the messages that displaced it are written.
     journal = line.log.journal
-    journal.is_replacing = True
+    journal.begin_replacing()
     line.drop_segment()
-    journal.is_replacing = False
+    journal.end_replacing()
     return True

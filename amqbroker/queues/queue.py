@@ -18,6 +18,7 @@ from mypy_extensions import i64
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 from amqbroker.queues import delays, limits
+from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import close_deduplication_log, create_deduplication_cache
@@ -369,7 +370,7 @@ class Queue:
 
     # Enqueueing and delivery.
 
-    def publish(self, message: Message, publisher: int) -> i64:
+    def publish(self, message: Message, publisher: int, flags: i64) -> i64:
         """Enqueue a message, or deliver it directly if the queue is empty and a consumer is
         waiting.
 
@@ -393,16 +394,19 @@ class Queue:
                 self.last_served_sequence = self.turn.delivery_sequence
                 self.consumers.had_direct_delivery = True
                 return line.deliver_direct(message, consumer)
-        return self.admit(message)
+        return self.admit(message, flags)
 
-    def enqueue(self, message: Message) -> i64:
+    def enqueue(self, message: Message, flags: i64 = IGNORE_LIMITS) -> i64:
         """Enqueue a message. Return the journal position that its confirm must wait for, 0 if it
         need not wait, or REFUSED (limits.py) if the queue is full.
+
+        `flags` are those of admission.py. The sole replica of a local queue applies its limits
+        despite IGNORE_LIMITS, because it can tell the caller of a refusal at once.
         """
         if self.role != SOLE_REPLICA:
             assert self.turn.forwarder is not None
-            return self.turn.forwarder.forward(self, message)
-        return self.admit(message)
+            return self.turn.forwarder.forward(self, message, flags)
+        return self.admit(message, flags)
 
     def line_for(self, message: Message) -> Line:
         """Return the line for this message's priority."""
@@ -414,17 +418,28 @@ class Queue:
         """Flag the message that was just enqueued as a possible duplicate."""
         self.line_for(message).ready.mark_last_redelivered()
 
-    def admit(self, message: Message) -> i64:
+    def admit(self, message: Message, flags: i64) -> i64:
         """Enqueue a message on the node that leads the queue."""
         line = self.line_for(message)
         if not self.is_scheduled:
             self.wake()
         if self.needs_message_checks:
-            return limits.enqueue(self, line, message)
+            return limits.enqueue(self, line, message, flags)
         return line.append(message, 0)
 
-    def admit_ignoring_limits(self, message: Message) -> i64:
-        """Enqueue a message on the node that leads the queue, ignoring length limits."""
+    def admit_forwarded(self, message: Message, publisher: int, flags: i64) -> i64:
+        """Enqueue a message that the cluster has routed to this node, which leads the queue."""
+        if flags & IGNORE_LIMITS != 0:
+            position = self._admit_ignoring_limits(message)
+        elif flags & RESENT != 0:
+            position = self.admit(message, flags)
+        else:
+            return self.publish(message, publisher, flags)
+        if position != limits.REFUSED and flags & RESENT != 0:
+            self.mark_redelivered(message)
+        return position
+
+    def _admit_ignoring_limits(self, message: Message) -> i64:
         self.wake()
         if self.is_delay_queue:
             return delays.enqueue(self, message)

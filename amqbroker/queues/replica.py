@@ -145,7 +145,7 @@ class Replica(LogObserver):
             return
         log.apply_pending_settlements()
         indexes = cache.remove_ranges(line.id - line.queue.id, ranges)
-        log.journal.is_replacing = True
+        log.journal.begin_replacing()
         for index in dict.fromkeys(indexes):
             segment = log.backlog.segment_of(index)
             entry = self.entries.get(index)
@@ -154,7 +154,7 @@ class Replica(LogObserver):
                 line.settle(entry)
             elif segment is not None and not segment.settled.contains(index):
                 line.settle(self._paged_out_entry(index))
-        log.journal.is_replacing = False
+        log.journal.end_replacing()
 
     def set_delivery_count(self, index: i64, deliveries: i64) -> None:
         """Set the delivery count of a requeued message."""

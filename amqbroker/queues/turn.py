@@ -54,9 +54,9 @@ WAITING_PER_QUEUE_MAX: Final = 1_000_000
 class Forwarder:
     """The interface for forwarding messages to queues that another node leads."""
 
-    def forward(self, queue: Queue, message: Message) -> i64:
-        """Forward a message to the queue's leader. The return value is the same as for
-        `Queue.enqueue`.
+    def forward(self, queue: Queue, message: Message, flags: i64) -> i64:
+        """Forward a message to the queue's leader. The flags and the return value are the same as
+        for `Queue.enqueue`.
         """
         raise NotImplementedError
 
@@ -99,12 +99,6 @@ class Turn:
         # The count and size of unrouted dead letters at which a queue suspends deliveries.
         self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
         self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
-        # Whether the message being enqueued, a replicated queue's dead letter, may be a duplicate.
-        self.may_be_duplicate = False
-        # Whether a full queue may refuse the message being enqueued, although it has no publisher.
-        self.may_be_refused = False
-        # Whether the length limits have already been checked for the message being enqueued.
-        self.limits_checked = False
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
         self.link_ids = LinkIdGenerator(random)

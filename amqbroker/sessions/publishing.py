@@ -85,13 +85,14 @@ def publish(channel: Channel, message: Message) -> None:
     if channel.transaction is not None:
         channel.transaction.publishes.append(BufferedPublish(message, queues))
     else:
-        channel.confirm(deliver(channel, message, queues))
+        channel.confirm(deliver(channel, message, queues, 0))
 
 
-def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
+def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64) -> i64:
     """Enqueue a routed message, or handle it as unroutable if `queues` is empty.
 
-    Return the journal position to wait for, 0 if there is none, or REFUSED if a queue was full.
+    `flags` are those of queues/admission.py. Return the journal position to wait for, 0 if there is
+    none, or REFUSED if a queue was full.
     """
     position: i64 = 0
     refused = False
@@ -101,9 +102,9 @@ def deliver(channel: Channel, message: Message, queues: list[Queue]) -> i64:
         if queue.deleted:
             continue
         if queue.role != SOLE_REPLICA:
-            queue_position = remote_sessions.publish(channel, queue, message)
+            queue_position = remote_sessions.publish(channel, queue, message, flags)
         else:
-            queue_position = queue.publish(message, client.id)
+            queue_position = queue.publish(message, client.id, flags)
         if queue_position > position:
             position = queue_position
         elif queue_position == REFUSED:

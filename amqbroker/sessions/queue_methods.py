@@ -51,23 +51,27 @@ if TYPE_CHECKING:
 
 def declare(channel: Channel, frame: Frame) -> None:
     """Handle queue.declare."""
-    method = cast("m.QueueDeclare", frame)
+    declare_for_node(channel, cast("m.QueueDeclare", frame), channel.client.proxy_for)
+
+
+def declare_for_node(channel: Channel, method: m.QueueDeclare, client_node: str) -> None:
+    """Declare a queue for a client of `client_node`, or of this node if that is empty."""
     name = strip_line_ends(method.queue)
-    if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), frame):
+    if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), method):
         return
     client = channel.client
     # Do not count a remote client's declaration, which the client's own node has counted.
     count = 0 if client.proxy_for and client.id else 1
     client.broker.churn.queues_declared += count
     try:
-        _declare(channel, method, name)
+        _declare(channel, method, name, client_node)
     except AuthorizationPending:
         # The declaration is counted when it is repeated.
         client.broker.churn.queues_declared -= count
         raise
 
 
-def _declare(channel: Channel, method: m.QueueDeclare, name: str) -> None:
+def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: str) -> None:
     if name == REPLY_QUEUE or name.startswith(REPLY_PREFIX):
         _declare_reply_queue(channel, name, method.nowait)
         return
@@ -122,7 +126,7 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str) -> None:
     require_controller(client.broker.cluster)
     owner = client.id if method.exclusive else 0
     queue, position = client.broker.create_queue(
-        channel.vhost, name, durable, method.auto_delete, owner, arguments, client.proxy_for
+        channel.vhost, name, durable, method.auto_delete, owner, arguments, client_node
     )
     _warn_misspelled_arguments(channel, name, arguments)
     _finish_declare(channel, queue, method.nowait, position)

@@ -694,7 +694,7 @@ def relay_held_deliveries(channel: Channel) -> None:
             session.deliver(channel, remote, remote.held_deliveries.popleft())
 
 
-def publish(channel: Channel, queue: Queue, message: Message) -> i64:
+def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64:
     """Publish to a replicated or remote queue, and return the journal position to wait for.
 
     As with `Queue.publish`, the result is REFUSED if the queue rejects the message.
@@ -707,4 +707,4 @@ def publish(channel: Channel, queue: Queue, message: Message) -> i64:
         channel.client.last_publish_node = queue.leader
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)
-    return cluster.publish(queue, message, channel.publisher, sequence)
+    return cluster.publish(queue, message, flags, channel.publisher, sequence)

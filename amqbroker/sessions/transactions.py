@@ -28,6 +28,7 @@ from pamqp.base import Frame
 from amqbroker import log
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import journal_failed_error, partial_commit_error, precondition_failed
+from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
@@ -132,9 +133,14 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
             return False
         broker.cluster.flush_changes()
     journal = broker.journal
-    journal.is_replacing = transaction.position > 0 and broker.cluster is None
-    is_complete = _apply_settlements(channel, transaction, work_max)
-    journal.is_replacing = False
+    if transaction.position > 0 and broker.cluster is None:
+        journal.begin_replacing()
+        try:
+            is_complete = _apply_settlements(channel, transaction, work_max)
+        finally:
+            journal.end_replacing()
+    else:
+        is_complete = _apply_settlements(channel, transaction, work_max)
     if not is_complete:
         raise TurnExhausted
     if transaction.is_atomic:
@@ -162,10 +168,8 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     if may_have_hidden_headers(publish.message.header):
         for queue in queues:
             queue.enable_header_hiding()
-    turn = channel.client.broker.turn
-    turn.limits_checked = transaction.capacity_checked
-    position = deliver(channel, publish.message, queues)
-    turn.limits_checked = False
+    flags: i64 = CAPACITY_CHECKED if transaction.capacity_checked else 0
+    position = deliver(channel, publish.message, queues, flags)
     transaction.position = max(transaction.position, position)
     if position == REFUSED:
         transaction.has_refused_publish = True

@@ -77,6 +77,11 @@ RETRY_ALL: Final = 1  # the disk was full but may have space now: try to write e
 RELIEF_ONLY: Final = 2  # the disk is full: write only records that free space
 WRITE_NOTHING: Final = 3  # the disk is too full even to free space: wait for `retry`
 
+# The bits of the mode in which a definition is changed.
+DURABLE: Final = 1  # the change is written to disk
+CAN_WAIT: Final = 2  # the change causes no write of its own
+REPLICATED: Final = 4  # the change is sent to the other nodes
+
 
 class Journal:
     """A node's journal. The default arguments create a new one for an empty data directory."""
@@ -109,10 +114,10 @@ class Journal:
         self._pending_definitions: list[tuple[bytes, bytes | None]] = []
         # Journal position of the latest uncommitted change to each definition, oldest first.
         self.change_positions: dict[bytes, int] = {}
-        self.delays_definitions = False  # whether definition writes may be delayed
+        self._remote_changes_depth: i64 = 0  # number of open calls to `begin_remote_changes`
         self._definitions_are_due = False
         # True on the controller, which collects definition changes to send to other nodes.
-        self.replicates_definitions = False
+        self._collects_definitions = False
         self.definitions_to_replicate: list[tuple[bytes, bytes | None, bool]] = []
         self.awaits_turn = False  # if set, commits wait until the turn's output is replicated
         # Publish sequence numbers to write with the next batch (cluster nodes only).
@@ -120,7 +125,7 @@ class Journal:
         self.dirty_logs: list[QueueLog] = []
         self.pending_ranges: i64 = 0  # number of unwritten settled ranges in all logs
         self.logs_with_new_counts: list[QueueLog] = []  # logs with new delivery counts
-        self.is_replacing = False  # if set, settled entries get the state REPLACED
+        self.replacing_depth: i64 = 0  # number of open calls to `begin_replacing`
         self.replaced: list[Entry] = []  # REPLACED entries that no batch has recorded yet
         self._hold_count: i64 = 0  # number of transactions being applied
         self._is_atomic = False  # whether the next batch must be atomic
@@ -228,11 +233,53 @@ class Journal:
 
     def define(self, key: bytes, value: bytes, durable: bool = True) -> i64:
         """Create or replace a definition, and return the position to wait for."""
-        return self._define(key, value, durable)
+        return self._define(key, value, self._definition_mode(durable))
 
     def undefine(self, key: bytes, durable: bool = True) -> i64:
         """Delete a definition, and return the position to wait for."""
-        return self._define(key, None, durable)
+        return self._define(key, None, self._definition_mode(durable))
+
+    def define_local(self, key: bytes, value: bytes | None, *, can_wait: bool) -> i64:
+        """Write a definition that is never sent to other nodes, or delete it if `value` is None.
+        Return the position to wait for.
+        """
+        return self._define(key, value, DURABLE | CAN_WAIT if can_wait else DURABLE)
+
+    def collect_definitions(self, is_controller: bool) -> None:
+        """Start or stop collecting changes in `definitions_to_replicate`, and empty that list."""
+        self._collects_definitions = is_controller
+        self.definitions_to_replicate = []
+
+    def replicates_definitions(self) -> bool:
+        """Return whether a definition change, even a transient one, is sent to the other nodes."""
+        return self._collects_definitions and self._remote_changes_depth == 0
+
+    def begin_remote_changes(self) -> None:
+        """Attribute definition changes to another node, until `end_remote_changes`. Calls may nest.
+
+        Such changes are not replicated again. Their writes can wait, because they are already on
+        disk as pending changes.
+        """
+        self._remote_changes_depth += 1
+
+    def end_remote_changes(self) -> None:
+        """Undo one call to `begin_remote_changes`."""
+        self._remote_changes_depth -= 1
+
+    def is_applying_remote_changes(self) -> bool:
+        """Return whether the current definition changes were made by another node."""
+        return self._remote_changes_depth > 0
+
+    def begin_replacing(self) -> None:
+        """Give settled entries the state REPLACED, until `end_replacing`.
+
+        Calls may nest: a requeue in a transaction can push a message out of a full queue.
+        """
+        self.replacing_depth += 1
+
+    def end_replacing(self) -> None:
+        """Undo one call to `begin_replacing`."""
+        self.replacing_depth -= 1
 
     def record_definition_change(self, key: bytes) -> None:
         """Record that definition `key` changed, so that requests using it wait for the commit."""
@@ -563,10 +610,17 @@ class Journal:
         self._definitions_are_due = False
         self.discard_pending()
 
-    def _define(self, key: bytes, value: bytes | None, durable: bool) -> i64:
-        if self.replicates_definitions:
+    def _definition_mode(self, durable: bool) -> i64:
+        mode: i64 = DURABLE if durable else 0
+        if self.is_applying_remote_changes():
+            return mode | CAN_WAIT
+        return mode | REPLICATED if self._collects_definitions else mode
+
+    def _define(self, key: bytes, value: bytes | None, mode: i64) -> i64:
+        durable, can_wait = mode & DURABLE != 0, mode & CAN_WAIT != 0
+        if mode & REPLICATED != 0:
             self.definitions_to_replicate.append((key, value, not durable))
-        if self.replicates_definitions or (durable and not self.delays_definitions):
+        if mode & REPLICATED != 0 or (durable and not can_wait):
             self.record_definition_change(key)
         if self.broken or not durable:
             return self.position
@@ -576,7 +630,7 @@ class Journal:
             self.definitions[key] = value
             self.pending_bytes += len(value)
         self._pending_definitions.append((key, value))
-        self._definitions_are_due = self._definitions_are_due or not self.delays_definitions
+        self._definitions_are_due = self._definitions_are_due or not can_wait
         self.pending_bytes += len(key) + ENTRY_OVERHEAD_BYTES
         return self.position
 

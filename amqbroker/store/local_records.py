@@ -25,10 +25,4 @@ def write_local_record(
 
     With `can_wait`, the record does not cause a disk write of its own.
     """
-    key = local_key(name)
-    was_replicating, journal.replicates_definitions = journal.replicates_definitions, False
-    was_delaying, journal.delays_definitions = journal.delays_definitions, can_wait
-    position = journal.undefine(key) if value is None else journal.define(key, value)
-    journal.delays_definitions = was_delaying
-    journal.replicates_definitions = was_replicating
-    return position
+    return journal.define_local(local_key(name), value, can_wait=can_wait)

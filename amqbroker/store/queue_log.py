@@ -102,7 +102,7 @@ class QueueLog:
         An entry that was never appended leaves no record in the journal.
         """
         state = entry.state
-        if state == WRITTEN and self.journal.is_replacing:
+        if state == WRITTEN and self.journal.replacing_depth > 0:
             self._mark_replaced(entry)
         elif state == WRITTEN:
             entry.state = SETTLED

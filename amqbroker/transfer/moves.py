@@ -343,12 +343,12 @@ class Move(ExternalHolder):
         if has_bcc(message.header):
             target.enable_header_hiding()
         if target.role == SOLE_REPLICA:
-            sent.position = target.publish(message, 0)
+            sent.position = target.publish(message, 0, 0)
         else:
             cluster = self._broker.cluster
             assert cluster is not None, target.name
             number = len(self._publisher.sent_messages)
-            sent.position = cluster.publish(target, message, self._publisher, number)
+            sent.position = cluster.publish(target, message, 0, self._publisher, number)
         if sent.position == REFUSED:
             sent.is_refused = True
             self._publisher.full_targets.append(target.id)

@@ -14,7 +14,7 @@ from tests.semantics.transports import NodeBroker
 
 def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
-    assert not broker.journal.is_replacing
+    assert broker.journal.replacing_depth == 0
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     entries = [entry for entry in held if entry.file not in (ON_REMOTE_NODE, IN_STREAM)]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"

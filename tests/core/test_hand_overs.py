@@ -110,6 +110,29 @@ def test_a_full_disk_and_a_crash(house: SmallHouse, seconds: int) -> None:
     assert left(house, house.folder.disk) == [b"in 0"]
 
 
+def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(house: SmallHouse) -> None:
+    producer, worker = house.channel(), house.channel()
+    for name in ("in", "out"):
+        producer.declare_queue(name, durable=True)
+    producer.declare_queue("other", durable=True, arguments={"x-max-length": 1})
+    producer.publish(b"job", key="in", properties=PERSISTENT)
+    producer.publish(b"old", key="other", properties=PERSISTENT)
+    worker.call(Tx.Select(), Tx.SelectOk)
+    status, job = worker.must_get("other"), worker.must_get("in")
+    producer.publish(b"new", key="other", properties=PERSISTENT)
+    house.advance(1)
+    house.leave_room(300)
+    worker.publish(b"result" + bytes(100_000), key="out", properties=PERSISTENT)
+    worker.send(Basic.Nack(status.tag, requeue=True))
+    worker.ack(job.tag)
+    worker.send(Tx.Commit())
+    house.advance(3)
+    assert items(worker) == []
+    leave_room(house.folder, PLENTY)
+    house.folder.disk.crash()
+    assert b"job" in left(house, house.folder.disk)
+
+
 def test_a_full_disk_has_room_again(house: SmallHouse) -> None:
     ch = begin(house, size=1_000)
     house.leave_room(300)
@@ -155,6 +178,7 @@ class Worker:
         self.ch = house.channel()
         self.ch.call(Tx.Select(), Tx.SelectOk)
         self.taken: list[tuple[str, Message]] = []
+        self.numbers: list[Message] = []  # taken from "last", to be requeued
 
 
 class HandOvers:
@@ -196,6 +220,7 @@ class HandOvers:
         if random.random() < 0.7:
             disk.fail_at_call = disk.calls + random.randint(1, 60)
         steps = [self.fetch, self.hand_over, self.publish, self.take, self.change_disk]
+        steps.append(self.overflow_in_commit)
         try:
             for _ in range(random.randint(1, STEPS)):
                 random.choice(steps)()
@@ -215,9 +240,9 @@ class HandOvers:
         is_committing = self.house.core_channel(ch).waiting_position != 0
         return is_committing or self.house.is_held_back(transport)  # type: ignore[arg-type]
 
-    def fetch(self) -> None:
+    def fetch(self, worker: Worker | None = None) -> None:
         """Nobody can get anything from a disk that is slow."""
-        worker = self.random.choice(self.workers)
+        worker = worker or self.random.choice(self.workers)
         if self.house.disk_is_slow or self.is_held_back(worker.ch):
             return
         items(worker.ch)
@@ -227,12 +252,17 @@ class HandOvers:
             message = worker.ch.get(name)
             if message is not None:
                 worker.taken.append((name, message))
+        if (message := worker.ch.get("last")) is not None:
+            worker.numbers.append(message)
 
-    def hand_over(self) -> None:
+    def hand_over(self, worker: Worker | None = None) -> None:
         """Some tokens, each to the other queue."""
-        worker = self.random.choice(self.workers)
+        worker = worker or self.random.choice(self.workers)
         if self.is_held_back(worker.ch):
             return
+        # A requeue overflows "last" if it has received a newer number.
+        while worker.numbers:
+            worker.ch.send(Basic.Nack(worker.numbers.pop().tag, requeue=True))
         self.random.shuffle(worker.taken)
         count = self.random.randint(0, len(worker.taken))
         for name, message in worker.taken[:count]:
@@ -249,6 +279,16 @@ class HandOvers:
                 self.sent.append(max([self.newest, *self.sent]) + 1)
                 body = b"%d " % self.sent[-1] + bytes(300)
                 self.publisher.publish(body, key="last", properties=PERSISTENT)
+
+    def overflow_in_commit(self) -> None:
+        """Commit on a nearly full disk, with a requeue that pushes a number out of "last"."""
+        worker = self.random.choice(self.workers)
+        self.publish()
+        self.fetch(worker)
+        self.publish()
+        leave_room(self.house.folder, self.random.choice([100, 200, 400]))
+        self.hand_over(worker)
+        self.house.advance(0.1)
 
     def take(self) -> None:
         """One token for good."""

@@ -193,7 +193,7 @@ def test_messages_of_two_terms_go_to_disk_together() -> None:
     mirror.put(1)
     mirror.lead([])
     for body in (b"new 1", b"new 2"):
-        mirror.house.queue("q").publish(make_message(body), 0)
+        mirror.house.queue("q").publish(make_message(body), 0, 0)
     mirror.house.advance(0.1)
     assert mirror.house.queue("q").line.ready.on_disk_count == 4
     assert mirror.messages() == [(b"0", 0), (b"1", 0), (b"new 1", 0), (b"new 2", 0)]

@@ -522,9 +522,9 @@ def test_ranges_that_one_batch_leaves_out_are_in_a_later_one() -> None:
 
 def test_a_definition_that_can_wait_goes_with_the_next_batch() -> None:
     journal = Journal(settle_delay_s=0.05)
-    journal.delays_definitions = True
+    journal.begin_remote_changes()
     journal.define(b"first", b"1")
-    journal.delays_definitions = False
+    journal.end_remote_changes()
     assert not journal.due(10.0)
     # Nobody waits for it.
     assert journal.barrier_position() == journal.synced_position

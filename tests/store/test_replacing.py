@@ -18,9 +18,9 @@ from tests.store.test_in_flight import PLENTY, leave_room, refuse
 
 def replace(store: Store, *entries: Entry) -> None:
     """Others take the places of these."""
-    store.journal.is_replacing = True
+    store.journal.begin_replacing()
     store.settle(*entries)
-    store.journal.is_replacing = False
+    store.journal.end_replacing()
 
 
 def relieve(store: Store) -> None:

@@ -12,10 +12,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.clients.outgoing import (
     BUFFERED_BYTES_MAX,
-    CAPACITY_CHECKED,
-    IGNORE_LIMITS,
     OLDEST,
-    RESENT,
     ForwardedPublish,
     PendingPublish,
     PublishBuffer,
@@ -30,6 +27,7 @@ from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import Message
+from amqbroker.queues.admission import CAPACITY_CHECKED, IGNORE_LIMITS, RESENT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import REMOTE_LEADER
@@ -83,7 +81,7 @@ class Forwarding(ReplicaCountListener):
     # Outgoing publishes.
 
     def publish(
-        self, queue: Queue, message: Message, publisher: Publisher | None, sequence: i64
+        self, queue: Queue, message: Message, flags: i64, publisher: Publisher | None, sequence: i64
     ) -> i64:
         """Publish to a queue with a local or remote leader. Return the journal position to wait
         for, or REFUSED.
@@ -92,12 +90,6 @@ class Forwarding(ReplicaCountListener):
             return REFUSED
         position = self._broker.journal.position
         self._last_publish_number += 1
-        turn = self._broker.turn
-        flags: i64 = IGNORE_LIMITS if publisher is None and not turn.may_be_refused else 0
-        if turn.may_be_duplicate:
-            flags |= RESENT
-        if turn.limits_checked:
-            flags |= CAPACITY_CHECKED
         pending = PendingPublish(
             self._last_publish_number, queue, message, flags, position, publisher, sequence
         )
@@ -405,8 +397,7 @@ class Forwarding(ReplicaCountListener):
         led = self._queue_leaders.queues.get(queue.id)
         if not is_new and self._publish_numbers.has_received(queue.id, source, number):
             return _handle_duplicate(led)
-        ignore_limits = flags & IGNORE_LIMITS != 0
-        if led is not None and not ignore_limits:
+        if led is not None and flags & IGNORE_LIMITS == 0:
             if (
                 flags & RESENT != 0
                 and led.has_lagging_replica
@@ -421,26 +412,10 @@ class Forwarding(ReplicaCountListener):
                 return REFUSED
         if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
             return _handle_duplicate(led)
-        self._queue_leaders.current_source_id = source
-        self._queue_leaders.current_publish_number = number
-        limits_were_checked = queue.turn.limits_checked
-        queue.turn.limits_checked = flags & CAPACITY_CHECKED != 0
-        if queue.role == REMOTE_LEADER:
-            # This node is a new leader that is still waiting for peers to report their clients'
-            # state, so the message is only stored.
-            assert led is not None, queue.name
-            position = led.store(message)
-        elif ignore_limits:
-            position = queue.admit_ignoring_limits(message)
-        elif flags & RESENT != 0:
-            position = queue.admit(message)
+        if led is None:
+            position = queue.admit_forwarded(message, publisher, flags)
         else:
-            position = queue.publish(message, publisher)
-        if position != REFUSED and flags & RESENT != 0 and queue.role != REMOTE_LEADER:
-            queue.mark_redelivered(message)
-        queue.turn.limits_checked = limits_were_checked
-        self._queue_leaders.current_source_id = 0
-        self._queue_leaders.current_publish_number = 0
+            position = led.admit(message, publisher, flags, source, number)
         if position != REFUSED:
             self._publish_numbers.record(queue.id, source, number)
         return position

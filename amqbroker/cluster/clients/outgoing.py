@@ -32,21 +32,16 @@ from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import PacketError, read_message, write_message
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
+from amqbroker.queues.admission import RESENT
 from amqbroker.queues.queue import Queue
 
+# The flags of PUBLISH, which also include those of queues/admission.py.
 PERSISTENT: Final = 1
-RESENT: Final = 2
 SAME_MESSAGE: Final = 4
-# The queue must accept the message regardless of its limits. Used for dead letters and delayed
-# messages.
-IGNORE_LIMITS: Final = 8
 # Flag: this publish is the oldest one that the sender has buffered for the queue.
 OLDEST: Final = 16
 # Flag: an administrator is moving the message. Older releases can safely ignore this flag.
 IS_MOVED: Final = 32
-# Flag: skip the queue's length limit, because the leader has already approved the transaction that
-# contains this publish.
-CAPACITY_CHECKED: Final = 64
 
 PUBLISH_HEADER_BYTES: Final = 17
 # Publishers are paused when this many bytes are buffered for one leader.
@@ -154,11 +149,10 @@ class PublishBuffer:
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
         # position.
-        if self.publishes:
-            last = self.publishes[-1]
-            assert last.number < publish.number, publish.number
-            assert last.position <= position, position
-        self.publishes.append(publish)
+        if self.publishes and self.publishes[-1].number > publish.number:
+            self._insert(publish)
+        else:
+            self.publishes.append(publish)
         self.bytes += publish.message.cost
         if link is not None and publish.queue.id not in self._held_back_queues:
             self._send(link, publish, 0, position)
@@ -167,6 +161,14 @@ class PublishBuffer:
             self._detach(publish)
         if self._first_attached_position == 0 and not publish.is_detached:
             self._first_attached_position = publish.position
+
+    def _insert(self, publish: PendingPublish) -> None:
+        """Put a local publish before those that its admission caused, such as traces."""
+        place = len(self.publishes)
+        while place > 0 and self.publishes[place - 1].number > publish.number:
+            place -= 1
+            assert self.publishes[place].position == publish.position, publish.number
+        self.publishes.insert(place, publish)
 
     def _detach(self, publish: PendingPublish) -> None:
         if publish.detach():

@@ -39,7 +39,7 @@ from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import Placement
+from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
 from amqbroker.queues.replicator import Replicator
@@ -115,8 +115,10 @@ class QueueLeader(Replicator):
         "_led_queues",
         "_links",
         "_overflow_drops",
+        "_publish_number",
         "_requested_at",
         "_settled_ranges",
+        "_source_id",
         "first_missing_position",
         "handover_position",
         "has_lagging_replica",
@@ -167,6 +169,26 @@ class QueueLeader(Replicator):
         # mirror with a full disk could fail to store the new messages and still drop the old
         # messages.
         self._overflow_drops: list[tuple[int, int, int, int]] = []
+        # The source id (originating process) and number of the publish that `admit` is adding.
+        self._source_id: i64 = 0
+        self._publish_number: i64 = 0
+
+    def admit(self, message: Message, publisher: int, flags: i64, source: i64, number: i64) -> i64:
+        """Add a publish to the queue, and send it to the mirrors with its source id and number.
+        Return the journal position to wait for, or REFUSED.
+
+        Calls may nest: a full queue first delivers what it can, and a delivery can publish a trace.
+        """
+        outer_source, outer_number = self._source_id, self._publish_number
+        self._source_id = source
+        self._publish_number = number
+        if self.queue.role == REMOTE_LEADER:
+            position = self._store(message)
+        else:
+            position = self.queue.admit_forwarded(message, publisher, flags)
+        self._source_id = outer_source
+        self._publish_number = outer_number
+        return position
 
     # Queue events.
 
@@ -180,14 +202,11 @@ class QueueLeader(Replicator):
         """Queue a new message for all mirrors."""
         led = self._led_queues
         position = led.position()
+        source, number = self._source_id, self._publish_number
         if self.has_lagging_replica:
-            self.publish_origins[(int(line.id), int(entry.index))] = (
-                led.current_source_id,
-                led.current_publish_number,
-            )
+            self.publish_origins[(int(line.id), int(entry.index))] = (source, number)
             self.hold_confirms()
         queue = self.queue
-        source, number = led.current_source_id, led.current_publish_number
         # A mirror needs even a settled message to store its deduplication id, its stream offset, or
         # the publish number that another node may resend.
         may_omit = (
@@ -237,7 +256,7 @@ class QueueLeader(Replicator):
         if not self._settled_ranges and not self._overflow_drops:
             self._led_queues.queues_with_settlements[self.queue.id] = self
         log = line.log
-        if log is not None and log.journal.is_replacing:
+        if log is not None and log.journal.replacing_depth > 0:
             position = int(self._led_queues.position())
             self._overflow_drops.append((position, int(line.id), int(first), int(last)))
             return
@@ -621,7 +640,7 @@ class QueueLeader(Replicator):
             self.await_mirrors()
             watermark.hold_all(self._led_queues.barrier_position())
 
-    def store(self, message: Message) -> i64:
+    def _store(self, message: Message) -> i64:
         """Store a publish that arrives before this new leader serves the queue. Return the journal
         position to wait for.
         """
@@ -661,11 +680,6 @@ class QueueLeaders:
         self.queues_with_settlements: dict[int, QueueLeader] = {}
         # Whether the set of nodes that must store a message before its confirm may have changed.
         self.required_nodes_changed = False
-        # The source id (originating process) of the publish that is currently being added to a
-        # queue.
-        self.current_source_id: i64 = 0
-        # The number that the source assigned to the publish being added.
-        self.current_publish_number: i64 = 0
 
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.

@@ -103,7 +103,7 @@ class Checkpoint:
         would otherwise accept the new offset without them.
         """
         journal = self._storage.journal()
-        if journal.is_replacing:
+        if journal.replacing_depth > 0:
             self._transactional_acks.append(
                 (int(journal.barrier_position()), progress, int(offset))
             )

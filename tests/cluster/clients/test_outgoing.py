@@ -5,7 +5,6 @@ import pytest
 from amqbroker.cluster.clients.outgoing import (
     OLDEST,
     PERSISTENT,
-    RESENT,
     PendingPublish,
     PublishBuffer,
     read_publish,
@@ -15,6 +14,7 @@ from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet, PacketReader
 from amqbroker.cluster.links.packing import PacketError
 from amqbroker.message import Message
+from amqbroker.queues.admission import RESENT
 from amqbroker.sessions.remote_confirms import ChannelPublisher
 from tests.core.house import House
 

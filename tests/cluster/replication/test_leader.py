@@ -4,7 +4,7 @@ import pytest
 
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import bodies, declared
-from tests.cluster.test_sessions import broker
+from tests.cluster.test_sessions import broker, queue
 
 
 def test_messages_are_confirmed_up_to_the_slowest_disk():
@@ -70,3 +70,30 @@ def test_a_node_that_is_drained_waits_for_no_queue_that_it_alone_has():
     assert not led.has_in_sync_mirrors()
     declared(cluster, "b")
     assert led.has_in_sync_mirrors()
+
+
+def test_a_publish_keeps_its_number_when_admitting_it_publishes_a_trace():
+    """Without the number, a promoted mirror would accept the publish again when it is resent."""
+    cluster = MemoryCluster()
+    ch = declared(cluster, "b", **{"x-max-length": 1, "x-overflow": "reject-publish"})
+    declared(cluster, "b", "traces").bind("traces", "amq.rabbitmq.trace", "deliver.#")
+    broker(cluster, "b").vhosts["/"].trace(True)
+    ch.qos(1)
+    ch.consume("q", "t")
+    ch.publish(b"1", key="q")
+    first = ch.expect_delivery(b"1", "t")
+    ch.publish(b"2", key="q")
+    # In one turn, so that the full queue delivers a message to make space for the new one.
+    cluster.hung.add("b")
+    ch.ack(first.tag)
+    ch.publish(b"3", key="q")
+    cluster.wake()
+    cluster.advance(1.0)
+    assert bodies(cluster, "c") == [b"2", b"3"]
+    leader, mirror = (
+        broker(cluster, node).cluster.queue_leaders.publish_numbers.last_numbers_of(
+            queue(cluster, node).id
+        )
+        for node in "bc"
+    )
+    assert mirror == leader
