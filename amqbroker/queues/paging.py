@@ -184,7 +184,7 @@ def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str)
 
 def _count_lost(turn: Turn, queue: Queue, name: str, lost: int) -> None:
     if lost > 0:
-        turn.messages_lost += lost
+        turn.damage.lost_message_count += lost
         turn.log(
             log.ERROR,
             f"queue '{queue.name}' has lost {lost} messages that cannot be read from {name}. The "

@@ -94,6 +94,10 @@ class Placement:
         self.peak_in_sync: i64 = max(peak_in_sync, len(in_sync))
         self.offsets = offsets or INITIAL_OFFSETS
 
+    def sources(self) -> list[str]:
+        """Return the nodes that have every confirmed message, unless their disks are faulty."""
+        return self.in_sync
+
     def next_version(
         self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
     ) -> Placement:

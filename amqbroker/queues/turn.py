@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.log import LogLine
+from amqbroker.queues.damage import DiskDamage
 from amqbroker.queues.discard import (
     PENDING_DEAD_LETTER_BYTES_MAX,
     PENDING_DEAD_LETTERS_MAX,
@@ -127,8 +128,7 @@ class Turn:
         # The number of the latest per-minute sample.
         self.minute: i64 = 0
         self.queueing_latency = WaitHistogram()
-        # The number of messages lost because they could not be read from disk.
-        self.messages_lost = 0
+        self.damage = DiskDamage()
         # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0
         # The work budget of a turn. Input processing and deliveries each get this budget.

@@ -160,7 +160,7 @@ def test_what_is_damaged_is_said_and_left_out(house: House, ch: Channel) -> None
     found = numbers(ch)
     assert 0 < COUNT - len(found) < 50
     assert 100 not in found
-    assert core(house.node).turn.messages_lost == COUNT - len(found)
+    assert core(house.node).turn.damage.lost_message_count == COUNT - len(found)
 
 
 def test_what_is_not_in_a_file_that_is_too_short_is_lost(house: House, ch: Channel) -> None:
@@ -173,7 +173,7 @@ def test_what_is_not_in_a_file_that_is_too_short_is_lost(house: House, ch: Chann
     found = numbers(ch)
     assert found == list(range(len(found)))
     assert 350 < len(found) <= 400
-    assert core(house.node).turn.messages_lost == COUNT - len(found)
+    assert core(house.node).turn.damage.lost_message_count == COUNT - len(found)
 
 
 def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(house: House, ch: Channel) -> None:
@@ -192,7 +192,7 @@ def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(house: House, ch: Chan
     house.disk_is_slow = False
     house.advance(0.1)
     assert numbers(ch) == list(range(1, COUNT + 1))
-    assert core(node).turn.messages_lost == 1
+    assert core(node).turn.damage.lost_message_count == 1
 
 
 def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(house: House, ch: Channel) -> None:

@@ -176,7 +176,7 @@ def test_a_damaged_block_is_reported_counted_and_never_served() -> None:
     damage(house, FILE_HEADER_BYTES + 50)
     assert ch.get_bodies("q") == [b"second"]
     assert ch.declare_queue("q", passive=True).message_count == 0
-    assert core(house.node).turn.messages_lost == 3
+    assert core(house.node).turn.damage.lost_message_count == 3
     assert f"queue 'q': {name}, offset 32: a block of 3 messages is damaged" in house.log_lines
     assert any("queue 'q' has lost 3 messages" in line for line in house.log_lines)
 
@@ -206,7 +206,7 @@ def test_a_read_that_fails_is_tried_again_and_then_stepped_over() -> None:
     (message,) = items(ch)
     assert isinstance(message, Message)
     assert message.body == b"2"
-    assert core(house.node).turn.messages_lost == 1
+    assert core(house.node).turn.damage.lost_message_count == 1
     assert house.queue("q").line.ready.count == 0
 
 
@@ -225,7 +225,7 @@ def test_the_rest_of_a_segment_that_cannot_be_read_is_given_up_sooner() -> None:
         house.advance(READ_RETRY_DELAY_S)
     assert attempts[:READ_ATTEMPTS_MAX] == list(range(1, READ_ATTEMPTS_MAX + 1))
     assert set(attempts[READ_ATTEMPTS_MAX:]) == set(range(1, DAMAGED_ATTEMPTS_MAX + 1))
-    assert core(house.node).turn.messages_lost == 3
+    assert core(house.node).turn.damage.lost_message_count == 3
 
 
 def test_a_read_that_fails_once_costs_nothing() -> None:
@@ -241,7 +241,7 @@ def test_a_read_that_fails_once_costs_nothing() -> None:
     (message,) = items(ch)
     assert isinstance(message, Message)
     assert message.body == b"1"
-    assert core(house.node).turn.messages_lost == 0
+    assert core(house.node).turn.damage.lost_message_count == 0
 
 
 def test_priorities_come_back_from_disk_in_their_order() -> None:

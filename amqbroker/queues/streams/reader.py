@@ -217,7 +217,7 @@ class Reader(ReadHandler):
         )
         if not segment.is_damaged:
             segment.is_damaged = True
-            queue.turn.messages_lost += offset - self.offset
+            queue.turn.damage.lost_message_count += offset - self.offset
         self._problem = ""
         self._index = index
         self.offset = offset

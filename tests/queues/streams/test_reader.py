@@ -142,7 +142,7 @@ def test_a_damaged_block_is_logged_and_skipped(house, stream):
     assert len(errors(house)) == 2
     assert name in errors(house)[0]
     assert "is damaged. A reader skips the messages at offsets 4 to 7." in errors(house)[0]
-    assert core(house.node).turn.messages_lost == 4
+    assert core(house.node).turn.damage.lost_message_count == 4
     assert Reader(house.channel(), 8).drain() == list(range(8, COUNT))
     assert len(errors(house)) == 2
 

@@ -1,0 +1,57 @@
+"""The damage that a node has found on its disk, and what became of it.
+
+A reader that finds a damaged segment reports it here. If another node has every confirmed message
+of the queue, the reader waits and the cluster repairs the replica (cluster/replication/repair.py).
+Otherwise the unreadable messages are lost, and the reader skips them.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from amqbroker import log
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.store.segment import Segment
+
+
+@final
+class DiskDamage:
+    """One node's record of disk damage since its start."""
+
+    def __init__(self) -> None:
+        # The id of this node in its cluster, or "" on a single broker.
+        self.node_id = ""
+        # The number of files found damaged, missing or out of date.
+        self.found_count = 0
+        # The number of files and replicas that have been repaired.
+        self.repair_count = 0
+        # The number of messages that were unreadable and that no other replica could supply.
+        self.lost_message_count = 0
+        # The queues whose local replica lacks data, by id. The cluster removes those it repairs.
+        self.damaged_replicas: dict[int, Queue] = {}
+        # Why the data directory must be copied before the node may continue to join its cluster,
+        # or "". The I/O layer makes the copy, and then clears this attribute.
+        self.set_aside_reason = ""
+
+
+def has_other_source(queue: Queue) -> bool:
+    """Return whether another node has all confirmed messages of the queue, even if it is down."""
+    placement, own_id = queue.placement, queue.turn.damage.node_id
+    return placement is not None and any(node != own_id for node in placement.sources())
+
+
+def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem: str) -> None:
+    """Log and count a damaged segment, once, and request the repair of a replicated queue."""
+    turn = queue.turn
+    is_repairable = has_other_source(queue)
+    if is_repairable:
+        turn.damage.damaged_replicas[queue.id] = queue
+    if segment.is_damaged:
+        return
+    segment.is_damaged = True
+    turn.damage.found_count += 1
+    remedy = ". Its messages will be copied from another replica" if is_repairable else ""
+    text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
+    turn.log(log.ERROR, text, queue=queue.name)
