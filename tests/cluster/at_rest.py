@@ -83,7 +83,7 @@ def check_copies(cluster, *, has_counts=False):
     Delivery counts are compared only with `has_counts`, because they can differ after a node
     failure.
     """
-    brokers = {node.name: node.node.broker for node in cluster.up()}
+    brokers = {node.node.cluster.own_id: node.node.broker for node in cluster.up()}
     for queue_id, queue in next(iter(brokers.values())).queues_by_id.items():
         if queue.placement is None:
             continue

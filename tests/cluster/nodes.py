@@ -143,10 +143,13 @@ class MemoryCluster(Broker):
         # The front node is marked as draining, so it leads no durable queues.
         self.front_name = front
         for name in names:
-            self.nodes[name] = ClusterNode(self, name)
+            self.nodes[name] = self.create_node(name)
         self.front = self.nodes[front]
         self.advance(4.0)
-        assert set(self.register.members) == set(names)
+        assert {member.address for member in self.register.members.values()} == set(names)
+
+    def create_node(self, name):
+        return ClusterNode(self, name)
 
     # The interface that single-broker tests use.
 

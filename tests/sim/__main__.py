@@ -16,6 +16,9 @@ The main kinds of run:
                   forced recoveries (streams/); `streams` is the same workload as a part
     shovels, failing-destinations, federation, homes
                   two clusters that are joined by links, with faults in and between them (sites/)
+    damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
+                  faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,
+                  last-node-erased and replaced-witness are scripted
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
 code is 1. A run that exceeds a million turns is reported in the same way, as a livelock. --break
@@ -41,6 +44,7 @@ from tests.sim import (
     mixed,
     returning_clients,
 )
+from tests.sim.bad_disks import runs as disk_runs
 from tests.sim.features import runs
 from tests.sim.sites import runs as site_runs
 from tests.sim.streams import runs as stream_runs
@@ -57,6 +61,7 @@ RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
+RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
 
 
 def attempt(task):

@@ -135,6 +135,8 @@ class FakeFile:
     def _put(self, data: bytes) -> None:
         inode = self._open()
         end = self._offset + len(data)
+        # A write to a file that was truncated while open leaves a hole.
+        inode.data += bytes(max(0, self._offset - len(inode.data)))
         if self._offset < len(inode.data):
             inode.replaced.append((self._offset, min(end, len(inode.data))))
         inode.data[self._offset : end] = data

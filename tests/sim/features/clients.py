@@ -53,7 +53,7 @@ class Client:
         for number, item in self.peer.waiting():
             self.peer._inbox[number].popleft()
             if isinstance(item, (commands.Connection.Close, commands.Channel.Close)):
-                assert item.reply_code < 500, f"{self.name} was closed: {item.reply_text}"
+                self.check_close(item)
                 self.closed_by_broker(item)
                 self.close()
                 return
@@ -84,6 +84,9 @@ class Client:
         self.peer.channel(1).publish(
             record.body, exchange=exchange, key=record.queue.name, properties=record.properties()
         )
+
+    def check_close(self, close):
+        assert close.reply_code < 500, f"{self.name} was closed: {close.reply_text}"
 
     def closed_by_broker(self, close):
         """React to channel.close or connection.close."""

@@ -80,7 +80,10 @@ class Ledger:
         self.records = {}
         self.deliveries = 0
         self.has_moved_back = False
-        for node in cluster.nodes.values():
+        self.watch_disks()
+
+    def watch_disks(self):
+        for node in self.cluster.nodes.values():
             node._disk = RecordingDisk(node._disk)
 
     def add(self, name, queue, group):

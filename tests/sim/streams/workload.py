@@ -33,6 +33,9 @@ class Streams(Part):
         super().__init__(run)
         self.histories, self.policies = {}, {}
         self.publish_rate = self.random.choice((0.05, 0.15))
+        self.watch_disks()
+
+    def watch_disks(self):
         for node in self.cluster.nodes.values():
             node._disk = RecordingDisk(node._disk)
 
@@ -49,13 +52,18 @@ class Streams(Part):
         arguments |= {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": EVENTS}
         channel.declare_queue(INBOX, durable=True, arguments=arguments)
 
+    def draw_replication(self):
+        """Return the policy keys that decide how a stream is replicated."""
+        choice = self.random.choice
+        return {"initial-cluster-size": choice((3, 3, 3, 3, 2, 2, 1))} | choice(POLICIES)
+
     def _declare_stream(self, name):
         choice = self.random.choice
         deduplicates = self.random.random() < 0.4
         self.histories[name] = History(
             name, deduplicates=deduplicates, has_retention=name == RECENT
         )
-        policy = {"initial-cluster-size": choice((3, 3, 3, 3, 2, 2, 1))} | choice(POLICIES)
+        policy = self.draw_replication()
         policy |= choice(RETENTIONS) if name == RECENT else {}
         policy |= {"message-deduplication": True, "cache-ttl": 3_600_000} if deduplicates else {}
         self.policies[name] = policy

@@ -1,0 +1,177 @@
+"""The faults of a disk. Each fault is applied to one node, and describes what it has done."""
+
+from dataclasses import dataclass
+
+from amqbroker.server.cluster.identity import ID_FILE_NAME
+from amqbroker.store.mark import MARK_NAME, read_mark
+from amqbroker.store.records import SNAPSHOT_NAME, journal_number
+from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from tests.sim.bad_disks.disk import READ, SYNC, WRITE, IoError
+from tests.store.keys import blocks_of
+
+JOURNAL, MARK, SNAPSHOT, NODE_ID = "journal", "mark", "snapshot", "node id"
+SEGMENT, STREAM_SEGMENT, ID_LOG = "segment", "stream segment", "id log"
+DIRECTORY = "directory"
+# How often each kind of file is chosen, if the node has such a file.
+WEIGHTS = {JOURNAL: 4, SEGMENT: 4, STREAM_SEGMENT: 4, ID_LOG: 3, SNAPSHOT: 2, MARK: 1, NODE_ID: 1}
+FIXED_NAMES = {MARK_NAME: MARK, SNAPSHOT_NAME: SNAPSHOT, ID_FILE_NAME: NODE_ID}
+# Smaller than a real block of a file system, because the files are small too.
+ZEROED_BYTES = (64, 512)
+
+
+@dataclass
+class Damage:
+    """A fault that was applied. `name` is the file, if it affects only one."""
+
+    fault: str
+    file_kind: str
+    name: str = ""
+    detail: str = ""
+    # Whether the disk has lost data that it had stored, or cannot return it.
+    loses_data: bool = True
+
+    def __str__(self):
+        where = f" ({', '.join(each for each in (self.name, self.detail) if each)})"
+        return f"{self.fault} in {self.file_kind}" + (where if where != " ()" else "")
+
+
+def line_of(name):
+    """Return the id of the line that a segment belongs to. An id log has a negative one."""
+    return int(name.removeprefix(f"{SEGMENTS_DIRECTORY}/").rpartition("-")[0])
+
+
+class Damager:
+    """Applies faults to the disk of one node."""
+
+    def __init__(self, node, stream_ids):
+        self.disk, self.random, self.stream_ids = node.disk, node.cluster.random, stream_ids
+        # Earlier states of the directory, with their times.
+        self.snapshots = []
+        self._cluster = node.cluster
+
+    def take_snapshot(self):
+        self.snapshots.append((self._cluster.now, self.disk.snapshot()))
+
+    def kind_of(self, name):
+        """Return the kind of a file, or None for a temporary or quarantined file."""
+        if name.endswith(SEGMENT_SUFFIX):
+            line = line_of(name)
+            return ID_LOG if line < 0 else STREAM_SEGMENT if line in self.stream_ids else SEGMENT
+        return JOURNAL if journal_number(name) is not None else FIXED_NAMES.get(name)
+
+    def _choose_kind(self, among=WEIGHTS):
+        present = {self.kind_of(name) for name in self.disk.names() if self._used_bytes(name)}
+        kinds = [kind for kind in among if kind in present] or [JOURNAL]
+        return self.random.choices(kinds, [WEIGHTS[kind] for kind in kinds])[0]
+
+    def _choose_file(self):
+        """Return the kind and the name of a file. The name is None if the directory is empty."""
+        kind = self._choose_kind()
+        names = [name for name in self.disk.names() if self.kind_of(name) == kind]
+        return kind, self.random.choice([n for n in names if self._used_bytes(n)] or [None])
+
+    def _used_bytes(self, name):
+        """Return the size of a file without its padding."""
+        return len(self.disk.content(name).rstrip(b"\0"))
+
+    def _edit(self, fault, edit):
+        """Call `edit` with the contents of a random file, and an offset in it."""
+        kind, name = self._choose_file()
+        if name is None:
+            return Damage(fault, kind, detail="there is no such file")
+        data = bytearray(self.disk.content(name))
+        size = self._used_bytes(name)
+        offset = edit(data, self.random.randrange(size))
+        self.disk.change(name, data)
+        return Damage(fault, kind, name, f"at {offset} of {size}")
+
+    # Damaged files.
+
+    def flipped_bit(self):
+        def flip(data, offset):
+            data[offset] ^= 1 << self.random.randrange(8)
+            return offset
+
+        return self._edit("flipped bit", flip)
+
+    def zeroed_block(self):
+        def zero(data, offset):
+            size = self.random.choice(ZEROED_BYTES)
+            offset -= offset % size
+            data[offset : offset + size] = bytes(len(data[offset : offset + size]))
+            return offset
+
+        return self._edit("zeroed block", zero)
+
+    def truncation(self):
+        def cut(data, offset):
+            boundaries = [at for at, _, _ in blocks_of(bytes(data))] or [0]
+            offset = self.random.choice((offset, offset, 0, self.random.choice(boundaries)))
+            del data[offset:]
+            return offset
+
+        return self._edit("truncation", cut)
+
+    def deletion(self):
+        kind, name = self._choose_file()
+        if name is None:
+            return Damage("deletion", kind, detail="there is no such file")
+        self.disk.remove(name)
+        return Damage("deletion", kind, name)
+
+    # I/O errors.
+
+    def _fail(self, fault, operation, among):
+        kind, is_once = self._choose_kind(among), self.random.random() < 0.5
+        self.disk.error = IoError(
+            operation, lambda name: self.kind_of(name) == kind, is_once=is_once
+        )
+        detail = "once" if is_once else "until the next restart"
+        return Damage(fault, kind, detail=detail, loses_data=operation == READ)
+
+    def read_error(self):
+        return self._fail("read error", READ, WEIGHTS)
+
+    def write_error(self):
+        return self._fail("write error", WRITE, [kind for kind in WEIGHTS if kind != NODE_ID])
+
+    def sync_error(self):
+        return self._fail("sync error", SYNC, [kind for kind in WEIGHTS if kind != NODE_ID])
+
+    # Lost writes, which leave no invalid checksum.
+
+    def lost_tail(self):
+        """Remove the last blocks of the journal, and make the mark agree."""
+        names = [name for name in self.disk.names() if self.kind_of(name) == JOURNAL]
+        blocks = blocks_of(self.disk.content(names[-1])) if names else []
+        if not blocks:
+            return Damage("lost tail", JOURNAL, detail="the last file has no blocks")
+        count = min(len(blocks), self.random.choice((1, 3, 10, len(blocks))))
+        self.disk.change(names[-1], self.disk.content(names[-1])[: blocks[-count][0]])
+        if MARK_NAME in self.disk.names() and (mark := read_mark(self.disk.content(MARK_NAME))):
+            mark.sequence = max(0, mark.sequence - count)
+            self.disk.change(MARK_NAME, mark.encode())
+        return Damage("lost tail", JOURNAL, names[-1], f"{count} of {len(blocks)} blocks")
+
+    def lying_syncs(self):
+        """Make nothing durable until the next power failure."""
+        self.disk.lies = True
+        return Damage("lying syncs", DIRECTORY)
+
+    def reversion(self):
+        taken_at, snapshot = self.random.choice(self.snapshots)
+        self.disk.revert(snapshot)
+        return Damage("reversion", DIRECTORY, detail=f"to its state at {taken_at:.2f}")
+
+    def erasure(self):
+        self.disk.erase()
+        # Going back to an id that the cluster has replaced is a restore from a backup.
+        self.snapshots = [(self._cluster.now, {})]
+        return Damage("erasure", DIRECTORY)
+
+
+DAMAGED_FILES = (Damager.flipped_bit, Damager.zeroed_block, Damager.truncation, Damager.deletion)
+IO_ERRORS = (Damager.read_error, Damager.write_error, Damager.sync_error)
+LOST_WRITES = (Damager.lost_tail, Damager.lying_syncs, Damager.reversion, Damager.erasure)
+# The faults that can only happen to a stopped node.
+NEED_A_STOP = (Damager.lost_tail, Damager.reversion)

@@ -1,0 +1,309 @@
+"""The kinds of run, and the phases of each: faults under load, healing, and the final proof.
+
+A failed run reports each violated promise in brackets, followed by the story of its faults.
+"""
+
+import traceback
+from collections.abc import Callable
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from amqbroker.queues.placement import REMOTE_LEADER
+from tests.cluster import at_rest
+from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
+from tests.sim.bad_disks.definitions import Definitions
+from tests.sim.bad_disks.network import Cluster, describe
+from tests.sim.bad_disks.queues import Queues
+from tests.sim.bad_disks.schedules import Schedules
+from tests.sim.bad_disks.streams import Streams
+from tests.sim.features import runs
+from tests.sim.features.faults import TICKS
+
+REPLICAS = 3
+# Once all nodes are started, the cluster heals within this time.
+HEAL_S = 30.0
+# A node finds damage when it reads it, so reading a replica may take several repairs.
+READ_ATTEMPTS = 6
+
+ALL_FAULTS = (*DAMAGED_FILES, *IO_ERRORS, *LOST_WRITES)
+ONE_NODE = (Schedules.while_running, Schedules.before_restart, Schedules.during_catch_up)
+ALL_NODES = (Schedules.after_shutdown, Schedules.with_power_cut)
+
+
+class Kind(NamedTuple):
+    """A kind of run. Each of up to `rounds` rounds has one of the schedules and faults."""
+
+    schedules: tuple[Callable, ...]
+    faults: tuple[Callable | None, ...] = (None,)
+    rounds: int = 1
+    sizes: tuple[int, ...] = (3,)
+
+
+KINDS = {
+    "damaged-files": Kind(ONE_NODE, DAMAGED_FILES, rounds=2),
+    "io-errors": Kind(ONE_NODE, IO_ERRORS, rounds=2),
+    "lost-writes": Kind(ONE_NODE, LOST_WRITES, rounds=2),
+    "bad-disk-outages": Kind(ALL_NODES, (*ALL_FAULTS, *LOST_WRITES)),
+    "bad-disks": Kind((*ONE_NODE, *ALL_NODES), ALL_FAULTS, rounds=3),
+    "good-disks": Kind((*ONE_NODE, *ALL_NODES), rounds=2),
+    "change-on-last-node": Kind((Schedules.change_on_last_node,)),
+    "reverted-candidate": Kind((Schedules.reverted_candidate,)),
+    "last-node-erased": Kind((Schedules.last_node_erased,)),
+    "replaced-witness": Kind((Schedules.replaced_witness,), sizes=(4, 5)),
+}
+
+
+class Run(runs.Run):
+    """One seed of one kind. Every third seed uses streams, and every fourth is encrypted."""
+
+    def __init__(self, name, seed, log=lambda *_: None):
+        """Call `log` with the time, the source and the text of each log line."""
+        self.kind, self.seed = KINDS[name], seed
+        names = "abcde"[: self.kind.sizes[seed % len(self.kind.sizes)]]
+        self.cluster = cluster = Cluster(
+            f"{name} {seed}", names, is_encrypted=seed % 4 == 3, log=log
+        )
+        self.random = cluster.random
+        cluster.has_little_memory = self.random.random() < 0.85
+        for node in cluster.up():
+            cluster.begin(node)
+        # The first violation of each promise.
+        self.violations = {}
+        self.faults = Schedules(self)
+        self.definitions = Definitions(cluster)
+        cluster.is_busy = False
+        self.workload = (Streams if seed % 3 == 2 else Queues)(self)
+        self.definitions.queues.exists |= dict.fromkeys(self.workload.names, True)
+        queues = cluster.administered.queues_by_id.values()
+        streams = {queue.id for queue in queues if queue.stream is not None}
+        self.faults.damager = Damager(self.faults.bad, streams)
+        cluster.is_busy, cluster.is_well = True, False
+
+    def step_clients(self):
+        self.workload.step()
+        self.definitions.step()
+
+    def read_clients(self):
+        self.workload.read()
+
+    # The state of the cluster.
+
+    def placements(self, node):
+        """Return the placements of the workload's queues, as a node knows them."""
+        host = node.node.broker.vhosts.get("/")
+        queues = {} if host is None else host.queues
+        return {name: queues[name].placement for name in self.workload.names if name in queues}
+
+    def roles_of(self, node):
+        leads = [name for name, each in self.placements(node).items() if each.leader == node.id]
+        is_controller = self.cluster.register.controller == node.id
+        return "is the controller and " * is_controller + f"leads {', '.join(leads) or 'nothing'}"
+
+    def replicas_beside(self, node):
+        """Return the other replicas of the first queue that a node holds."""
+        placements = self.placements(node).values()
+        replicas = next(each.replicas for each in placements if node.id in each.replicas)
+        return [self.cluster.node_with(each) for each in replicas if each != node.id]
+
+    def why_unhealed(self):
+        """Return what keeps the cluster from being whole, or ""."""
+        cluster, register = self.cluster, self.cluster.register
+        for node in cluster.nodes.values():
+            if not node.is_up:
+                return f"{node.name} does not start: {node.exited_with}"
+            if failure := node.node.journal_failure():
+                return f"{node.name} runs with a failed journal: {failure}"
+        for node in cluster.nodes.values():
+            is_member = node.id in register.members and not node.node.broker.cluster.is_cut_off()
+            if not node.is_serving or not is_member:
+                return f"{node.name} has not joined"
+        if ghosts := [each for each in register.known_nodes() if not cluster.node_with(each.id)]:
+            return f"the register lists the ghost members {describe(ghosts)}"
+        return next(filter(None, map(self._why_replicas_lack, cluster.nodes.values())), "")
+
+    def _why_replicas_lack(self, node):
+        broker = node.node.broker
+        for queue in broker.queues_by_id.values():
+            placement = queue.placement
+            if placement is None or queue.name == "local":
+                continue
+            in_sync = [self.cluster.node_with(each) for each in placement.in_sync]
+            if not len(placement.replicas) == len(set(in_sync) - {None}) == REPLICAS:
+                names = [each.name if each else "a ghost" for each in in_sync]
+                return f"{queue.name} has {len(placement.replicas)} replicas, in sync: {names}"
+            if placement.leader == node.id and queue.role == REMOTE_LEADER:
+                return f"{node.name} does not lead {queue.name}, although it is chosen"
+        if broker.cluster.queue_leaders.under_replicated_queues:
+            return f"{node.name} leads queues that lack replicas"
+        return ""
+
+    # The phases.
+
+    @contextmanager
+    def promise(self, name):
+        """Record a failed check as a violation of this promise, and go on."""
+        try:
+            yield
+        except AssertionError as error:
+            is_brokers = "/tests/" not in traceback.extract_tb(error.__traceback__)[-1].filename
+            name, text = ("crash", traceback.format_exc()) if is_brokers else (name, str(error))
+            self.violations.setdefault(name, text)
+        except Exception:
+            self.violations.setdefault("crash", traceback.format_exc())
+
+    def play(self):
+        with self.promise("deliveries"):
+            self.suffer()
+            self.prove()
+        if self.violations:
+            raise AssertionError(self.report())
+
+    def report(self):
+        found = "\n  ".join(f"[{name}] {text}" for name, text in self.violations.items())
+        bad = self.faults.bad
+        setup = f"{type(self.workload).__name__.lower()} on {len(self.cluster.nodes)} nodes"
+        setup += ", encrypted" * self.cluster.is_encrypted
+        setup += f", small_writes: {'direct' if bad.writes_directly else 'thread'} on {bad.name}"
+        return "\n    ".join([f"{found}\n  {setup}", *self.faults.story])
+
+    def suffer(self):
+        faults, kind = self.faults, self.kind
+        faults.damager.take_snapshot()
+        self.workload.fill()
+        for number in range(self.random.randint(1, kind.rounds)):
+            if number and self.random.random() < 0.6:
+                self.move_leaders(faults.bad)
+            faults.damager.take_snapshot()
+            self.run_all([self.definitions.hurry(faults.wait(0.4, TICKS))])
+            schedule, fault = self.random.choice(kind.schedules), self.random.choice(kind.faults)
+            faults.tell(schedule.__name__.replace("_", " "))
+            self.run_all([schedule(faults, fault)])
+            self.run_all([faults.wait(1.0)])
+            if not self.heal():
+                return
+
+    def heal(self):
+        """Wait until the cluster is whole, and return whether that happened in time."""
+        end = self.cluster.now + HEAL_S
+        while (reason := self.why_unhealed()) and self.cluster.now < end:
+            self.rest(0.25)
+        if reason:
+            self.violations.setdefault("healing", f"after {HEAL_S:.0f} s, {reason}")
+        return not reason
+
+    def move_leaders(self, node):
+        """Hand over each queue that has a replica on `node`, and return whether it leads them."""
+        for _ in range(12):
+            controller = self.cluster.controller()
+            if controller is None:
+                return False
+            broker = controller.node.broker
+            held = {
+                n: each
+                for n, each in self.placements(controller).items()
+                if node.id in each.replicas
+            }
+            if not (names := [name for name, each in held.items() if each.leader != node.id]):
+                return True
+            for name in names:
+                broker.cluster.handovers.move(broker.vhosts["/"].queues[name], node.id)
+            self.rest(0.25)
+        return False
+
+    def prove(self):
+        """Check that the bad node, and then another one, holds everything and can lead."""
+        is_healed = "healing" not in self.violations
+        if is_healed:
+            self.await_answers()
+        self.workload.close()
+        self.definitions.close()
+        self.rest(0.5)
+        if is_healed:
+            for node in (self.faults.bad, self.random.choice(self.faults.others)):
+                is_healed = is_healed and self.prove_replicas(node)
+        if not is_healed:
+            self.assess_damage()
+        with self.promise("definitions"):
+            self.definitions.check()
+        if not self.violations:
+            self.rest(1.5)
+            self.cluster.is_busy, self.cluster.is_well = False, True
+            with self.promise("streams"):
+                self.workload.finish()
+            with self.promise("equal replicas"):
+                at_rest.check_copies(self.cluster)
+                at_rest.check_accounts(self.cluster)
+
+    def await_answers(self):
+        end = self.cluster.now + runs.ANSWER_S
+        while (waiting := self.workload.unanswered()) and self.cluster.now < end:
+            self.rest(0.25)
+        if waiting:
+            self.violations["answers"] = f"no answer to {waiting[0]}"
+
+    def prove_replicas(self, node):
+        """Read all queues while `node` leads them. Return False if the cluster does not heal."""
+        for _ in range(READ_ATTEMPTS):
+            self.cluster.say("PROOF", f"{node.name} is to lead")
+            leads = self.move_leaders(node)
+            before = self.terms()
+            if node is self.faults.bad:
+                self.workload.repeat_ids(node)
+            readers = self.read_all(node)
+            is_calm = leads and before == self.terms() and not self.why_unhealed()
+            if is_calm and all(reader.is_consuming for reader in readers):
+                self.check(readers, f"while {node.name} leads")
+                return True
+            self.faults.count += 1
+            if not self.heal():
+                return False
+        silent = [reader.name for reader in readers if not reader.is_consuming]
+        problem = f"cannot read {silent}" if silent else "does not stay the leader"
+        self.violations["availability"] = f"{node.name} {problem} in {READ_ATTEMPTS} attempts"
+        return False
+
+    def terms(self):
+        return [
+            (node.life, [each.term for each in self.placements(node).values()])
+            for node in self.cluster.up()
+        ]
+
+    def assess_damage(self):
+        """Find out what else is wrong with a cluster that has not healed."""
+        for node in self.cluster.up():
+            if node.node.journal_failure():
+                self.faults.stop(node, "is killed")
+                self.faults.start(node)
+                self.rest(5.0)
+        if serving := self.cluster.serving():
+            before, readers = self.terms(), self.read_all(serving[0])
+            if before == self.terms():
+                self.check(readers, "in the unhealed cluster")
+
+    def read_all(self, node):
+        """Return readers that have read all queues through `node`, until nothing more arrived."""
+        readers, quiet_since = self.workload.readers(node), self.cluster.now
+        while self.cluster.now - quiet_since < 0.5:
+            self.rest(0.25)
+            if sum(reader.read() for reader in readers):
+                quiet_since = self.cluster.now
+        for reader in readers:
+            reader.close()
+            with self.promise("deliveries"):
+                self.workload.record(reader)
+        return readers
+
+    def check(self, readers, when):
+        for name, check in self.workload.checks(readers).items():
+            if name not in self.violations:
+                with self.promise(name):
+                    check()
+                if name in self.violations:
+                    self.violations[name] += f", {when}"
+
+
+def play(name, seed):
+    """Play a whole run, and return the number of confirmed messages."""
+    run = Run(name, seed)
+    run.play()
+    return run.workload.count_confirmed()

@@ -1,0 +1,201 @@
+"""The moments at which a disk fails, and the stops and starts around them.
+
+Each schedule is a generator that yields while the cluster takes a step. It gets a fault, which is a
+method of `Damager`, and leaves all nodes started. Only the disk of the `victim` is ever faulty.
+"""
+
+from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
+from tests.sim.bad_disks.damage import NEED_A_STOP, Damager
+from tests.sim.features.faults import SHORT_TICKS, TICKS, Faults
+
+# The seconds between two stops or starts. All are below the timeout of the wait for a witness.
+GAPS_S = (0.0, 0.0, 0.5, 2.0, 5.0, 12.0)
+
+
+class Schedules(Faults):
+    """The faults of one run."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        nodes = list(self.cluster.nodes.values())
+        self.bad = self.random.choice([self.cluster.controller(), *nodes])
+        self.others = [node for node in nodes if node is not self.bad]
+        self.damager = None
+        # All faults so far, as `Damage`, and a description of each step of the schedules.
+        self.damages, self.story = [], []
+
+    def watch_members(self):
+        """Do nothing: these runs make no promise that depends on a node's membership."""
+
+    def is_calm_since(self, time):
+        return False
+
+    # Building blocks.
+
+    def tell(self, text):
+        self.story.append(f"{self.cluster.now:.2f}: {text}")
+        self.cluster.say("SCHEDULE", text)
+
+    def strike(self, fault):
+        """Apply a fault to the bad node. Lying syncs must begin earlier, in `prepare`."""
+        if fault not in (None, Damager.lying_syncs):
+            self._apply(fault)
+
+    def _apply(self, fault):
+        self.count += 1
+        self.damages.append(fault(self.damager))
+        self.tell(f"{self.damages[-1]} on {self.bad.name}, which {self.run.roles_of(self.bad)}")
+
+    def prepare(self, fault):
+        """Let the bad node write for a moment, on a disk that lies if that is the fault."""
+        if fault is Damager.lying_syncs:
+            self._apply(fault)
+        yield from self.wait(self.random.choice((0.2, 0.6)), TICKS)
+
+    def stop(self, node, how=None):
+        """Stop a node in the given way, or in a random one."""
+        how = how or self.random.choice(("is killed", "loses power", "shuts down"))
+        self.count += 1
+        self.tell(f"{node.name} {how}")
+        self.cluster.hung.discard(node.name)
+        {"is killed": node.stop, "loses power": node.lose_power, "shuts down": node.shut_down}[
+            how
+        ]()
+        if node.disk.lies:
+            node.lose_power()
+            node.disk.lies = False
+
+    def start(self, node):
+        self.tell(f"{node.name} is started")
+        self.cluster.begin(node)
+
+    def pause(self, seconds):
+        """Let time pass. The clients only work during the first seconds, which keeps runs short."""
+        yield from self.wait(min(seconds, 2.0))
+        if seconds > 2.0:
+            self.run.rest(seconds - 2.0)
+
+    def start_all(self, nodes=None):
+        """Start all nodes in a random order, with gaps."""
+        nodes = list(nodes or self.cluster.nodes.values())
+        for position, node in enumerate(self.random.sample(nodes, len(nodes))):
+            yield from self.pause(self.random.choice(GAPS_S) if position else 0.0)
+            self.start(node)
+
+    def restart_bad_node(self, fault=None):
+        self.stop(self.bad)
+        self.strike(fault)
+        yield from self.pause(self.random.choice((0.0, 0.0, 0.5, 4.0)))
+        self.start(self.bad)
+
+    def strike_now(self, fault):
+        """Apply a fault to the running node, which restarts at once if the fault requires it."""
+        if fault in NEED_A_STOP or fault is Damager.lying_syncs:
+            yield from self.restart_bad_node(fault)
+        else:
+            self.strike(fault)
+
+    # Schedules with a random fault.
+
+    def while_running(self, fault):
+        yield from self.prepare(fault)
+        yield from self.strike_now(fault)
+        yield from self.wait(self.random.choice((0.3, 1.5)))
+        if self.random.random() < 0.5:
+            yield from self.restart_bad_node()
+
+    def before_restart(self, fault):
+        yield from self.prepare(fault)
+        yield from self.restart_bad_node(fault)
+
+    def during_catch_up(self, fault):
+        """The fault strikes while the bad node catches up, or while another node does."""
+        late = self.random.choice((self.bad, self.other_than(self.bad)))
+        self.stop(late)
+        yield from self.wait(self.random.choice((1.0, 2.0)))
+        if fault is Damager.lying_syncs:
+            self._apply(fault)
+        self.start(late)
+        yield from self.wait_for(lambda: late.is_serving, 5.0)
+        yield from self.wait(self.random.choice((0.0, 0.003, 0.02)), SHORT_TICKS)
+        yield from self.strike_now(fault)
+
+    def after_shutdown(self, fault):
+        """All nodes shut down, one after another, while the clients keep working."""
+        yield from self.prepare(fault)
+        nodes = list(self.cluster.nodes.values())
+        for node in self.random.sample(nodes, len(nodes)):
+            self.stop(node, "shuts down")
+            yield from self.wait(self.random.choice((0.0, 0.5, 1.5)))
+        self.strike(fault)
+        yield from self.start_all()
+
+    def with_power_cut(self, fault):
+        yield from self.prepare(fault)
+        for node in self.cluster.nodes.values():
+            self.stop(node, "loses power")
+        self.strike(fault)
+        yield from self.start_all()
+
+    # Scripted schedules, each of which defeats a simple repair protocol.
+
+    def change_on_last_node(self, _fault):
+        """Two nodes stop, the third is asked to change definitions, and then its disk reverts."""
+        yield from self._stop_others()
+        self.damager.snapshots = []
+        self.damager.take_snapshot()
+        yield from self.run.definitions.hurry(self.wait(2.0))
+        self.stop(self.bad)
+        self.strike(Damager.reversion)
+        yield from self.start_all()
+
+    def reverted_candidate(self, _fault):
+        """A reverted node restarts, the controller dies, and the third node stalls."""
+        self.damager.snapshots = []
+        self.damager.take_snapshot()
+        if self.cluster.controller() is self.bad:
+            yield from self.restart_bad_node()
+            yield from self.wait_for(lambda: not self.run.why_unhealed(), 10.0)
+        yield from self.run.definitions.hurry(self.wait(1.5))
+        controller = self.cluster.controller()
+        controller = controller if controller in self.others else self.others[0]
+        self.stop(self.bad, "is killed")
+        self.strike(Damager.reversion)
+        self.stop(controller, "is killed")
+        self.start(self.bad)
+        stalled, seconds = self.other_than(self.bad, controller), self.random.uniform(1.2, 6.0)
+        self.tell(f"{stalled.name} stalls for {seconds:.1f} s")
+        yield from self.hang(stalled, seconds)
+        yield from self.pause(self.random.choice((0.0, 2.0)))
+        self.start(controller)
+
+    def last_node_erased(self, _fault):
+        """The nodes stop one after another, and the directory of the last one is emptied."""
+        yield from self._stop_others()
+        self.stop(self.bad, "shuts down")
+        self.strike(Damager.erasure)
+        yield from self.start_all()
+
+    def replaced_witness(self, _fault):
+        """With a spare node, two replicas stay away until they are replaced. The third replica
+        cannot be copied, because it has lost data, and the others return.
+        """
+        replicas = self.run.replicas_beside(self.bad)
+        for node in replicas:
+            self.stop(node)
+            yield from self.wait(1.5)
+        late = self.random.random() < 0.5
+        if not late:
+            self.strike(Damager.deletion)
+        yield from self.pause(REPLACE_AFTER_S + self.random.choice((-3.0, 3.0)))
+        yield from self.start_all(replicas)
+        if late:
+            yield from self.wait(self.random.choice((0.0, 0.1, 0.5)), TICKS)
+            yield from self.restart_bad_node(
+                self.random.choice((Damager.deletion, Damager.erasure))
+            )
+
+    def _stop_others(self):
+        for node in self.random.sample(self.others, len(self.others)):
+            self.stop(node, "shuts down")
+            yield from self.wait(1.5)

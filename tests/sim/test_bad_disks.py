@@ -1,0 +1,18 @@
+"""One bad disk loses no confirmed message or definition, and the cluster heals by itself."""
+
+import pytest
+
+from tests.sim.bad_disks import runs
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("kind", runs.KINDS)
+def test_all_guarantees_hold(kind, seed):
+    assert runs.play(kind, seed) > 0
+
+
+def test_a_seed_always_produces_the_same_run():
+    logs = [], []
+    for log in logs:
+        runs.Run("good-disks", 0, lambda *line, log=log: log.append(line)).play()
+    assert logs[0] == logs[1] != []
