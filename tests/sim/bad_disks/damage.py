@@ -1,19 +1,22 @@
-"""The faults of a disk. Each fault is applied to one node, and describes what it has done."""
+"""The faults of a disk. Each fault is applied to one node, and describes what it has done.
+
+The ids of a deduplicating queue have no file of their own: their log is in the journal.
+"""
 
 from dataclasses import dataclass
 
 from amqbroker.server.cluster.identity import ID_FILE_NAME
 from amqbroker.store.mark import MARK_NAME, read_mark
-from amqbroker.store.records import SNAPSHOT_NAME, journal_number
+from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE, IoError
 from tests.store.keys import blocks_of
 
 JOURNAL, MARK, SNAPSHOT, NODE_ID = "journal", "mark", "snapshot", "node id"
-SEGMENT, STREAM_SEGMENT, ID_LOG = "segment", "stream segment", "id log"
+SEGMENT, STREAM_SEGMENT = "segment", "stream segment"
 DIRECTORY = "directory"
 # How often each kind of file is chosen, if the node has such a file.
-WEIGHTS = {JOURNAL: 4, SEGMENT: 4, STREAM_SEGMENT: 4, ID_LOG: 3, SNAPSHOT: 2, MARK: 1, NODE_ID: 1}
+WEIGHTS = {JOURNAL: 4, SEGMENT: 4, STREAM_SEGMENT: 4, SNAPSHOT: 2, MARK: 1, NODE_ID: 1}
 FIXED_NAMES = {MARK_NAME: MARK, SNAPSHOT_NAME: SNAPSHOT, ID_FILE_NAME: NODE_ID}
 # Smaller than a real block of a file system, because the files are small too.
 ZEROED_BYTES = (64, 512)
@@ -29,6 +32,10 @@ class Damage:
     detail: str = ""
     # Whether the disk has lost data that it had stored, or cannot return it.
     loses_data: bool = True
+    # The records of the damaged journal blocks, or None if more than those blocks may be lost.
+    records: bytes | None = None
+    # The life of the node in which, or after which, the fault struck.
+    life: int = 0
 
     def __str__(self):
         where = f" ({', '.join(each for each in (self.name, self.detail) if each)})"
@@ -36,7 +43,7 @@ class Damage:
 
 
 def line_of(name):
-    """Return the id of the line that a segment belongs to. An id log has a negative one."""
+    """Return the id of the line that a segment belongs to."""
     return int(name.removeprefix(f"{SEGMENTS_DIRECTORY}/").rpartition("-")[0])
 
 
@@ -47,7 +54,9 @@ class Damager:
         self.disk, self.random, self.stream_ids = node.disk, node.cluster.random, stream_ids
         # Earlier states of the directory, with their times.
         self.snapshots = []
-        self._cluster = node.cluster
+        # If not empty, the only files that the next faults may damage.
+        self.targets = []
+        self._cluster, self._edited = node.cluster, set()
 
     def take_snapshot(self):
         self.snapshots.append((self._cluster.now, self.disk.snapshot()))
@@ -55,8 +64,7 @@ class Damager:
     def kind_of(self, name):
         """Return the kind of a file, or None for a temporary or quarantined file."""
         if name.endswith(SEGMENT_SUFFIX):
-            line = line_of(name)
-            return ID_LOG if line < 0 else STREAM_SEGMENT if line in self.stream_ids else SEGMENT
+            return STREAM_SEGMENT if line_of(name) in self.stream_ids else SEGMENT
         return JOURNAL if journal_number(name) is not None else FIXED_NAMES.get(name)
 
     def _choose_kind(self, among=WEIGHTS):
@@ -66,6 +74,9 @@ class Damager:
 
     def _choose_file(self):
         """Return the kind and the name of a file. The name is None if the directory is empty."""
+        if targets := [name for name in self.targets if name in self.disk.names()]:
+            name = self.random.choice(targets)
+            return self.kind_of(name), name
         kind = self._choose_kind()
         names = [name for name in self.disk.names() if self.kind_of(name) == kind]
         return kind, self.random.choice([n for n in names if self._used_bytes(n)] or [None])
@@ -79,11 +90,22 @@ class Damager:
         kind, name = self._choose_file()
         if name is None:
             return Damage(fault, kind, detail="there is no such file")
-        data = bytearray(self.disk.content(name))
-        size = self._used_bytes(name)
+        before, size = self.disk.content(name), self._used_bytes(name)
+        data = bytearray(before)
         offset = edit(data, self.random.randrange(size))
         self.disk.change(name, data)
-        return Damage(fault, kind, name, f"at {offset} of {size}")
+        damage = Damage(fault, kind, name, f"at {offset} of {size}")
+        if kind == JOURNAL and len(data) == len(before) and offset >= FILE_HEADER_BYTES:
+            damage.records = self._changed_records(name, before, data)
+        self._edited.add(name)
+        return damage
+
+    def _changed_records(self, name, before, after):
+        """Return the records in the changed blocks of a file, or None if it was damaged before."""
+        if name in self._edited:
+            return None
+        blocks = [(at, end) for at, _, end in blocks_of(before) if before[at:end] != after[at:end]]
+        return b"".join(self.disk.keys.plaintext(name, before[at:end]) for at, end in blocks)
 
     # Damaged files.
 
@@ -132,6 +154,15 @@ class Damager:
     def read_error(self):
         return self._fail("read error", READ, WEIGHTS)
 
+    def bad_sector(self):
+        """Make a segment unreadable for as long as it exists, also after a restart."""
+        segments = [name for name in self.disk.names() if name.endswith(SEGMENT_SUFFIX)]
+        if not segments:
+            return Damage("bad sector", SEGMENT, detail="there is no such file", loses_data=False)
+        name = self.random.choice(segments)
+        self.disk.make_unreadable(name)
+        return Damage("bad sector", self.kind_of(name), name)
+
     def write_error(self):
         return self._fail("write error", WRITE, [kind for kind in WEIGHTS if kind != NODE_ID])
 
@@ -171,7 +202,8 @@ class Damager:
 
 
 DAMAGED_FILES = (Damager.flipped_bit, Damager.zeroed_block, Damager.truncation, Damager.deletion)
-IO_ERRORS = (Damager.read_error, Damager.write_error, Damager.sync_error)
+WRITE_ERRORS = (Damager.write_error, Damager.sync_error)
+IO_ERRORS = (Damager.read_error, Damager.bad_sector, *WRITE_ERRORS)
 LOST_WRITES = (Damager.lost_tail, Damager.lying_syncs, Damager.reversion, Damager.erasure)
 # The faults that can only happen to a stopped node.
 NEED_A_STOP = (Damager.lost_tail, Damager.reversion)

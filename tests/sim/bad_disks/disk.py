@@ -32,11 +32,14 @@ class BadDisk(FakeDisk):
         self.lies = False
         # The time at which a fault deleted a file, by inode. The node may still have it open.
         self._deleted_at = {}
+        self._unreadable = set()
 
     def count_call(self, action):
         super().count_call(action)
         operation, _, name = action.rpartition(" ")
-        if operation != SYNC and self.error is not None and self.error.strikes(operation, name):
+        is_unreadable = operation == READ and self._names.get(name) in self._unreadable
+        may_fail = operation != SYNC and self.error is not None
+        if is_unreadable or (may_fail and self.error.strikes(operation, name)):
             raise DiskError(f"cannot {action}: Input/output error")
 
     def sync_inode(self, name, inode):
@@ -47,6 +50,9 @@ class BadDisk(FakeDisk):
         elif self.lies:
             return
         super().sync_inode(name, inode)
+
+    def make_unreadable(self, name):
+        self._unreadable.add(self._names[name])
 
     def change(self, name, data):
         """Replace the contents of a file in place, also for a node that has it open."""

@@ -100,7 +100,12 @@ class Cluster(runs.Cluster):
             next(node.coordination._try_sync().__await__(), None)
 
     def wake(self):
-        self.hung = set()
+        """Resume the paused processes, which first finish a write that has blocked them."""
+        hung, self.hung = self.hung, set()
+        for name in sorted(hung):
+            node = self.nodes[name]
+            node.now = self.now
+            node.after_turn()
 
     def deliver(self, wire):
         sender, receiver = wire

@@ -86,7 +86,7 @@ class DiskNode(ClusterNode):
         self.life += 1
         self._disk, self.restart_at = self.disk, None
         self.has_joined = self.is_serving = self._is_stopping = False
-        self._mark_at = None
+        self._is_direct, self._mark_at = False, None
         random = Random(self.cluster.random.getrandbits(64))
         try:
             recovered, journal, self._files, identity = start_process(self.name, self.disk, random)
@@ -192,7 +192,12 @@ class DiskNode(ClusterNode):
 
     def after_turn(self):
         """Do what follows a turn's output: a write on the event loop, and `ClusterService`."""
+        if self._is_direct and self.name in self.cluster.slow_disks:
+            self.say("hangs in a write on the event loop")
+            self.cluster.hung.add(self.name)
+            return
         if self._is_direct:
+            self._is_direct = False
             self._write_batch(update_mark=False)
             self._mark_at = self._mark_at or self.now + MARK_DELAY_S
         if self._mark_at is not None and self.now >= self._mark_at:

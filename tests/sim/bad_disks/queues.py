@@ -4,14 +4,12 @@ from collections import Counter
 
 from amqbroker.errors import journal_failed_error
 from tests.sim.bad_disks.damage import DIRECTORY, JOURNAL, SEGMENT, line_of
-from tests.sim.bad_disks.reader import Reader
+from tests.sim.bad_disks.reader import DUPLICATE, Reader
 from tests.sim.features import clients, ledger
 from tests.sim.features.queues import DEAD, DrawnQueue
 
 # The unreplicated queue of the node with the bad disk.
 LOCAL = "local"
-# The start of the body of a publish that repeats the id of a confirmed message.
-DUPLICATE = b"duplicate of "
 
 
 class Ledger(ledger.Ledger):
@@ -133,10 +131,14 @@ class Queues:
     def may_lose_local(self):
         """Return whether a fault may have hit the data of the unreplicated queue."""
         for damage in self.faults.damages:
-            is_own = damage.file_kind == SEGMENT and (
-                not damage.name or line_of(damage.name) == self.local_id
-            )
-            if damage.loses_data and (is_own or damage.file_kind in (JOURNAL, DIRECTORY)):
+            if damage.file_kind == SEGMENT:
+                is_hit = not damage.name or line_of(damage.name) == self.local_id
+            elif damage.records is not None:
+                marks = LOCAL.encode(), self.local_id.to_bytes(8, "big")
+                is_hit = any(mark in damage.records for mark in marks)
+            else:
+                is_hit = damage.file_kind in (JOURNAL, DIRECTORY)
+            if is_hit and damage.loses_data:
                 return True
         return False
 

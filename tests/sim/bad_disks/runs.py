@@ -13,7 +13,7 @@ from tests.cluster import at_rest
 from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
 from tests.sim.bad_disks.definitions import Definitions
 from tests.sim.bad_disks.network import Cluster, describe
-from tests.sim.bad_disks.queues import Queues
+from tests.sim.bad_disks.queues import LOCAL, Queues
 from tests.sim.bad_disks.schedules import Schedules
 from tests.sim.bad_disks.streams import Streams
 from tests.sim.features import runs
@@ -22,6 +22,10 @@ from tests.sim.features.faults import TICKS
 REPLICAS = 3
 # Once all nodes are started, the cluster heals within this time.
 HEAL_S = 30.0
+# A node that starts alone serves within this time, which allows for the wait for a witness.
+ALONE_S = 150.0
+# A healthy cluster delivers a message within LATE_S. One that takes STALL_S more counts as lost.
+LATE_S, STALL_S = 10.0, 65.0
 # A node finds damage when it reads it, so reading a replica may take several repairs.
 READ_ATTEMPTS = 6
 
@@ -99,12 +103,6 @@ class Run(runs.Run):
         is_controller = self.cluster.register.controller == node.id
         return "is the controller and " * is_controller + f"leads {', '.join(leads) or 'nothing'}"
 
-    def replicas_beside(self, node):
-        """Return the other replicas of the first queue that a node holds."""
-        placements = self.placements(node).values()
-        replicas = next(each.replicas for each in placements if node.id in each.replicas)
-        return [self.cluster.node_with(each) for each in replicas if each != node.id]
-
     def why_unhealed(self):
         """Return what keeps the cluster from being whole, or ""."""
         cluster, register = self.cluster, self.cluster.register
@@ -125,7 +123,7 @@ class Run(runs.Run):
         broker = node.node.broker
         for queue in broker.queues_by_id.values():
             placement = queue.placement
-            if placement is None or queue.name == "local":
+            if placement is None or queue.name == LOCAL:
                 continue
             in_sync = [self.cluster.node_with(each) for each in placement.in_sync]
             if not len(placement.replicas) == len(set(in_sync) - {None}) == REPLICAS:
@@ -233,6 +231,29 @@ class Run(runs.Run):
             with self.promise("equal replicas"):
                 at_rest.check_copies(self.cluster)
                 at_rest.check_accounts(self.cluster)
+        is_due = not self.violations and len(self.cluster.nodes) == REPLICAS
+        if is_due and not self.faults.may_hide_damage() and self.random.random() < 0.5:
+            self.prove_disk()
+
+    def prove_disk(self):
+        """Check that the repair is on disk: after a power cut, the bad node starts alone."""
+        node = self.faults.bad
+        for each in self.cluster.up():
+            self.faults.stop(each, "loses power")
+        self.faults.start(node)
+        end = self.cluster.now + ALONE_S
+        while self.cluster.now < end:
+            self.rest(1.0)
+            if node.is_serving and all(
+                each.leader == node.id for each in self.placements(node).values()
+            ):
+                readers = self.read_all(node)
+                if all(reader.is_consuming for reader in readers):
+                    self.check(readers, f"when {node.name} starts alone")
+                    with self.promise("definitions"):
+                        self.definitions.check()
+                    return
+        self.violations["availability"] = f"{node.name} alone does not serve after {ALONE_S:.0f} s"
 
     def await_answers(self):
         end = self.cluster.now + runs.ANSWER_S
@@ -287,11 +308,24 @@ class Run(runs.Run):
             self.rest(0.25)
             if sum(reader.read() for reader in readers):
                 quiet_since = self.cluster.now
+                for reader in readers:
+                    reader.ask_for_count()
+        if any(reader.withheld for reader in readers) and not self.why_unhealed():
+            self.await_withheld(readers)
         for reader in readers:
             reader.close()
             with self.promise("deliveries"):
                 self.workload.record(reader)
         return readers
+
+    def await_withheld(self, readers):
+        """Tell messages that are late from messages that are lost."""
+        self.rest(LATE_S)
+        for reader in readers:
+            reader.read()
+        self.rest(STALL_S)
+        if late := [reader.name for reader in readers if reader.read()]:
+            self.violations.setdefault("availability", f"{late} stall for over {LATE_S:.0f} s")
 
     def check(self, readers, when):
         for name, check in self.workload.checks(readers).items():

@@ -1,11 +1,12 @@
 """The moments at which a disk fails, and the stops and starts around them.
 
 Each schedule is a generator that yields while the cluster takes a step. It gets a fault, which is a
-method of `Damager`, and leaves all nodes started. Only the disk of the `victim` is ever faulty.
+method of `Damager`, and leaves all nodes started. Only the disk of the node `bad` is ever faulty.
 """
 
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
-from tests.sim.bad_disks.damage import NEED_A_STOP, Damager
+from amqbroker.store.segments import SEGMENT_SUFFIX
+from tests.sim.bad_disks.damage import NEED_A_STOP, WRITE_ERRORS, Damager, line_of
 from tests.sim.features.faults import SHORT_TICKS, TICKS, Faults
 
 # The seconds between two stops or starts. All are below the timeout of the wait for a witness.
@@ -30,6 +31,17 @@ class Schedules(Faults):
     def is_calm_since(self, time):
         return False
 
+    def may_hide_damage(self):
+        """Return whether the bad disk may still have a fault that its node has had no reason to
+        notice. Only a start reads the journal, and nothing may ever read a part of a segment.
+        """
+        disk = self.bad.disk
+        return disk.error is not None or any(
+            damage.life == self.bad.life
+            or (damage.name.endswith(SEGMENT_SUFFIX) and damage.name in disk.names())
+            for damage in self.damages
+        )
+
     # Building blocks.
 
     def tell(self, text):
@@ -44,6 +56,7 @@ class Schedules(Faults):
     def _apply(self, fault):
         self.count += 1
         self.damages.append(fault(self.damager))
+        self.damages[-1].life = self.bad.life
         self.tell(f"{self.damages[-1]} on {self.bad.name}, which {self.run.roles_of(self.bad)}")
 
     def prepare(self, fault):
@@ -99,10 +112,22 @@ class Schedules(Faults):
 
     def while_running(self, fault):
         yield from self.prepare(fault)
-        yield from self.strike_now(fault)
+        if fault in WRITE_ERRORS and self.random.random() < 0.3:
+            yield from self._hang_before(fault)
+        else:
+            yield from self.strike_now(fault)
         yield from self.wait(self.random.choice((0.3, 1.5)))
         if self.random.random() < 0.5:
             yield from self.restart_bad_node()
+
+    def _hang_before(self, fault):
+        """A write hangs for seconds before the error, as on a disk that retries."""
+        self.tell(f"the disk of {self.bad.name} hangs")
+        self.cluster.slow_disks.add(self.bad.name)
+        yield from self.wait(self.random.choice((1.0, 4.0)))
+        self.strike(fault)
+        self.cluster.slow_disks.clear()
+        self.cluster.wake()
 
     def before_restart(self, fault):
         yield from self.prepare(fault)
@@ -177,23 +202,26 @@ class Schedules(Faults):
         yield from self.start_all()
 
     def replaced_witness(self, _fault):
-        """With a spare node, two replicas stay away until they are replaced. The third replica
-        cannot be copied, because it has lost data, and the others return.
+        """In a cluster with spare nodes, two replicas stay away until they are replaced. The third
+        cannot be copied in full, because it has a damaged segment. Then the two return.
         """
-        replicas = self.run.replicas_beside(self.bad)
-        for node in replicas:
+        lines = {line.id: line.queue for line in self.bad.node.broker.all_lines()}
+        segments = [name for name in self.bad.disk.names() if name.endswith(SEGMENT_SUFFIX)]
+        held = [queue for queue in lines.values() if queue.name in self.run.workload.names]
+        held = [queue for queue in held if self.bad.id in queue.placement.replicas]
+        files = {queue: [n for n in segments if lines.get(line_of(n)) is queue] for queue in held}
+        queue = max(held, key=lambda queue: len(files[queue]), default=None)
+        if queue is None:
+            return
+        self.damager.targets = files[queue]
+        replicas = [self.cluster.node_with(each) for each in queue.placement.replicas]
+        replicas.remove(self.bad)
+        for node in self.random.sample(replicas, 2):
             self.stop(node)
             yield from self.wait(1.5)
-        late = self.random.random() < 0.5
-        if not late:
-            self.strike(Damager.deletion)
-        yield from self.pause(REPLACE_AFTER_S + self.random.choice((-3.0, 3.0)))
+        self.strike(self.random.choice((Damager.flipped_bit, Damager.deletion)))
+        yield from self.pause(REPLACE_AFTER_S + self.random.choice((-2.5, 3.0, 3.0)))
         yield from self.start_all(replicas)
-        if late:
-            yield from self.wait(self.random.choice((0.0, 0.1, 0.5)), TICKS)
-            yield from self.restart_bad_node(
-                self.random.choice((Damager.deletion, Damager.erasure))
-            )
 
     def _stop_others(self):
         for node in self.random.sample(self.others, len(self.others)):

@@ -5,14 +5,12 @@ from functools import partial
 from pamqp import commands
 from pamqp.commands import Basic
 
-from tests.sim.bad_disks.reader import Reader
+from tests.sim.bad_disks.reader import DUPLICATE, Reader
 from tests.sim.features.queues import ID
 from tests.sim.parts import log_in
 from tests.sim.streams import workload
 from tests.sim.streams.clients import INBOX, consumer_arguments
 from tests.sim.streams.history import FIRST, Subscription
-
-DUPLICATE = b"duplicate of "
 
 
 class Streams(workload.Streams):
