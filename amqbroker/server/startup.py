@@ -403,9 +403,9 @@ def _format_address(address: tuple[str, int]) -> str:
 
 def report_recovery(directory: DataDirectory) -> None:
     """Log any damage that recovery found on disk."""
-    for problem in directory.recovered.problems:
-        logger.error("%s", problem)
     recovered = directory.recovered
+    for problem in recovered.repaired + recovered.problems:
+        logger.error("%s", problem)
     if recovered.torn_tail is not None and not recovered.tail_is_padding:
         logger.warning("%s", recovered.torn_tail)
 

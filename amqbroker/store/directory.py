@@ -554,7 +554,8 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
         found = referenced.pop(name, None)
         if found is not None:
             if size < found.size:
-                problems.append(Problem(found.name, size, describe_truncation(found)))
+                found.is_damaged = True
+                problems.append(Problem(found.name, size, describe_truncation(found), False))
             continue
         if not name.endswith(SEGMENT_SUFFIX):
             continue
@@ -565,7 +566,8 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
             disk.delete(path)
     for segment in referenced.values():
         description = f"missing, with {segment.live()} messages"
-        problems.append(Problem(segment.name, 0, description))
+        segment.is_damaged = True
+        problems.append(Problem(segment.name, 0, description, False))
 
 
 def _remove_empty_journal_files(disk: Disk, recovered: Recovered) -> None:

@@ -61,9 +61,15 @@ NO_BLOCK: Final = -1
 
 @final
 class Problem:
-    """The location and description of unusable data."""
+    """The location and description of unusable data.
 
-    def __init__(self, file: str, offset: int, description: str) -> None:
+    `affects_journal` is false if the damage cannot have cost the journal any record.
+    """
+
+    def __init__(
+        self, file: str, offset: int, description: str, affects_journal: bool = True
+    ) -> None:
+        self.affects_journal = affects_journal
         self.file = file
         self.offset = offset
         self.description = description
@@ -134,9 +140,18 @@ class Recovered:
         self.marked_oldest_file = 0
         self.clean = False
         self.problems: list[Problem] = []
+        # The damaged files that were restored completely from a second copy.
+        self.repaired: list[Problem] = []
         self.torn_tail: Problem | None = None
         # Whether `torn_tail` consists only of unused zero padding.
         self.tail_is_padding = False
+
+    def has_journal_damage(self) -> bool:
+        """Return whether messages, settlements or definitions may be missing from the journal.
+
+        Damage to segments, to the mark or to one copy of the snapshot does not count.
+        """
+        return any(problem.affects_journal for problem in self.problems)
 
     def has_missing_blocks(self) -> bool:
         """Return whether blocks that were known to be synced are missing from the journal's end."""
@@ -258,7 +273,7 @@ class Recovery(RecordVisitor):
         mark = read_mark(data)
         if mark is None:
             description = "damaged, so missing journal files cannot be detected"
-            self._report_problem(MARK_NAME, 0, description)
+            self._result.problems.append(Problem(MARK_NAME, 0, description, False))
             return
         check_encryption(MARK_NAME, mark.features, self._keyring)
         self._result.features |= mark.features

@@ -1,27 +1,25 @@
 """Lets a node that has inherited another node's data take that node's place.
 
-A node inherits data when it is restored from a backup, or when it finds corruption on its disk at
-startup. The node joins as a new member, because the cluster relies on the full contents of the old
-disk, but it remembers its former ids. If the original disk is lost, the new member replaces the
-former node, since it has the only remaining messages. When the whole cluster is restored, all
+A node inherits data when it is restored from a backup, or starts without its file `node.id` for
+another reason. The node joins as a new member, because the cluster relies on the full contents of
+the old disk, but it remembers its former ids. If the original disk is lost, the new member replaces
+the former node, since it has the only remaining messages. When the whole cluster is restored, all
 original disks are assumed to be lost. For a single node, an operator must declare the loss.
 """
 
 from __future__ import annotations
 
-from typing import Final, final
+from typing import final
 
 from amqbroker import log
 from amqbroker.cluster.definitions.log import Definitions
 from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
-
-# The name of the node-local record that lists the ids this data directory has had.
-IDS_RECORD: Final = "cluster.ids"
 
 
 def former_ids(

@@ -1,41 +1,50 @@
 """The node id, which identifies a data directory and is stored in its own file there.
 
-Backups omit the file, so a restored directory becomes a new node. A directory in which recovery
-found damage also gets a new id, because the other nodes assume that the old id has all its data.
+Backups omit the file, so a restored directory becomes a new node. cluster/membership/node_id.py
+decides which id a node has.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from uuid import uuid4
 
+from amqbroker.cluster.membership.node_id import choose_node_id
 from amqbroker.errors import DiskError
 from amqbroker.store.open_file import sync_all
+from amqbroker.store.recovery import Problem, Recovered
 
 ID_FILE_NAME: Final = "node.id"
 NEW_SUFFIX: Final = ".new"
 
 
-def node_id(directory: Path, *, is_damaged: bool) -> str:
-    """Return the node id stored in the data directory. Raises DiskError.
-
-    A new id is created if there is none, or if the directory's data is damaged.
-    """
+def node_id(directory: Path, recovered: Recovered) -> str:
+    """Return the node's id, and store it if its file is missing or damaged. Raises DiskError."""
     path = directory / ID_FILE_NAME
-    if not is_damaged:
-        with suppress(OSError):
-            found = path.read_text(encoding="ascii", errors="replace").strip()
-            if found.isalnum():
-                return found
-    new_id = uuid4().hex
+    content = _read(path)
+    own_id = choose_node_id(content, recovered, uuid4().hex)
+    if content is not None and content.strip() == own_id.encode():
+        return own_id
+    if content is not None:
+        description = "damaged, and has been written again"
+        recovered.repaired.append(Problem(ID_FILE_NAME, 0, description, affects_journal=False))
     try:
-        _write_atomically(path, f"{new_id}\n")
+        _write_atomically(path, f"{own_id}\n")
     except OSError as error:
         raise DiskError(f"cannot write {path}: {error.strerror}") from error
-    return new_id
+    return own_id
+
+
+def _read(path: Path) -> bytes | None:
+    """Return a file's content, which is empty if it is unreadable, or None if it is missing."""
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None
+    except OSError:
+        return b""
 
 
 def _write_atomically(path: Path, text: str) -> None:

@@ -99,8 +99,7 @@ class LocalNode:
             problems, _ = check_file(config)
             if problems:
                 raise StartConfigError("\n".join(problems))
-        is_damaged = bool(directory.recovered.problems)
-        own_id = node_id(data_dir, is_damaged=is_damaged)
+        own_id = node_id(data_dir, directory.recovered)
         self.bound_socket = _bind(cluster)
         address = advertised_address(cluster, self.bound_socket.getsockname()[1])
         self.identity = Identity(

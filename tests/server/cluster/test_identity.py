@@ -4,24 +4,34 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.server.cluster.identity import ID_FILE_NAME, node_id
+from amqbroker.store.recovery import Recovered
+from tests.cluster.membership.test_node_id import recovered_with
 
 
-def test_a_folder_keeps_its_id_until_it_is_damaged(tmp_path):
-    first = node_id(tmp_path, is_damaged=False)
-    assert node_id(tmp_path, is_damaged=False) == first
-    second = node_id(tmp_path, is_damaged=True)
-    assert second != first
-    assert node_id(tmp_path, is_damaged=False) == second
+def test_a_directory_keeps_its_id(tmp_path):
+    first = node_id(tmp_path, Recovered())
+    recovered = recovered_with(first)
+    assert node_id(tmp_path, recovered) == first
+    assert not recovered.repaired
+
+
+def test_a_damaged_id_file_is_restored_and_reported(tmp_path):
+    first = node_id(tmp_path, Recovered())
+    (tmp_path / ID_FILE_NAME).write_text(first[:7])
+    recovered = recovered_with(first)
+    assert node_id(tmp_path, recovered) == first
+    assert (tmp_path / ID_FILE_NAME).read_text() == f"{first}\n"
+    assert [problem.file for problem in recovered.repaired] == [ID_FILE_NAME]
 
 
 @pytest.mark.parametrize("text", ["", "\n", "no id\n", "\xff"])
-def test_what_is_no_id_is_replaced(tmp_path, text):
+def test_an_invalid_id_without_a_second_copy_is_replaced(tmp_path, text):
     (tmp_path / ID_FILE_NAME).write_text(text, encoding="latin-1")
-    made = node_id(tmp_path, is_damaged=False)
+    made = node_id(tmp_path, Recovered())
     assert made.isalnum()
-    assert node_id(tmp_path, is_damaged=False) == made
+    assert node_id(tmp_path, Recovered()) == made
 
 
-def test_an_id_that_cannot_be_kept_is_none(tmp_path):
+def test_an_id_that_cannot_be_stored_is_an_error(tmp_path):
     with pytest.raises(DiskError, match=r"node\.id"):
-        node_id(tmp_path / "gone", is_damaged=False)
+        node_id(tmp_path / "gone", Recovered())

@@ -1,0 +1,41 @@
+"""Decides which id a node has when it starts.
+
+The id is stored twice: in the file `node.id`, which has no checksum, and in a journal record. A
+node keeps its id if either is damaged. A directory without the file becomes a new node, because
+that is how a restored backup or a cloned disk is told apart from the original.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from amqbroker.cluster.links.packing import Unpacker
+from amqbroker.store.local_records import local_key
+from amqbroker.store.recovery import Recovered
+
+# The name of the node-local record that lists the ids this data directory has had, newest first.
+IDS_RECORD: Final = "cluster.ids"
+ID_PATTERN: Final = "[0-9a-f]{32}"
+# Two random ids differ in 30 of their 32 digits on average, and in practice never in this few.
+DAMAGED_DIGITS_MAX: Final = 12
+
+
+def choose_node_id(id_file: bytes | None, recovered: Recovered, new_id: str) -> str:
+    """Return the node's id. `id_file` is the content of `node.id`, or None if there is no file."""
+    if id_file is None:
+        return new_id
+    found = id_file.decode("ascii", "replace").strip()
+    record = recovered.definitions.get(local_key(IDS_RECORD))
+    if not record:
+        return found if found.isalnum() else new_id
+    recorded = Unpacker(record).text()
+    return found if _is_another_id(found, recorded) else recorded
+
+
+def _is_another_id(found: str, recorded: str) -> bool:
+    """Return whether `found` is an id that the journal has not recorded yet, and not damage."""
+    if re.fullmatch(ID_PATTERN, found) is None:
+        return False
+    same = sum(1 for at, digit in enumerate(found) if recorded[at : at + 1] == digit)
+    return len(found) - same > DAMAGED_DIGITS_MAX

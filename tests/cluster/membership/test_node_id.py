@@ -1,0 +1,40 @@
+"""The choice of a node's id at startup."""
+
+from amqbroker.cluster.links.packing import Packer
+from amqbroker.cluster.membership.node_id import IDS_RECORD, choose_node_id
+from amqbroker.store.local_records import local_key
+from amqbroker.store.recovery import Problem, Recovered
+
+OWN = "3f2a9c0e5b7d41868a1c2e4f6b8d0a13"
+OTHER = "c71e04b8a2f9435d9e60b7d3158cfa24"
+FILE = f"{OWN}\n".encode()
+
+
+def recovered_with(*ids: str) -> Recovered:
+    packer = Packer()
+    for each in ids:
+        packer.text(each)
+    recovered = Recovered()
+    recovered.definitions[local_key(IDS_RECORD)] = packer.take()
+    return recovered
+
+
+def test_the_id_survives_every_flipped_bit_and_truncation_of_its_file():
+    damaged = [FILE[:size] for size in range(len(FILE))] + [bytes(len(FILE))]
+    bits = range(8 * len(FILE))
+    damaged += [(int.from_bytes(FILE) ^ (1 << bit)).to_bytes(len(FILE)) for bit in bits]
+    assert {choose_node_id(each, recovered_with(OWN, OTHER), "new") for each in damaged} == {OWN}
+
+
+def test_the_id_survives_the_loss_of_the_journal():
+    recovered = Recovered()
+    recovered.problems.append(Problem("journal.last", 0, "data is lost"))
+    assert choose_node_id(FILE, recovered, "new") == OWN
+
+
+def test_a_directory_without_the_file_becomes_a_new_node():
+    assert choose_node_id(None, recovered_with(OWN), "new") == "new"
+
+
+def test_a_new_id_is_kept_although_a_crash_prevented_its_record():
+    assert choose_node_id(FILE, recovered_with(OTHER), "new") == OWN
