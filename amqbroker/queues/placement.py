@@ -59,8 +59,8 @@ class Placement:
     needs a new term. `replicas` lists the nodes that should have a replica, including the leader.
     The nodes in `in_sync` have every confirmed message, so any of them can become the leader.
     `peak_in_sync` is the largest number of replicas that have been in sync at once; for a queue
-    replicated since its declaration, it starts at the number of replicas. `offsets` is used only by
-    streams.
+    replicated since its declaration, it starts at the number of replicas. It falls with the
+    configured number of replicas. `offsets` is used only by streams.
     """
 
     __slots__ = (

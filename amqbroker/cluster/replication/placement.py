@@ -26,7 +26,12 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
-from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas, first_leader
+from amqbroker.cluster.replication.policies import (
+    ReplicaSpec,
+    configured_replicas,
+    first_leader,
+    lowered_peak,
+)
 from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
@@ -439,11 +444,19 @@ class Placements:
             # Keep the old in-sync replicas until the new replicas have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         in_sync = [node for node in in_sync if node in nodes]
+        peak = lowered_peak(queue, spec or ReplicaSpec(1), placement, nodes)
         if not has_leader:
-            return placement.next_version(in_sync, nodes, leader, incarnation_of(leader))
-        if in_sync == placement.in_sync and nodes == placement.replicas:
+            changed = placement.next_version(in_sync, nodes, leader, incarnation_of(leader))
+        elif (in_sync, nodes, peak) == (
+            placement.in_sync,
+            placement.replicas,
+            placement.peak_in_sync,
+        ):
             return None
-        return placement.next_version(in_sync, nodes)
+        else:
+            changed = placement.next_version(in_sync, nodes)
+        changed.peak_in_sync = peak
+        return changed
 
     def next_leader(self, eligible: list[str], previous_leader: str, loads: dict[str, int]) -> str:
         """Choose the eligible node that leads the fewest queues, avoiding draining nodes and the

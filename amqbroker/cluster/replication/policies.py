@@ -20,6 +20,7 @@ from typing import final
 from amqbroker.core.broker import Broker
 from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, partition_number
 from amqbroker.exchanges.base import Table
+from amqbroker.queues.placement import Placement
 from amqbroker.queues.policies import MIN_IN_SYNC, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import CLIENT_LOCAL, QUORUM_REPLICAS, RANDOM
@@ -68,12 +69,27 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
 def required_in_sync(queue: Queue) -> int:
     """Return the number of in-sync replicas that a queue needs to accept publishes.
 
-    The result is capped at the largest in-sync set that the queue has ever had, so that newly added
-    mirrors do not block publishes while they catch up.
+    The result is capped at `Placement.peak_in_sync`, so that newly added mirrors do not block
+    publishes while they catch up.
     """
     placement = queue.placement
-    if placement is None:
-        return 1
+    return 1 if placement is None else _required_for(queue, placement)
+
+
+def lowered_peak(queue: Queue, spec: ReplicaSpec, before: Placement, replicas: list[str]) -> int:
+    """Return the `peak_in_sync` of a queue whose next placement has these replicas.
+
+    Failures never lower the peak. It falls if fewer replicas are configured, and if a queue that
+    has all its replicas in sync and accepts publishes gains a replica.
+    """
+    peak, count = int(before.peak_in_sync), len(before.replicas)
+    if len(before.in_sync) == count < len(replicas) and count >= _required_for(queue, before):
+        peak = count
+    configured = spec.count or len(spec.names)
+    return min(peak, max(configured, len(replicas))) if configured else peak
+
+
+def _required_for(queue: Queue, placement: Placement) -> int:
     required = effective_policy(queue).get(MIN_IN_SYNC)
     if not isinstance(required, int) or required < 1:
         required = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1
