@@ -36,7 +36,7 @@ class CompactionPolicy:
 
     def retire_files(self, last: i64) -> None:
         """Treat the files up to number `last` as excess, however few files there are."""
-        self._last_retired_file = last
+        self._last_retired_file = max(self._last_retired_file, last)
         self._last_excess_file = 0
 
     def sparse_bytes(self, file_bytes_max: i64) -> i64:

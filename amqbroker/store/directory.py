@@ -277,10 +277,15 @@ class JournalFiles:
             if self._has_unsynced_delete:
                 self._sync_directory()
             name = journal_name(number)
-            if name in self._damaged_names:
-                disk.rename(name, name + DAMAGED_SUFFIX)
-            else:
-                disk.delete(name)
+            try:
+                if name in self._damaged_names:
+                    disk.rename(name, name + DAMAGED_SUFFIX)
+                else:
+                    disk.delete(name)
+            except DiskError:
+                # A repair also deletes the files that have disappeared.
+                if name in disk.list_names():
+                    raise
             self._has_unsynced_delete = True
 
     def _write_segments(self, writes: list[SegmentWrite]) -> None:
@@ -466,6 +471,8 @@ def _open_directory(
                 file.close()
                 raise
     journal = Journal(recovered, number, seed, file_bytes_max, keyring=keyring)
+    if not is_full:
+        journal.files_by_number[number].size = len(header)
     if keyring is not None and (is_damaged or recovered.key_ids - {keyring.key_ids[0]}):
         # Replace the old files soon, so that the next start needs neither an old key nor
         # permission to skip damage.

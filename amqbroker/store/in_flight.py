@@ -22,12 +22,14 @@ from amqbroker.store.records import SegmentRecord
 class JournalFile:
     """A journal file and its number of live entries.
 
-    `format` is None for the files of earlier runs.
+    `format` is None for the files of earlier runs. `size` is the number of bytes that are known to
+    be written, without padding.
     """
 
     def __init__(self, number: i64) -> None:
         self.number: i64 = number
         self.live_count: i64 = 0
+        self.size: i64 = 0
         self.format: FileFormat | None = None
 
 

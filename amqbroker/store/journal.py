@@ -41,6 +41,7 @@ from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.compaction_policy import CompactionPolicy
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
+from amqbroker.store.journal_health import JournalHealth
 from amqbroker.store.keyring import Keyring
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
@@ -152,6 +153,7 @@ class Journal:
         self._files: list[JournalFile] = []
         self.files_by_number: dict[int, JournalFile] = {}
         self._first_uncovered_file: i64 = file_number  # the snapshot covers all earlier files
+        self.health = JournalHealth(recovered.snapshot_sequence, recovered.snapshot_size)
         self._recover(recovered)
         self._file = self._add_file(file_number, self.format)
         self._file_bytes: i64 = FILE_HEADER_BYTES
@@ -176,7 +178,24 @@ class Journal:
         """
         self.format = self.format.with_current_key()
         self.segments.seed = self.format.seed
-        self.compaction_policy.retire_files(self._file.number)
+        self._retire_files(self._file.number)
+
+    def replace_files(self) -> None:
+        """Replace all journal files, the snapshot and the mark, because one of them is damaged.
+
+        The next batch starts a new file, and writes a snapshot and a mark. Compaction then empties
+        the older files. `health.is_repairing()` is true until the last of them has been deleted.
+        """
+        self.health.begin_repair(self._file.number)
+        self.resume_repair()
+
+    def resume_repair(self) -> None:
+        """Retry the compaction and deletion of the files that `replace_files` has not yet freed."""
+        if self.health.is_repairing() and not self.broken:
+            self._retire_files(self.health.last_suspect_file)
+
+    def _retire_files(self, last: i64) -> None:
+        self.compaction_policy.retire_files(last)
         # A file starts only with a record. Deleting a definition that cannot exist changes nothing.
         self._pending_definitions.append((b"", None))
         self._definitions_are_due = True
@@ -462,6 +481,7 @@ class Journal:
             self._must_create_file
             or self._file_bytes >= self.file_bytes_max
             or self._file.format is not self.format
+            or self._file.number == self.health.last_suspect_file
         )
 
     def _make_batch(
@@ -480,7 +500,8 @@ class Journal:
         number = self._file.number - (1 if self._must_create_file else 0)
         deletable = [] if keeps_files else self._take_deletable_files(in_flight)
         snapshot: bytes | None = None
-        if deletable and deletable[-1] >= self._first_uncovered_file:
+        is_repair = self.health.needs_snapshot and not (keeps_files or in_flight.is_relief)
+        if is_repair or (deletable and deletable[-1] >= self._first_uncovered_file):
             snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced_entries)
             self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
@@ -516,13 +537,16 @@ class Journal:
         in_flight = self._in_flight_batch
         self._in_flight_batch = None
         assert in_flight is not None, position
+        assert in_flight.batch is not None, position
+        if in_flight.batch.chunks:
+            self._file.size = self._file_bytes
+        self.health.record_write(in_flight.batch)
         if in_flight.is_relief:
             return
         self._mode = WRITE_ALL
         self.segments.failed_writes = {}
         self.synced_position = position
         self.pending_bytes -= in_flight.pending_bytes
-        assert in_flight.batch is not None, position
         for write in in_flight.batch.segments:
             write.mark_readable()
         replacing.release_replaced(in_flight.replaced_entries, self.logs)
@@ -637,7 +661,7 @@ class Journal:
     def _recover(self, recovered: Recovered) -> None:
         for found in recovered.files:
             if found.blocks:
-                self._add_file(found.number, None)
+                self._add_file(found.number, None).size = recovered.valid_size(found)
                 if found.last_sequence > recovered.snapshot_sequence:
                     self._first_uncovered_file = min(self._first_uncovered_file, found.number)
         for queue_id in recovered.next_index:

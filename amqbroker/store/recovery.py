@@ -133,6 +133,7 @@ class Recovered:
         self.key_ids: set[str] = set()
         self.sequence = 0
         self.snapshot_sequence = 0
+        self.snapshot_size = 0
         self.snapshot_queue_id = 1
         self.superseded_definitions: list[tuple[bytes, bytes]] = []
         self.marked_number = 0
@@ -152,6 +153,12 @@ class Recovered:
         Damage to segments, to the mark or to one copy of the snapshot does not count.
         """
         return any(problem.affects_journal for problem in self.problems)
+
+    def valid_size(self, file: RecoveredFile) -> int:
+        """Return the size of a journal file after its torn tail, if any, has been truncated."""
+        torn = self.torn_tail
+        is_torn = torn is not None and torn.file == journal_name(file.number)
+        return torn.offset if torn is not None and is_torn else file.size
 
     def has_missing_blocks(self) -> bool:
         """Return whether blocks that were known to be synced are missing from the journal's end."""
@@ -261,6 +268,7 @@ class Recovery(RecordVisitor):
             raise _damaged_snapshot(reader.tail_offset, reader.tail_description)
         if not self._snapshot_is_complete:
             raise _damaged_snapshot(len(data), "the end is missing")
+        self._result.snapshot_size = len(data)
         self._result.snapshot_sequence = header.number
         self._result.sequence = header.number
 
