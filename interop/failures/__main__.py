@@ -16,6 +16,7 @@ import tempfile
 import time
 import warnings
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -23,7 +24,7 @@ from interop.failures.faults import Fault, Faults
 from interop.failures.load import Load
 from interop.failures.machines import FailedError, Machines
 from interop.failures.network import Network, enter_own_namespaces
-from interop.failures.upgrade import plan_upgrade
+from interop.failures.upgrade import rolling_restart
 from tests.cluster.real_zookeeper import is_installed
 
 # How long clients of surviving nodes may wait, and how much longer after a cut.
@@ -46,7 +47,8 @@ def read_options() -> argparse.Namespace:
     parser.add_argument(
         "--upgrade-from",
         metavar="PYTHON",
-        help="start with the release installed for this interpreter, and upgrade the brokers first",
+        help="start with the release installed for this interpreter, upgrade the brokers before "
+        "the faults, and roll them back afterwards",
     )
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     return parser.parse_args()
@@ -57,26 +59,41 @@ class Run:
 
     def __init__(self, machines: Machines, options: argparse.Namespace) -> None:
         self.machines = machines
-        self.load = Load(machines, options.seed, uses_streams=options.upgrade_from is None)
+        self.load = Load(machines, options.seed)
         self.faults = Faults(machines, random.Random(options.seed), options.only)
-        self.upgrades = (
-            [] if options.upgrade_from is None else plan_upgrade(machines, options.upgrade_from)
-        )
-        self.count = len(self.upgrades) + options.faults
+        self.count = options.faults
+        self.old_python = options.upgrade_from
         self.pause_s = options.pause
         self.pauses: dict[str, list[float]] = defaultdict(list)
         self.started_at = time.monotonic()
 
     def go(self) -> None:
         """All faults. Raises FailedError."""
+        upgrade, rollback = [], []
+        if self.old_python is not None:
+            for broker in self.machines.brokers.values():
+                broker.use_python(self.old_python)
+            upgrade = rolling_restart(self.machines, "upgrade", sys.executable)
+            rollback = rolling_restart(self.machines, "roll back", self.old_python)
         self.machines.start()
         self.load.start()
         self.say("three brokers, three ZooKeeper servers, and their clients are ready")
-        for number in range(1, self.count + 1):
-            self.one(number, self.upgrades.pop(0) if self.upgrades else self.faults.next())
-            if number % SETTLE_EVERY == 0 or number == self.count:
-                count = self.load.settle()
-                self.say(f"quiet: {count} messages were kept")
+        self.play(upgrade)
+        self.play(self.faults.next() for _ in range(self.count))
+        self.play(rollback)
+
+    def play(self, faults: Iterable[Fault]) -> None:
+        """Inject faults, and account for all messages regularly and after the last fault."""
+        number = 0
+        for number, fault in enumerate(faults, 1):
+            self.one(number, fault)
+            if number % SETTLE_EVERY == 0:
+                self.settle()
+        if number % SETTLE_EVERY:
+            self.settle()
+
+    def settle(self) -> None:
+        self.say(f"quiet: {self.load.settle()} messages were kept")
 
     def one(self, number: int, fault: Fault) -> None:
         """One fault, until all is well again."""

@@ -43,13 +43,12 @@ BEGIN_S: Final = 90.0
 class Load:
     """The clients, and the loop that they run in."""
 
-    def __init__(self, machines: Machines, seed: int, *, uses_streams: bool = True) -> None:
+    def __init__(self, machines: Machines, seed: int) -> None:
         self.machines = machines
         self.record = Record()
         self.clients: list[Client] = []
         self.movers: list[Mover] = []
         self._seed = seed
-        self._features = (*FEATURES, *STREAMS) if uses_streams else FEATURES
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -96,7 +95,7 @@ class Load:
             # Each kind has one that begins with the first controller, and one that does not.
             for node in (BROKERS[0], BROKERS[1 + number % 2]):
                 self.movers.append(kind(self.record, self.machines, node))
-        for number, kind in enumerate(self._features):
+        for number, kind in enumerate((*FEATURES, *STREAMS)):
             self.movers.append(kind(self.record, self.machines, BROKERS[number % 3]))
         self._tasks = [self._loop.create_task(client.run()) for client in self.everybody()]
         self._sender = Sender([self._url(node) for node in BROKERS])

@@ -51,6 +51,7 @@ class Program:
     def __init__(self, words: list[str], log: Path) -> None:
         self.words = words
         self.log = log
+        self.environment = {"PYTHONFAULTHANDLER": "1"}
         self.process: subprocess.Popen[bytes] | None = None
         self._started_at = 0
 
@@ -62,12 +63,28 @@ class Program:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                env=os.environ | {"PYTHONFAULTHANDLER": "1"},
+                env=os.environ | self.environment,
             )
+
+    def use_python(self, python: str) -> None:
+        """From the next start on, run the release that is installed for this interpreter."""
+        at = self.words.index("-m")
+        start = at - 2 if self.words[at - 1] == "-I" else at - 1
+        # Without -I, another interpreter would import the package of this checkout.
+        isolated = [] if python == sys.executable else ["-I"]
+        self.words = [*self.words[:start], python, *isolated, *self.words[at:]]
 
     def signal(self, number: int) -> None:
         assert self.process is not None
         self.process.send_signal(number)
+
+    def is_still(self) -> bool:
+        """Return whether the process is suspended or has exited."""
+        assert self.process is not None
+        if self.process.poll() is not None:
+            return True
+        changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
+        return os.waitid(os.P_PID, self.process.pid, changes) is not None
 
     def kill(self) -> None:
         """Kill the process with SIGKILL."""
@@ -114,11 +131,18 @@ class Machines:
         data.mkdir()
         if self.network.can_cut:
             mount_memory(data, DISK_BYTES)
+        file = self.folder / f"{name}.json"
+        file.write_text(json.dumps(self.settings(name, keepers)))
+        words = [sys.executable, "-m", "amqbroker", "--config", str(file)]
+        return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
+
+    def settings(self, name: str, keepers: Sequence[str]) -> dict[str, Any]:
+        """Return the configuration of a broker."""
         here = self.network.addresses[name]
         # Clients use the front address. Links from other clusters use the one that can be cut.
         hosts = dict.fromkeys((self.network.fronts[name], here))
-        settings = {
-            "data_dir": str(data / "broker"),
+        return {
+            "data_dir": str(self.data(name) / "broker"),
             "listeners": [f"{host}:{CLIENT_PORT}" for host in hosts],
             "log": {"level": "debug"},
             "management": {"listeners": [], "metrics_listeners": []},
@@ -135,10 +159,6 @@ class Machines:
                 },
             },
         }
-        file = self.folder / f"{name}.json"
-        file.write_text(json.dumps(settings))
-        words = [sys.executable, "-m", "amqbroker", "--config", str(file)]
-        return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
 
     def _keeper(self, name: str, keepers: Sequence[str]) -> Program:
         home = self.folder / name
@@ -168,6 +188,10 @@ class Machines:
         """Start all processes and wait until the brokers have formed a cluster."""
         for keeper in self.keepers.values():
             keeper.start()
+        self.start_brokers()
+
+    def start_brokers(self) -> None:
+        """Wait for ZooKeeper, start the brokers, and wait until they have formed a cluster."""
         wait_for(self.keeper_that_leads, "ZooKeeper has a leader")
         first, *others = self.brokers
         self.brokers[first].start()
@@ -191,14 +215,14 @@ class Machines:
         for program in (*self.brokers.values(), *self.keepers.values()):
             program.kill()
 
+    def is_ready(self, name: str) -> bool:
+        """Return whether this broker has begun to accept clients since it was started."""
+        self.brokers[name].check()
+        return " ready on " in self.brokers[name].text()
+
     def wait_ready(self, name: str) -> None:
         """Wait until this broker accepts clients."""
-
-        def is_ready() -> bool:
-            self.brokers[name].check()
-            return " ready on " in self.brokers[name].text()
-
-        wait_for(is_ready, f"broker {name} is ready")
+        wait_for(lambda: self.is_ready(name), f"broker {name} is ready")
 
     # Queries to the brokers.
 
