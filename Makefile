@@ -14,6 +14,8 @@ PYTHON ?= $(shell for p in python3 python3.14 python3.13 python3.12 python3.11; 
 # The interpreters that `make wheels` builds for. Missing and unsupported ones are skipped.
 PYTHONS ?= $(PYTHON) python3.11 python3.12 python3.13 python3.14 $(wildcard $(HOME)/.pyenv/versions/*/bin/python)
 ARGS ?=
+# The options of the disk fault matrix in `make failures`.
+DISKS ?=
 # The suites that `make interop` runs: one or more of SUITES.
 SUITE = clients
 
@@ -172,6 +174,7 @@ puppet: $(DEV)/.ready
 failures: $(DEV)/.ready
 	$(INSTALL) -r interop/requirements.txt
 	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
+	$(DEV)/bin/python -m interop.failures.disks $(DISKS)
 
 fuzz: $(DEV)/.ready
 	$(DEV)/bin/python -m fuzz $(ARGS)
