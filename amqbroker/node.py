@@ -130,6 +130,7 @@ class Node:
         self.is_serving = False
         self._batch_bytes: i64 = 0
         self._alarm_notifier = AlarmNotifier(self._broker)
+        self._broker.turn.damage.node_id = "" if identity is None else identity.member.id
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None

@@ -206,9 +206,10 @@ encryption:
   key_file: ""
   # A command that prints the keys within 30 seconds. It runs without a shell.
   key_command: ""
-  # stop or skip. Damaged data may have been tampered with, so by default it stops the start or its queue. Use skip, temporarily,
-  # to continue without that data, as an unencrypted broker does.
-  on_damage: stop
+  # repair, stop or skip. Damaged data may have been tampered with, so with stop it stops the start or its queue. With repair, a
+  # cluster node starts and is repaired from the other replicas, and a single broker stops. Use skip, temporarily, to continue
+  # without that data, as an unencrypted broker does.
+  on_damage: repair
 
 memory:
   # Memory usage at which the memory alarm blocks publishers (connection.blocked, "low on memory"). Either a size, such as

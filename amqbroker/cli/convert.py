@@ -126,18 +126,18 @@ def _copy_other_files(source: Disk, target: Disk) -> list[str]:
     Such files may contain plaintext, so they must not end up in an encrypted directory.
     """
     from amqbroker.cli.rabbitmq.plugins import FILE_NAME as PLUGINS_FILE_NAME
-    from amqbroker.server.cluster.identity import ID_FILE_NAME
     from amqbroker.store.conversion import write_file
-    from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
+    from amqbroker.store.directory import DAMAGED_SUFFIX, ID_FILE_NAME, LOCK_NAME
     from amqbroker.store.inspect import KNOWN_NAMES
     from amqbroker.store.mark import MARK_NEW_NAME
     from amqbroker.store.records import SNAPSHOT_NEW_NAME, journal_number
+    from amqbroker.store.salvage import NEEDS_REPAIR_NAME
     from amqbroker.store.segments import SEGMENTS_DIRECTORY
 
     known = (*KNOWN_NAMES, LOCK_NAME, MARK_NEW_NAME, SNAPSHOT_NEW_NAME)
     omitted = []
     for name in source.list_names():
-        if name in (ID_FILE_NAME, PLUGINS_FILE_NAME):
+        if name in (ID_FILE_NAME, NEEDS_REPAIR_NAME, PLUGINS_FILE_NAME):
             write_file(target, name, [source.read(name)])
         elif name not in known and journal_number(name) is None:
             omitted.append(name)

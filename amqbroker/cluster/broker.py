@@ -13,6 +13,7 @@ from amqbroker.core import definitions
 from amqbroker.core.apply_config import bootstrap_cluster
 from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
+from amqbroker.core.orphans import drop_orphans, move_orphans_to_lost_and_found
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.placement import REMOTE_LEADER, read_placement
@@ -75,6 +76,7 @@ class BrokerDefinitions(Definitions):
         ]
         updated.sort(key=_dependency_order)
         self._apply(removed + updated, from_snapshot=True)
+        drop_orphans(self._broker)
         self.gateway.awaits_first_snapshot = False
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
@@ -138,6 +140,8 @@ class BrokerHost(ClusterHost):
 
     def set_change_recording(self, is_controller: bool) -> None:
         self._broker.journal.collect_definitions(is_controller)
+        if is_controller:
+            move_orphans_to_lost_and_found(self._broker)
 
     def changes_abandoned(self, first: i64) -> None:
         self.gateway.uncommitted_changes.abandon(first)

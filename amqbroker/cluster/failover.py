@@ -27,6 +27,7 @@ from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.orphans import adopt_orphans
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.queue import Queue
@@ -174,12 +175,21 @@ class Failover:
             replica.step_down([])
 
     def queue_created(self, queue: Queue) -> None:
-        """Set up a new queue. It is empty, so all its replicas start in sync."""
+        """Set up a new queue. It is empty, so all its replicas start in sync.
+
+        A queue whose definition this node had lost instead adopts the messages that it had kept.
+        """
         placement = queue.placement
+        has_messages = adopt_orphans(self._broker, queue)
         if placement is None:
             return
         queue.role = LEADER if self.is_leader(placement) else REMOTE_LEADER
-        if queue.role == LEADER:
+        if has_messages:
+            self.queue_recovered(queue)
+            if self.is_leader(placement):
+                self._queue_leaders.lead(queue, placement)
+                self._new_leader.begin(queue, placement.term, is_forced=True)
+        elif queue.role == LEADER:
             self._queue_leaders.lead(queue, placement)
         elif self._nodes.own_id in placement.replicas:
             for line in queue.lines():

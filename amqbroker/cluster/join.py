@@ -70,7 +70,6 @@ def join(
     broker_definitions.gateway = host.gateway = gateway
     broker.cluster = gateway
     broker.turn.forwarder = gateway
-    broker.turn.damage.node_id = gateway.node_id
     for queue in broker.all_queues():
         if is_shared(queue.name):
             queue.role = SOLE_REPLICA if queue.leader in ("", gateway.node_id) else REMOTE_LEADER

@@ -282,7 +282,7 @@ class Encryption(Struct, frozen=True, forbid_unknown_fields=True):
     keys: str = ""
     key_file: Path = ""
     key_command: str = ""
-    on_damage: Literal["stop", "skip"] = "stop"
+    on_damage: Literal["repair", "stop", "skip"] = "repair"
 
 
 class Memory(Struct, frozen=True, forbid_unknown_fields=True):

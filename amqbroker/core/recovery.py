@@ -9,25 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from amqbroker import log
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.orphans import (
+    ensure_vhost,
+    has_orphans,
+    keep_orphans,
+    move_orphans_to_lost_and_found,
+)
 from amqbroker.core.parameters import read_parameter
 from amqbroker.core.policy_changes import apply_all_policies
 from amqbroker.core.read_definitions import read_policy, read_queue, read_user, read_vhost
+from amqbroker.core.restore_messages import restore_messages
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
-from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import restore_ready
 from amqbroker.store.recovery import Recovered
 from amqbroker.wire.tables import decode_table
 
-# The virtual host for messages whose queue definition is lost.
-LOST_VHOST: Final = "lost+found"
 # The kinds of definitions that are restored first, because other definitions depend on them.
 BASE_KINDS: Final = (definitions.VHOST_KIND, definitions.USER_KIND, definitions.NODE_KIND)
 
@@ -47,55 +48,11 @@ def restore(broker: Broker, recovered: Recovered) -> None:
     _restore_each_definition(broker, recovered, _restore_binding, queues)
     # Avoid reusing any queue id that the journal found in a stored message or definition.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)
-    if recovered.problems:
-        _recover_orphans(broker, recovered, queues)
-    dropped = broker.journal.drop_unopened_queues()
-    if dropped:
-        broker.log(
-            log.INFO, f"{dropped} messages of deleted queues were still on disk and are removed"
-        )
     for queue in queues:
-        for line in queue.lines():
-            _restore_messages(line, recovered)
-        if queue.deduplication is not None:
-            queue.deduplication.restore(recovered.messages.pop(-queue.id, []))
-
-
-def _recover_orphans(broker: Broker, recovered: Recovered, queues: list[Queue]) -> None:
-    """Recover messages whose queue definition was lost in a damaged file.
-
-    The messages are placed in new queues in the `lost+found` virtual host, where no user has
-    permissions by default. Messages of deleted queues are skipped. A queue is assumed to be deleted
-    if its id is older than the definitions snapshot, or if the journal shows that its definition
-    was removed.
-    """
-    deleted: list[tuple[int, int]] = []
-    for key, value in recovered.superseded_definitions:
-        if key[:1] == definitions.QUEUE_KIND:
-            deleted_queue = read_queue(broker, "", dict(decode_table(value, 0)))
-            deleted.append((deleted_queue.id, deleted_queue.id + deleted_queue.reserved_id_count()))
-    states = broker.journal.queue_states
-    for queue_id in sorted(
-        [line_id for line_id, state in states.items() if state.live or state.segments]
-    ):
-        if queue_id < recovered.snapshot_queue_id or any(
-            first <= queue_id < end for first, end in deleted
-        ):
-            continue
-        name = f"queue-{queue_id}"
-        vhost = _ensure_vhost(broker, LOST_VHOST)
-        table: Table = {"id": queue_id, "auto_delete": False, "arguments": {}}
-        queue = _restore_queue(broker, vhost, name, table)
-        broker.journal.define(
-            definitions.queue_key(LOST_VHOST, name), definitions.queue_value(queue)
-        )
-        queues.append(queue)
-        broker.log(
-            log.ERROR,
-            f"the definition of a queue is lost, probably in a damaged file. Its messages are now "
-            f"in queue '{name}' in vhost '{LOST_VHOST}'. Give a user permissions there "
-            "(amqbroker ctl set_permissions)",
-        )
+        restore_messages(queue, recovered.messages, may_have_lost_messages=bool(recovered.problems))
+    keep_orphans(broker, recovered)
+    if not (broker.turn.damage.node_id and has_orphans(broker)):
+        move_orphans_to_lost_and_found(broker)
 
 
 def _restore_each_definition(
@@ -126,7 +83,7 @@ def _restore_definition(
     if reader.kind == definitions.GLOBAL_PARAMETER_KIND:
         broker.global_parameters[reader.name()] = str(table["json"])
         return
-    vhost = _ensure_vhost(broker, reader.name())
+    vhost = ensure_vhost(broker, reader.name())
     name = reader.name()
     if reader.kind == definitions.EXCHANGE_KIND:
         _restore_exchange(vhost, name, table)
@@ -143,11 +100,17 @@ def _restore_definition(
 def _restore_binding(
     broker: Broker, reader: definitions.KeyReader, value: bytes, queues: list[Queue]
 ) -> None:
-    """Restore a binding. Exchanges and queues must have been restored already."""
+    """Restore a binding. Exchanges and queues must have been restored already.
+
+    A cluster node skips a binding whose source or destination it has lost. The controller's
+    snapshot restores both.
+    """
     if reader.kind == definitions.BINDING_KIND:
-        vhost = _ensure_vhost(broker, reader.name())
+        vhost = ensure_vhost(broker, reader.name())
         source, binding = definitions.read_binding(reader)
-        vhost.restore_binding(source, binding)
+        is_complete = source in vhost.exchanges and vhost.has_destination(binding.destination)
+        if is_complete or not broker.turn.damage.node_id:
+            vhost.restore_binding(source, binding)
 
 
 def _restore_base_definition(
@@ -166,15 +129,6 @@ def _restore_vhost(broker: Broker, name: str, table: Table) -> None:
     vhost = VirtualHost(name, broker.journal, broker.events)
     read_vhost(broker, vhost, table)
     broker.vhosts[name] = vhost
-
-
-def _ensure_vhost(broker: Broker, name: str) -> VirtualHost:
-    vhost = broker.vhosts.get(name)
-    if vhost is None:
-        vhost = VirtualHost(name, broker.journal, broker.events)
-        broker.vhosts[name] = vhost
-        broker.journal.define(definitions.vhost_key(name), definitions.vhost_value(vhost))
-    return vhost
 
 
 def _restore_exchange(vhost: VirtualHost, name: str, table: Table) -> None:
@@ -201,23 +155,3 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
     queue.vhost = vhost
     broker.start_expiry(vhost, queue)
     return queue
-
-
-def _restore_messages(line: Line, recovered: Recovered) -> None:
-    entries: list[QueueEntry] = []
-    for entry in recovered.messages.pop(line.id, []):
-        restored = QueueEntry(entry.message, line, entry.index)
-        restored.expires_at = entry.expires_at
-        restored.deliveries = entry.deliveries
-        restored.state = entry.state
-        restored.file = entry.file
-        restored.redelivered = entry.redelivered
-        line.memory.hold(entry.message)
-        entries.append(restored)
-    line.next_index = line.offered_index = recovered.next_index.get(line.id, 0)
-    if line.queue.stream is None:
-        restore_ready(line, entries)
-    else:
-        line.queue.stream.recover(entries, bool(recovered.problems))
-    if line.queue.needs_message_checks:
-        line.queue.wake()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, final
 from amqbroker import log
 
 if TYPE_CHECKING:
+    from amqbroker.message import Entry
     from amqbroker.queues.queue import Queue
     from amqbroker.store.segment import Segment
 
@@ -31,6 +32,8 @@ class DiskDamage:
         self.lost_message_count = 0
         # The queues whose local replica lacks data, by id. The cluster removes those it repairs.
         self.damaged_replicas: dict[int, Queue] = {}
+        # The recovered entries that wait for their queue's definition, by log id (core/orphans.py).
+        self.orphans: dict[int, list[Entry]] = {}
         # Why the data directory must be copied before the node may continue to join its cluster,
         # or "". The I/O layer makes the copy, and then clears this attribute.
         self.set_aside_reason = ""

@@ -52,7 +52,7 @@ class KeyRotation:
         keyring = journal.format.keyring
         if keyring is None:
             return False
-        keyring.skips_damage = encryption.on_damage == "skip"
+        keyring.set_damage_policy(encryption.on_damage)
         if list(map(key_id, keys)) == keyring.key_ids:
             return False
         old_id = keyring.key_ids[0]

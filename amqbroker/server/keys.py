@@ -36,7 +36,9 @@ def load_keyring(encryption: Encryption, data_dir: Path) -> Keyring | None:
         return None
     from amqbroker.server.aes import AesPrimitives
 
-    return Keyring(keys, AesPrimitives(), encryption.on_damage == "skip")
+    keyring = Keyring(keys, AesPrimitives())
+    keyring.set_damage_policy(encryption.on_damage)
+    return keyring
 
 
 def load_keys(

@@ -247,7 +247,9 @@ def _open_directory(config: Config, data_dir: Path) -> DataDirectory:
         keyring = load_keyring(config.encryption, data_dir)
     except KeySourceError as error:
         raise StartConfigError(str(error)) from None
-    directory = open_data_directory(data_dir, config.store.journal_file_size_bytes, keyring)
+    directory = open_data_directory(
+        data_dir, config.store.journal_file_size_bytes, keyring, bool(config.cluster.name)
+    )
     directory.writer.allows_direct_writes = config.store.small_writes == "direct"
     if keyring is not None:
         logger.info("new data is encrypted with key %s", keyring.key_ids[0])

@@ -20,7 +20,7 @@ from amqbroker.errors import DiskError
 from amqbroker.store.directory import DAMAGED_SUFFIX
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.open_file import sync_all
-from amqbroker.store.records import SNAPSHOT_NAME, journal_number
+from amqbroker.store.records import SNAPSHOT_NAMES, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 
 PARTIAL_SUFFIX: Final = ".partial"
@@ -111,7 +111,7 @@ class Backup:
                     queue_id.isdigit() and int(queue_id) in growing.transient_queues
                 ):
                     self._plan_file(segment, segment in growing.segments)
-            for name in (SNAPSHOT_NAME, MARK_NAME):
+            for name in (*SNAPSHOT_NAMES, MARK_NAME):
                 path = self._source / name
                 if path.exists():
                     self._small_files[name] = path.read_bytes()

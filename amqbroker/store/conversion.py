@@ -30,7 +30,7 @@ from amqbroker.store.records import (
     SEGMENT_SEED_OFFSET,
     SEGMENT_SIZE_OFFSET,
     SNAPSHOT_MAGIC,
-    SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     RecordVisitor,
     SegmentRecord,
     encode_block,
@@ -106,11 +106,12 @@ class Conversion:
             name = journal_name(file.number)
             write_file(target, name, self._convert_file(name, name, JOURNAL_MAGIC, file.number))
             yield file.size
-        if SNAPSHOT_NAME in self._source.list_names():
+        if recovered.snapshot_name:
             covered = recovered.snapshot_sequence
             label = snapshot_label(covered)
-            chunks = self._convert_file(SNAPSHOT_NAME, label, SNAPSHOT_MAGIC, covered)
-            write_file(target, SNAPSHOT_NAME, chunks)
+            chunks = self._convert_file(recovered.snapshot_name, label, SNAPSHOT_MAGIC, covered)
+            for name in SNAPSHOT_NAMES:
+                write_file(target, name, chunks)
         mark = Mark(
             recovered.marked_number,
             recovered.marked_sequence,

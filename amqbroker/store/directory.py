@@ -12,7 +12,8 @@ Rules for batches:
   its first batch.
 - Segments are synced before the journal references them, and deleted after it stops referencing
   them. Startup removes unreferenced segments.
-- The snapshot is replaced by a synced rename before the files that it covers are deleted.
+- The snapshot is replaced by a synced rename before the files that it covers are deleted. So is its
+  copy, unless the disk is full (see snapshot_copies.py).
 - Journal files are deleted oldest first, with syncs in between, because newer files hold the
   settled ranges of older ones.
 - The mark (see mark.py) is replaced durably after a file's first synced batch, before files are
@@ -43,6 +44,7 @@ from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, Mark
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
+    SNAPSHOT_COPY_NAME,
     SNAPSHOT_NAME,
     SNAPSHOT_NEW_NAME,
     journal_name,
@@ -56,12 +58,21 @@ from amqbroker.store.reserve import (
     RESERVE_NAME,
     Reserve,
 )
+from amqbroker.store.salvage import (
+    NEEDS_REPAIR_NAME,
+    is_media_error,
+    read_readable_parts,
+    record_need_for_repair,
+)
 from amqbroker.store.segment import describe_truncation
 from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.snapshot_copies import SnapshotCopies, try_write_snapshot
 
 # Name of the lock file. A running node holds the lock and writes its process id to the file.
 LOCK_NAME: Final = "lock"
+# Name of the file with the id of a cluster node.
+ID_FILE_NAME: Final = "node.id"
 DAMAGED_SUFFIX: Final = ".damaged"
 
 
@@ -107,6 +118,8 @@ class JournalFiles:
         self._unmarked_batch: Batch | None = None
         # Files that reserve disk space, in the order in which they are deleted on a full disk.
         self._reserves: list[Reserve] = []
+        # Whether the file `needs-repair` exists (see salvage.py).
+        self._needs_repair = NEEDS_REPAIR_NAME in disk.list_names()
 
     def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
@@ -140,6 +153,11 @@ class JournalFiles:
             self._unmarked_batch = batch
             if update_mark or batch.is_last or self._marked_file_number != self._file_number:
                 self.mark()
+            if self._needs_repair:
+                self._needs_repair = False
+                # If the deletion fails, the next start merely repeats the repair.
+                with suppress(DiskError):
+                    self._disk.delete(NEEDS_REPAIR_NAME)
         for reserve in self._reserves:
             reserve.refill()
 
@@ -219,11 +237,12 @@ class JournalFiles:
             self._synced_size = self._file_size
         if batch.starts_file:
             self._sync_directory()
-        if batch.snapshot is not None:
-            self._write_snapshot(batch.snapshot)
+        uncopied = None if batch.snapshot is None else self._write_snapshot(batch.snapshot)
         if batch.deletable_files:
             try:
                 self._delete_journal_files(batch)
+                if uncopied is not None:
+                    self._copy_snapshot(uncopied)
             except DiskFullError as error:
                 # The snapshot already includes this batch, so it is too late to undo the batch.
                 raise DiskError(str(error)) from error
@@ -306,7 +325,8 @@ class JournalFiles:
         if has_new_file:
             disk.sync_directory(SEGMENTS_DIRECTORY)
 
-    def _write_snapshot(self, snapshot: bytes) -> None:
+    def _write_snapshot(self, snapshot: bytes) -> bytes | None:
+        """Replace the snapshot and its copy. Return the snapshot if the copy did not fit."""
         disk = self._disk
         file = disk.create(SNAPSHOT_NEW_NAME)
         self._undo_log.append((SNAPSHOT_NEW_NAME, 0))
@@ -318,6 +338,13 @@ class JournalFiles:
         disk.rename(SNAPSHOT_NEW_NAME, SNAPSHOT_NAME)
         self._undo_log.pop()
         self._sync_directory()
+        return None if self._copy_snapshot(snapshot) else snapshot
+
+    def _copy_snapshot(self, snapshot: bytes) -> bool:
+        is_written = try_write_snapshot(self._disk, SNAPSHOT_COPY_NAME, snapshot)
+        if is_written:
+            self._sync_directory()
+        return is_written
 
     def _update_mark(self, batch: Batch) -> None:
         """Record the batch's last block in the mark file (`journal.last`).
@@ -397,16 +424,41 @@ def _write_mark(disk: Disk, mark: Mark) -> None:
 
 def read_directory(disk: Disk, keyring: Keyring | None = None) -> Recovered:
     """Recover the state without modifying any file. Raise DiskError if startup must abort."""
+    return _recover(disk, SnapshotCopies(disk), keyring, False)
+
+
+def _recover(
+    disk: Disk, snapshots: SnapshotCopies, keyring: Keyring | None, is_cluster_node: bool
+) -> Recovered:
     names = disk.list_names()
-    recovery = Recovery(keyring)
+    recovery = Recovery(keyring, is_cluster_node)
     if MARK_NAME in names:
-        recovery.add_mark(disk.read(MARK_NAME))
-    if SNAPSHOT_NAME in names:
-        recovery.add_snapshot(disk.read(SNAPSHOT_NAME))
+        recovery.add_mark(_read_salvaging(disk, MARK_NAME, True)[0])
+    snapshots.load(recovery, is_cluster_node)
     numbers = _journal_numbers(names)
     for number in numbers:
-        recovery.add_file(number, disk.read(journal_name(number)), number == numbers[-1])
-    return recovery.finish()
+        data, read_error = _read_salvaging(disk, journal_name(number), is_cluster_node)
+        recovery.add_file(number, data, number == numbers[-1], read_error)
+    recovered = recovery.finish()
+    snapshots.report(recovered, is_cluster_node)
+    if is_cluster_node and not recovered.has_journal_damage():
+        if NEEDS_REPAIR_NAME in names:
+            description = "an earlier start found damage, and ended before it could record it"
+            recovered.problems.append(Problem(NEEDS_REPAIR_NAME, 0, description))
+        elif ID_FILE_NAME in names and not numbers:
+            description = "the node has run before, but there is no journal file: data is lost"
+            recovered.problems.append(Problem(ID_FILE_NAME, 0, description))
+    return recovered
+
+
+def _read_salvaging(disk: Disk, name: str, may_salvage: bool) -> tuple[bytes, str]:
+    """Return the readable contents of a file, and the read error or ""."""
+    try:
+        return disk.read(name), ""
+    except DiskError as error:
+        if not (may_salvage and is_media_error(error)):
+            raise
+        return read_readable_parts(disk, name), str(error)
 
 
 def open_directory(
@@ -414,22 +466,30 @@ def open_directory(
     seed: bytes,
     file_bytes_max: int = JOURNAL_FILE_BYTES,
     keyring: Keyring | None = None,
+    is_cluster_node: bool = False,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
+
+    A cluster node starts despite damage that stops a single broker (see salvage.py).
 
     If the disk is full, delete the reserve and retry. If there is still no space, the first batch
     that fits creates the new journal file.
     """
     try:
-        return _open_directory(disk, seed, file_bytes_max, keyring, False)
+        return _open_directory(disk, seed, file_bytes_max, keyring, is_cluster_node, False)
     except DiskFullError:
         if RESERVE_NAME in disk.list_names():
             disk.delete(RESERVE_NAME)
-        return _open_directory(disk, seed, file_bytes_max, keyring, True)
+        return _open_directory(disk, seed, file_bytes_max, keyring, is_cluster_node, True)
 
 
 def _open_directory(
-    disk: Disk, seed: bytes, file_bytes_max: int, keyring: Keyring | None, is_full: bool
+    disk: Disk,
+    seed: bytes,
+    file_bytes_max: int,
+    keyring: Keyring | None,
+    is_cluster_node: bool,
+    is_full: bool,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     names = disk.list_names()
     existing = _journal_numbers(names)
@@ -437,10 +497,14 @@ def _open_directory(
         # The disk may be too full to rewrite the file's unsynced end. Drop the page cache instead,
         # so that recovery reads only data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
-    recovered = read_directory(disk, keyring)
-    refuse_damage(recovered, keyring)
+    snapshots = SnapshotCopies(disk)
+    recovered = _recover(disk, snapshots, keyring, is_cluster_node)
+    refuse_damage(recovered, keyring, is_cluster_node)
     is_damaged = bool(recovered.problems)
+    needs_repair = is_cluster_node and recovered.has_journal_damage()
     number = max([recovered.marked_number, *existing]) + 1
+    if needs_repair:
+        record_need_for_repair(disk)
     if SNAPSHOT_NEW_NAME in names:
         disk.delete(SNAPSHOT_NEW_NAME)
     _truncate_torn_tail(disk, recovered)
@@ -448,6 +512,11 @@ def _open_directory(
         _make_last_file_durable(disk, recovered)
     disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
+    if needs_repair:
+        _set_unusable_files_aside(disk, recovered, snapshots)
+        # Do not reuse the numbers of lost blocks, which may become readable again.
+        recovered.sequence = max(recovered.sequence, recovered.marked_sequence)
+    snapshots.restore(disk)
     file_format = FileFormat(seed, recovered.features, keyring)
     header = file_format.header(JOURNAL_MAGIC, number)
     numbers = [found.number for found in recovered.files if found.blocks]
@@ -473,10 +542,11 @@ def _open_directory(
     journal = Journal(recovered, number, seed, file_bytes_max, keyring=keyring)
     if not is_full:
         journal.files_by_number[number].size = len(header)
+    # Replace the old files soon, so that the next start finds no damage and needs no old key.
     if keyring is not None and (is_damaged or recovered.key_ids - {keyring.key_ids[0]}):
-        # Replace the old files soon, so that the next start needs neither an old key nor
-        # permission to skip damage.
         journal.rotate_key()
+    if needs_repair:
+        journal.replace_files()
     damaged = frozenset(problem.file for problem in recovered.problems)
     return recovered, journal, JournalFiles(disk, file, [*numbers, number], header, damaged)
 
@@ -506,7 +576,7 @@ def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
     torn = recovered.torn_tail
     if torn is None:
         return
-    if recovered.has_missing_blocks():
+    if recovered.has_missing_blocks() and not recovered.files[-1].has_read_error:
         _save_damaged_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
         # The header is damaged, but data follows it. The file may hold more than one interrupted
@@ -540,8 +610,18 @@ def _make_last_file_durable(disk: Disk, recovered: Recovered) -> None:
     if recovered.files:
         last = recovered.files[-1]
         name = journal_name(last.number)
-        if name in disk.list_names():
+        if name in disk.list_names() and not last.has_read_error:
             disk.rewrite_from(name, last.marked_size)
+
+
+def _set_unusable_files_aside(disk: Disk, recovered: Recovered, snapshots: SnapshotCopies) -> None:
+    """Rename the files that have no usable data, because no compaction would remove them."""
+    names = disk.list_names()
+    damaged = {problem.file for problem in recovered.problems}
+    unusable = [journal_name(file.number) for file in recovered.files if not file.blocks]
+    for name in [*unusable, *snapshots.damage]:
+        if name in damaged and name in names:
+            disk.rename(name, name + DAMAGED_SUFFIX)
 
 
 def _check_segments(disk: Disk, recovered: Recovered) -> None:

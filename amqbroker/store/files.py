@@ -429,7 +429,10 @@ class DataDirectory:
 
 
 def open_data_directory(
-    path: Path, file_bytes_max: int = JOURNAL_FILE_BYTES, keyring: Keyring | None = None
+    path: Path,
+    file_bytes_max: int = JOURNAL_FILE_BYTES,
+    keyring: Keyring | None = None,
+    is_cluster_node: bool = False,
 ) -> DataDirectory:
     """Create the data directory if necessary, lock it, and recover its contents.
 
@@ -446,7 +449,9 @@ def open_data_directory(
     try:
         disk = PinnedDisk(RealDisk(path))
         seed = os.urandom(SEED_BYTES)
-        recovered, journal, files = open_directory(disk, seed, file_bytes_max, keyring)
+        recovered, journal, files = open_directory(
+            disk, seed, file_bytes_max, keyring, is_cluster_node
+        )
         try:
             files.create_reserves()
         except DiskError:

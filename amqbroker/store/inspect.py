@@ -38,8 +38,10 @@ from amqbroker.store.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
     MAGIC_BYTES,
+    SNAPSHOT_COPY_NAME,
     SNAPSHOT_MAGIC,
     SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     SNAPSHOT_NEW_NAME,
     FileHeader,
     RecordError,
@@ -54,6 +56,7 @@ from amqbroker.store.records import (
 )
 from amqbroker.store.recovery import Problem, Recovered, Recovery, refuse_damage
 from amqbroker.store.reserve import RESERVE_NAMES
+from amqbroker.store.salvage import NEEDS_REPAIR_NAME
 from amqbroker.store.segment import Segment, describe_truncation
 from amqbroker.store.segments import (
     FLAG_DURABLE,
@@ -64,13 +67,14 @@ from amqbroker.store.segments import (
     SegmentReader,
     segment_header,
 )
+from amqbroker.store.snapshot_copies import SnapshotCopies
 
 # Size of a disk sector. A file that ends in this many zeros indicates a write whose data never
 # reached the disk.
 SECTOR_BYTES: Final = 512
 UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
-KNOWN_NAMES: Final = (SNAPSHOT_NAME, MARK_NAME, SEGMENTS_DIRECTORY, SOCKET_NAME, *RESERVE_NAMES)
+KNOWN_NAMES: Final = (*SNAPSHOT_NAMES, MARK_NAME, SEGMENTS_DIRECTORY, SOCKET_NAME, *RESERVE_NAMES)
 
 
 @final
@@ -232,6 +236,7 @@ class _Inspection:
         # Sequence number of the last intact journal block read so far.
         self._sequence = UNKNOWN
         self._snapshot_sequence = 0
+        self._snapshots: SnapshotCopies | None = None
         self.report = DirectoryReport()
         self.report.features = stored_features(disk)
         self.report.is_checksums_only = keyring is None and self.report.features & ENCRYPTION != 0
@@ -241,8 +246,10 @@ class _Inspection:
         names = self._disk.list_names()
         numbers = sorted(number for number in map(journal_number, names) if number is not None)
         known = {journal_name(number) for number in numbers}
-        if SNAPSHOT_NAME in names:
-            self._check_snapshot(SNAPSHOT_NAME)
+        for name in SNAPSHOT_NAMES:
+            if name in names:
+                self._check_snapshot(name)
+        self._recover(self._load_snapshot)
         if MARK_NAME in names:
             self._check_mark()
         for number in numbers:
@@ -253,6 +260,8 @@ class _Inspection:
                 self._check_snapshot(name)
             elif name == MARK_NEW_NAME:
                 self._add_note(name, 0, "incomplete end-of-journal mark: the next start removes it")
+            elif name == NEEDS_REPAIR_NAME:
+                self._add_note(name, 0, "a start found damage, which the cluster will repair")
             elif name == LOCK_NAME:
                 self._check_lock_file()
             elif name.endswith(DAMAGED_SUFFIX):
@@ -270,12 +279,20 @@ class _Inspection:
             except DiskError as error:
                 self.report.refusal = str(error)
 
+    def _load_snapshot(self) -> None:
+        self._snapshots = SnapshotCopies(self._disk)
+        self._snapshots.load(self._recovery, is_cluster_node=False)
+
     def _finish_recovery(self) -> None:
         recovered = self.report.recovered = self._recovery.finish()
         self.report.problems += [
             each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
         ]
         self._count_queues(recovered)
+        assert self._snapshots is not None
+        self._snapshots.report(recovered, is_cluster_node=False)
+        reported = {each.file for each in self.report.problems}
+        self.report.problems += [each for each in recovered.repaired if each.file not in reported]
         refuse_damage(recovered, self._keyring)
 
     def _cipher(self, label: str, header: FileHeader | None) -> FileCipher | None:
@@ -296,10 +313,11 @@ class _Inspection:
         data = self._read(name)
         if data is None:
             return
-        is_current = name == SNAPSHOT_NAME
+        is_current = name in SNAPSHOT_NAMES
         findings = self.report.problems if is_current else self.report.notes
         file = FileReport(name, 0, len(data))
-        self.report.files.append(file)
+        if name != SNAPSHOT_COPY_NAME:
+            self.report.files.append(file)
         header = self._read_header(name, data, SNAPSHOT_MAGIC, findings)
         if header is None:
             findings.append(Problem(name, 0, "the file header is damaged or incomplete"))
@@ -313,9 +331,8 @@ class _Inspection:
                 findings.append(Problem(name, reader.tail_offset, reader.tail_description))
             elif not counter.has_end and self._can_decode(cipher) and not reader.tampered:
                 findings.append(Problem(name, len(data), "the end is missing"))
-        if is_current:
+        if name == SNAPSHOT_NAME or (is_current and file.number > self._snapshot_sequence):
             self._snapshot_sequence = file.number
-            self._recover(lambda: self._recovery.add_snapshot(data))
 
     def _check_mark(self) -> None:
         data = self._read(MARK_NAME)

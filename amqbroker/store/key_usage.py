@@ -13,7 +13,7 @@ from amqbroker.store.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
     SNAPSHOT_MAGIC,
-    SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     FileHeader,
     journal_number,
     read_file_header,
@@ -75,7 +75,7 @@ def _header_of(disk: Disk, name: str) -> FileHeader | None:
     """Return a file's header, or None if it has none, is damaged, or was just deleted."""
     if journal_number(name) is not None:
         magic = JOURNAL_MAGIC
-    elif name == SNAPSHOT_NAME:
+    elif name in SNAPSHOT_NAMES:
         magic = SNAPSHOT_MAGIC
     elif name == MARK_NAME:
         magic = MARK_MAGIC

@@ -68,13 +68,15 @@ class Keyring:
     """The operator's keys. The first key encrypts, and all keys decrypt.
 
     A wrong CRC may be caused by an attacker as well as by a faulty disk. The node therefore reads
-    past damage only if the operator has allowed it, which `skips_damage` records.
+    past damage only if the operator has allowed it, which `skips_damage` records. With
+    `repairs_damage`, a cluster node starts despite damage, and the other nodes repair it.
     """
 
     def __init__(
         self, keys: list[bytes], primitives: Primitives, skips_damage: bool = False
     ) -> None:
         self.skips_damage = skips_damage
+        self.repairs_damage = False
         self._primitives = primitives
         self._keys: list[bytes] = []
         self.key_ids: list[str] = []
@@ -83,6 +85,11 @@ class Keyring:
         self._salt = b""
         self._blocks_left = 0  # number of blocks that may still be encrypted with `_salt`
         self.replace_keys(keys)
+
+    def set_damage_policy(self, on_damage: str) -> None:
+        """Apply the setting `encryption.on_damage`."""
+        self.skips_damage = on_damage == "skip"
+        self.repairs_damage = on_damage == "repair"
 
     def replace_keys(self, keys: list[bytes]) -> None:
         """Discard all keys, and use `keys` from now on."""

@@ -16,7 +16,7 @@ from typing import final
 
 from amqbroker.store.disk import Disk, DiskFile
 from amqbroker.store.mark import MARK_NAME
-from amqbroker.store.records import SNAPSHOT_NAME
+from amqbroker.store.records import SNAPSHOT_NAMES
 from amqbroker.store.reserve import RESERVE_NAMES
 
 
@@ -86,7 +86,7 @@ class PinnedDisk:
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file. During a backup, defer all renames except to the snapshot or mark file."""
-        if self._is_held and new not in (SNAPSHOT_NAME, MARK_NAME):
+        if self._is_held and new != MARK_NAME and new not in SNAPSHOT_NAMES:
             self._deferred_operations.append((old, new))
         else:
             self._disk.rename(old, new)

@@ -90,6 +90,8 @@ DELIVERIES_MAX: Final = 32_767
 JOURNAL_PREFIX: Final = "journal-"
 FILE_NUMBER_LIMIT: Final = 1 << 62  # exclusive upper bound of valid journal file numbers
 SNAPSHOT_NAME: Final = "definitions"
+SNAPSHOT_COPY_NAME: Final = "definitions.copy"
+SNAPSHOT_NAMES: Final = (SNAPSHOT_NAME, SNAPSHOT_COPY_NAME)
 SNAPSHOT_NEW_NAME: Final = "definitions.new"
 
 

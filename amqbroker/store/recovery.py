@@ -11,11 +11,12 @@ Damaged data is never delivered and never skipped silently. Each unreadable regi
 `Problem` with a file and offset, and intact blocks after it are still used. Bytes after the last
 intact block of the last file are the `torn_tail`, which the caller truncates.
 
-Three conditions abort startup with a DiskError. With damaged definitions, the node would drop the
+Three conditions abort startup with a DiskError. With missing definitions, the node would drop the
 messages of queues that it no longer knows. With renamed or mismatched journal files, settled
-messages would reappear. A missing key or a block that fails authentication is not damage, so no
-data may be skipped because of it. In an encrypted directory, `refuse_damage` also aborts startup
-because of any `Problem`.
+messages would reappear. On a cluster node these two are only a `Problem`, because the other nodes
+repair it. A missing key or a block that fails authentication is not damage, so no data may be
+skipped because of it. In an encrypted directory, `refuse_damage` may also abort startup because of
+any `Problem`.
 
 After a crash, every recovered entry is flagged as redelivered. After a clean shutdown, where the
 last record is STOPPED, only entries that had actually been delivered are.
@@ -57,6 +58,7 @@ from amqbroker.store.segment import Segment
 
 NO_QUEUE: Final = 0
 NO_BLOCK: Final = -1
+REPEATED_BLOCKS: Final = "blocks repeat the sequence numbers of an earlier file"
 
 
 @final
@@ -78,6 +80,17 @@ class Problem:
         return f"{self.file}, offset {self.offset}: {self.description}"
 
 
+class DamagedSnapshotError(DiskError):
+    """Raised for a snapshot file that cannot be used."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(
+            f"{problem}. Without its definitions the node would drop the messages of its queues,"
+            " so it does not start: restore the file from a backup"
+        )
+        self.problem = problem
+
+
 @final
 class RecoveredFile:
     """A journal file found during recovery.
@@ -92,6 +105,7 @@ class RecoveredFile:
         self.blocks = 0
         self.last_sequence = 0
         self.marked_size = 0
+        self.has_read_error = False
 
 
 @final
@@ -134,6 +148,8 @@ class Recovered:
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_size = 0
+        # The name of the snapshot file that was loaded, or "".
+        self.snapshot_name = ""
         self.snapshot_queue_id = 1
         self.superseded_definitions: list[tuple[bytes, bytes]] = []
         self.marked_number = 0
@@ -232,8 +248,9 @@ class _ReplayedQueue:
 class Recovery(RecordVisitor):
     """Replays the snapshot and then the journal files. `finish` returns the recovered state."""
 
-    def __init__(self, keyring: Keyring | None = None) -> None:
+    def __init__(self, keyring: Keyring | None = None, is_cluster_node: bool = False) -> None:
         self._keyring = keyring
+        self._is_cluster_node = is_cluster_node
         self._result = Recovered()
         self._queues: dict[int, _ReplayedQueue] = {}
         # Cache of the last queue looked up, since consecutive records usually share a queue.
@@ -250,27 +267,39 @@ class Recovery(RecordVisitor):
         self._is_after_snapshot = True
         self._snapshot_is_complete = False
 
-    def add_snapshot(self, data: bytes) -> None:
-        """Load the definitions snapshot. Raise DiskError if it is damaged."""
-        header = read_file_header(SNAPSHOT_NAME, data, SNAPSHOT_MAGIC)
+    def add_snapshot(self, data: bytes, name: str = SNAPSHOT_NAME) -> None:
+        """Load a snapshot. After a DamagedSnapshotError, another snapshot may be loaded."""
+        problem = self._load_snapshot(name, data)
+        if problem is not None:
+            self._result.definitions = {}
+            self._result.snapshot_queue_id = 1
+            self._queues = {}
+            self._cached_queue_id = NO_QUEUE
+            self._snapshot_is_complete = False
+            raise DamagedSnapshotError(problem)
+
+    def _load_snapshot(self, name: str, data: bytes) -> Problem | None:
+        header = read_file_header(name, data, SNAPSHOT_MAGIC)
         if header is None:
-            raise _damaged_snapshot(0, "the file header is damaged")
-        self._add_header(SNAPSHOT_NAME, header)
-        reader = self._read_blocks(SNAPSHOT_NAME, snapshot_label(header.number), data, header.crc)
+            return Problem(name, 0, "the file header is damaged")
+        self._add_header(name, header)
+        reader = self._read_blocks(name, snapshot_label(header.number), data, header.crc)
         while reader.next():
             try:
                 read_records(reader.plaintext, reader.start, reader.end, self)
             except RecordError as error:
-                raise _damaged_snapshot(error.offset, error.description) from error
+                return Problem(name, error.offset, error.description)
         if reader.damage:
-            raise _damaged_snapshot(*reader.damage[0])
+            return Problem(name, reader.damage[0][0], reader.damage[0][1])
         if reader.tail_offset >= 0:
-            raise _damaged_snapshot(reader.tail_offset, reader.tail_description)
+            return Problem(name, reader.tail_offset, reader.tail_description)
         if not self._snapshot_is_complete:
-            raise _damaged_snapshot(len(data), "the end is missing")
+            return Problem(name, len(data), "the end is missing")
+        self._result.snapshot_name = name
         self._result.snapshot_size = len(data)
         self._result.snapshot_sequence = header.number
         self._result.sequence = header.number
+        return None
 
     def add_mark(self, data: bytes) -> None:
         """Load the mark file (`journal.last`), which says which files and blocks must exist.
@@ -289,11 +318,17 @@ class Recovery(RecordVisitor):
         self._result.marked_sequence = mark.sequence
         self._result.marked_oldest_file = mark.oldest_file
 
-    def add_file(self, number: int, data: bytes, is_last: bool) -> None:
-        """Replay a journal file. Raise DiskError if it cannot be used safely."""
+    def add_file(self, number: int, data: bytes, is_last: bool, read_error: str = "") -> None:
+        """Replay a journal file. Raise DiskError if it cannot be used safely.
+
+        With a `read_error`, `data` has zeros in place of the unreadable parts.
+        """
         name = journal_name(number)
         file = RecoveredFile(number, len(data))
         self._result.files.append(file)
+        if read_error:
+            file.has_read_error = True
+            self._report_problem(name, 0, read_error)
         # Any newer file, even an empty one, shows that the node ran again after a clean shutdown.
         self._result.clean = False
         if not data:
@@ -301,10 +336,13 @@ class Recovery(RecordVisitor):
         header = read_file_header(name, data, JOURNAL_MAGIC)
         if header is not None:
             if header.number != number:
-                raise DiskError(
-                    f"the header of {name} identifies it as {journal_name(header.number)}: it"
-                    " was copied or renamed. Restore the original file names"
+                other = journal_name(header.number)
+                self._refuse_unless_repairable(
+                    Problem(name, 0, f"the header identifies the file as {other}"),
+                    f"the header of {name} identifies it as {other}: it was copied or renamed."
+                    " Restore the original file names",
                 )
+                return
             self._add_header(name, header)
             crc = header.crc
         else:
@@ -404,6 +442,8 @@ class Recovery(RecordVisitor):
             description = (
                 f"{journal_name(result.marked_oldest_file)} was the oldest file and is missing"
             )
+        elif self._oldest_file_is_empty():
+            description = f"{journal_name(result.marked_oldest_file)} has lost all its blocks"
         torn = result.torn_tail
         if torn is not None:
             torn.description = (
@@ -413,6 +453,13 @@ class Recovery(RecordVisitor):
             # Data is missing, so any STOPPED record found may not be from the last shutdown.
             result.clean = False
             self._report_problem(name, 0, f"{description}: data is lost")
+
+    def _oldest_file_is_empty(self) -> bool:
+        """Return whether the oldest file, which had blocks, has been truncated to its header."""
+        return any(
+            file.number == self._result.marked_oldest_file and file.size <= FILE_HEADER_BYTES
+            for file in self._result.files
+        )
 
     def _finish_segments(self, queue_id: int, queue: _ReplayedQueue) -> None:
         segments = queue.segments.live()
@@ -557,17 +604,21 @@ class Recovery(RecordVisitor):
                     offset, description = reader.damage[0]
                     prefix = f"{name}, offset {offset}: {description}."
                     prefix += f" The first intact block is {sequence}"
-                raise DiskError(
-                    f"{prefix}, but the file '{SNAPSHOT_NAME}' covers"
-                    f" blocks up to {result.snapshot_sequence} only: definitions are missing,"
-                    " restore the data directory from a backup"
+                covered = result.snapshot_sequence
+                self._refuse_unless_repairable(
+                    Problem(name, 0, f"blocks {covered + 1} to {sequence - 1} are missing"),
+                    f"{prefix}, but the file '{SNAPSHOT_NAME}' covers blocks up to {covered} only:"
+                    " definitions are missing, restore the data directory from a backup",
                 )
         elif sequence <= last:
-            raise DiskError(
-                f"{name} has block {sequence}, but an earlier file has block {last}:"
-                " they come from different data directories or different backups. Restore the"
-                " whole directory from one backup"
-            )
+            if not result.problems or result.problems[-1].description != REPEATED_BLOCKS:
+                self._refuse_unless_repairable(
+                    Problem(name, reader.start - BLOCK_HEADER_BYTES, REPEATED_BLOCKS),
+                    f"{name} has block {sequence}, but an earlier file has block {last}:"
+                    " they come from different data directories or different backups. Restore the"
+                    " whole directory from one backup",
+                )
+            return
         else:
             last = result.snapshot_sequence if last == NO_BLOCK else last
             if sequence > last + 1:
@@ -586,6 +637,11 @@ class Recovery(RecordVisitor):
         except RecordError as error:
             self._report_problem(name, error.offset, error.description)
 
+    def _refuse_unless_repairable(self, problem: Problem, refusal: str) -> None:
+        if not self._is_cluster_node:
+            raise DiskError(refusal)
+        self._result.problems.append(problem)
+
     def _report_problem(self, name: str, offset: int, description: str) -> None:
         self._result.problems.append(Problem(name, offset, description))
 
@@ -599,12 +655,16 @@ class Recovery(RecordVisitor):
             self._report_problem(name, offset, description)
 
 
-def refuse_damage(recovered: Recovered, keyring: Keyring | None) -> None:
+def refuse_damage(
+    recovered: Recovered, keyring: Keyring | None, is_cluster_node: bool = False
+) -> None:
     """Raise DiskError if an encrypted directory has damage that the operator has not accepted.
 
     A torn tail is not damage, unless the mark shows that its blocks had been synced.
     """
     if keyring is None or keyring.skips_damage or not recovered.problems:
+        return
+    if is_cluster_node and keyring.repairs_damage:
         return
     torn = recovered.torn_tail
     problem = recovered.problems[0]
@@ -630,13 +690,6 @@ def live_by_file(entries: list[Entry]) -> dict[int, int]:
         count += 1
     live[file] = live.get(file, 0) + count
     return live
-
-
-def _damaged_snapshot(offset: int, description: str) -> DiskError:
-    return DiskError(
-        f"{SNAPSHOT_NAME}, offset {offset}: {description}. Without its definitions the node would"
-        " drop the messages of its queues, so it does not start: restore the file from a backup"
-    )
 
 
 def recover_from_bytes(

@@ -17,6 +17,7 @@ from amqbroker.store.records import (
     snapshot_label,
 )
 from amqbroker.store.replacing import encode, in_segments
+from amqbroker.store.segment import Segment
 
 if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
@@ -33,16 +34,23 @@ def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> b
     writer.next_queue(journal.next_queue_id)
     for queue_id, state in journal.queue_states.items():
         writer.next_index(queue_id, state.next_index)
+        _encode_segments(writer, state.segments)
+        counts = sorted(state.deliveries.items())
+        writer.ranges(DELIVERIES, queue_id, counts)
     for log in journal.logs.values():
         writer.next_index(log.queue_id, log.next_index)
-        for segment in log.backlog.segments:
-            if segment.live() > 0:
-                writer.segment(segment.to_record(segment.last + 1))
-                if segment.settled.total:
-                    writer.ranges(SETTLED_RANGES, log.queue_id, segment.settled.items())
+        _encode_segments(writer, log.backlog.segments)
         writer.ranges(DELIVERIES, log.queue_id, log.counts.for_snapshot(log.backlog))
     encode(writer, in_segments(replaced), journal.logs)
     for key, value in journal.definitions.items():
         writer.define(key, value)
     writer.end()
     return b"".join([header, *writer.take()])
+
+
+def _encode_segments(writer: BlockWriter, segments: list[Segment]) -> None:
+    for segment in segments:
+        if segment.live() > 0:
+            writer.segment(segment.to_record(segment.last + 1))
+            if segment.settled.total:
+                writer.ranges(SETTLED_RANGES, segment.queue_id, segment.settled.items())

@@ -12,7 +12,7 @@ from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, read_mark
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.records import (
     FILE_HEADER_BYTES,
-    SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     SNAPSHOT_NEW_NAME,
     journal_name,
 )
@@ -183,7 +183,7 @@ def test_first_files_that_are_gone_are_missed(gone: int, stops: bool) -> None:
     if stops:
         store.journal.stop([])
     store.commit()
-    assert disk.names()[:3] == ["definitions", journal_name(2), journal_name(3)]
+    assert disk.names()[:4] == [*SNAPSHOT_NAMES, journal_name(2), journal_name(3)]
     disk.crash(kept_changes=~0)
     assert Store(disk, file_bytes_max=200).recovered.problems == []
     for number in range(2, gone + 1):
@@ -418,7 +418,7 @@ def test_a_new_file_and_a_snapshot_replace_old_files() -> None:
     store.settle(*passing)
     store.publish(b"stays", 1)
     store.commit()
-    assert disk.names() == [SNAPSHOT_NAME, journal_name(2), MARK_NAME]
+    assert disk.names() == [*SNAPSHOT_NAMES, journal_name(2), MARK_NAME]
     disk.crash(kept_changes=255)
     recovered = Store(disk).recovered
     assert recovered.definitions == {b"a": b"1"}

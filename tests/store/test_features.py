@@ -51,7 +51,12 @@ def test_a_feature_outlives_restarts_and_the_files_that_introduced_it() -> None:
     assert not store.journal.require_feature(STREAMS)
     store.settle(*store.recovered.messages[1])
     store.commit()
-    assert versions(store.disk) == {SNAPSHOT_NAME: 4, journal_name(3): 4, MARK_NAME: 4}
+    assert versions(store.disk) == {
+        SNAPSHOT_NAME: 4,
+        "definitions.copy": 4,
+        journal_name(3): 4,
+        MARK_NAME: 4,
+    }
 
 
 def test_a_feature_survives_the_rollback_of_an_earlier_batch() -> None:

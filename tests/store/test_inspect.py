@@ -286,7 +286,10 @@ def test_leftovers_are_notes() -> None:
 
 
 def test_without_its_definitions_a_folder_says_why_a_start_refuses() -> None:
-    report = damaged("definitions", FOLDER.content("definitions")[:-1])
+    disk = make_folder()
+    disk.put("definitions", disk.content("definitions")[:-1])
+    disk.delete("definitions.copy")
+    report = inspect_directory(disk)
     assert report.recovered is None
     assert report.refusal.startswith("definitions, offset 32: ")
     # The rest is looked at all the same, and no damage is seen where none is.

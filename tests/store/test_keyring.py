@@ -19,7 +19,12 @@ from amqbroker.store.keyring import (
     key_id,
 )
 from amqbroker.store.mark import MARK_NAME
-from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_name
+from amqbroker.store.records import (
+    FILE_HEADER_BYTES,
+    SNAPSHOT_COPY_NAME,
+    SNAPSHOT_NAME,
+    journal_name,
+)
 from tests.store.fake_disk import FakeDisk
 from tests.store.helpers import SEED, Store, bodies
 from tests.store.keys import blocks_of, flipped, make_key, make_keyring, tampered, with_valid_crcs
@@ -137,6 +142,7 @@ def test_a_tampered_block_stops_the_start(name: str) -> None:
 @pytest.mark.parametrize("name", [SNAPSHOT_NAME, MARK_NAME, journal_name(2), journal_name(3)])
 def test_one_flipped_byte_stops_the_start(name: str) -> None:
     disk = filled_disk()
+    disk.delete(SNAPSHOT_COPY_NAME)
     content = disk.content(name)
     for offset in range(0, len(content), 3):
         disk.put(name, flipped(content, offset))

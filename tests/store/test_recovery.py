@@ -15,8 +15,10 @@ from amqbroker.store.records import (
     JOURNAL_MAGIC,
     REDELIVERED_RANGES,
     SETTLED_RANGES,
+    SNAPSHOT_COPY_NAME,
     SNAPSHOT_MAGIC,
     SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     BlockWriter,
     file_header,
     header_crc,
@@ -152,6 +154,7 @@ def build_folder() -> FakeDisk:
 
 def test_any_flipped_bit_is_reported_and_never_served() -> None:
     disk = build_folder()
+    disk.delete(SNAPSHOT_COPY_NAME)
     names = disk.names()
     assert names[0] == SNAPSHOT_NAME
     assert len(names) >= 3
@@ -253,7 +256,7 @@ def covered_folder() -> FakeDisk:
     store.settle(first)
     store.publish(b"d", 1)
     store.commit()
-    assert disk.names() == [SNAPSHOT_NAME, *map(journal_name, (2, 3, 4)), MARK_NAME]
+    assert disk.names() == [*SNAPSHOT_NAMES, *map(journal_name, (2, 3, 4)), MARK_NAME]
     return disk
 
 
@@ -319,7 +322,8 @@ def _one_block(sequence: int) -> bytes:
 
 def test_a_missing_snapshot_stops_the_start() -> None:
     disk = build_folder()
-    disk.delete(SNAPSHOT_NAME)
+    for name in SNAPSHOT_NAMES:
+        disk.delete(name)
     with pytest.raises(DiskError, match="'definitions' covers blocks up to 0 only: definitions"):
         recover(disk)
 

@@ -3,7 +3,8 @@
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.server.cluster.identity import ID_FILE_NAME, node_id
+from amqbroker.server.cluster.identity import node_id
+from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.recovery import Recovered
 from tests.cluster.membership.test_node_id import recovered_with
 

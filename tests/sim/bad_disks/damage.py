@@ -5,7 +5,7 @@ The ids of a deduplicating queue have no file of their own: their log is in the 
 
 from dataclasses import dataclass
 
-from amqbroker.server.cluster.identity import ID_FILE_NAME
+from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY

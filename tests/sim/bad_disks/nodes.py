@@ -9,17 +9,17 @@ from contextlib import suppress
 from random import Random
 
 from amqbroker.cluster.join import Identity
+from amqbroker.cluster.membership.node_id import choose_node_id
 from amqbroker.cluster.membership.register import Member
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.node import Node
 from amqbroker.server.cluster.coordination import Coordination
-from amqbroker.server.cluster.identity import ID_FILE_NAME
 from amqbroker.server.cluster.service import (
     INCARNATION_MASK,
     INCARNATION_SHIFT,
     NODE_NUMBER_SHIFT,
 )
-from amqbroker.store.directory import open_directory
+from amqbroker.store.directory import ID_FILE_NAME, open_directory
 from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.writer import MARK_DELAY_S, JournalWriter
 from tests.cluster.nodes import ClusterNode
@@ -39,13 +39,14 @@ def start_process(name, disk, random):
     Return the results of `open_directory` and the identity. A DiskError ends the process.
     """
     seed, keyring = random.randbytes(SEED_BYTES), disk.keys.keyring()
-    recovered, journal, files = open_directory(disk, seed, JOURNAL_FILE_BYTES, keyring)
-    own_id = ""
-    if not recovered.problems:
-        with suppress(DiskError):
-            own_id = disk.read(ID_FILE_NAME).decode("ascii", errors="replace").strip()
-    if not own_id.isalnum():
-        own_id = random.randbytes(16).hex()
+    if keyring is not None and not keyring.skips_damage:
+        keyring.set_damage_policy("repair")
+    recovered, journal, files = open_directory(disk, seed, JOURNAL_FILE_BYTES, keyring, True)
+    id_file = b"" if ID_FILE_NAME in disk.names() else None
+    with suppress(DiskError):
+        id_file = disk.read(ID_FILE_NAME)
+    own_id = choose_node_id(id_file, recovered, random.randbytes(16).hex())
+    if id_file != f"{own_id}\n".encode():
         disk.put(ID_FILE_NAME, f"{own_id}\n".encode())
     member = Member(own_id, f"node-{name}", name, 0)
     return recovered, journal, files, Identity(member, files.first_file_number)

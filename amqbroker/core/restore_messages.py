@@ -1,0 +1,43 @@
+"""Loads the entries that were recovered from the journal into their queue."""
+
+from __future__ import annotations
+
+from amqbroker.message import Entry
+from amqbroker.queues.damage import has_other_source
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.line import Line
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.replica import restore_ready
+
+
+def restore_messages(
+    queue: Queue, messages: dict[int, list[Entry]], *, may_have_lost_messages: bool
+) -> None:
+    """Move a queue's messages and deduplication ids out of `messages`, which is keyed by log id.
+
+    The queue must have opened its logs, and must be empty.
+    """
+    for line in queue.lines():
+        entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
+        if line.log is not None:
+            line.next_index = line.offered_index = line.log.next_index
+        if queue.stream is None:
+            restore_ready(line, entries)
+        else:
+            # Another replica supplies the lost messages, so their offsets must not be skipped.
+            queue.stream.recover(entries, may_have_lost_messages and not has_other_source(queue))
+        if queue.needs_message_checks:
+            queue.wake()
+    if queue.deduplication is not None:
+        queue.deduplication.restore(messages.pop(-queue.id, []))
+
+
+def _queue_entry(line: Line, entry: Entry) -> QueueEntry:
+    restored = QueueEntry(entry.message, line, entry.index)
+    restored.expires_at = entry.expires_at
+    restored.deliveries = entry.deliveries
+    restored.state = entry.state
+    restored.file = entry.file
+    restored.redelivered = entry.redelivered
+    line.memory.hold(entry.message)
+    return restored

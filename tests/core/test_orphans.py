@@ -1,0 +1,117 @@
+"""A cluster node keeps the messages of queues whose definitions its disk has lost."""
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.core.orphans import LOST_VHOST, has_orphans
+from amqbroker.management.policies import set_policy
+from amqbroker.store.records import SNAPSHOT_NAMES
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.sim.bad_disks.network import Cluster
+
+
+def make_cluster(names="abc"):
+    cluster = Cluster(1, names, is_encrypted=False, log=lambda *_: None)
+    cluster.is_busy, cluster.is_well = False, True
+    cluster.advance(1.0)
+    return cluster
+
+
+def restart(cluster, name):
+    cluster.nodes[name].shut_down()
+    cluster.nodes[name].start()
+    cluster.advance(6.0)
+
+
+def declare(cluster, name, arguments=None):
+    """Declare queue `q` on a node. Return a channel once only the snapshot has the definition."""
+    channel(cluster, name).declare_queue("q", durable=True, arguments=arguments or {})
+    cluster.advance(1.0)
+    broker(cluster, name).journal.replace_files()
+    cluster.advance(1.0)
+    return channel(cluster, name)
+
+
+def lose_definitions(cluster, name):
+    node = cluster.nodes[name]
+    cluster.advance(1.0)
+    node.shut_down()
+    for snapshot in SNAPSHOT_NAMES:
+        node.disk.remove(snapshot)
+    node.start()
+    assert broker(cluster, name).turn.damage.orphans
+
+
+def assert_repaired(cluster, name):
+    assert LOST_VHOST not in broker(cluster, name).vhosts
+    assert not has_orphans(broker(cluster, name))
+
+
+def test_an_unreplicated_queue_adopts_the_messages_of_all_its_priorities():
+    cluster = make_cluster()
+    ch = declare(cluster, "b", {"x-max-priority": 5})
+    for priority in (0, 5, 2):
+        properties = Basic.Properties(delivery_mode=2, priority=priority)
+        ch.publish(b"%d" % priority, key="q", properties=properties)
+    lose_definitions(cluster, "b")
+    cluster.advance(6.0)
+    assert_repaired(cluster, "b")
+    assert not broker(cluster, "b").journal.health.is_repairing()
+    restart(cluster, "b")
+    assert channel(cluster, "a").get_bodies("q") == [b"5", b"2", b"0"]
+
+
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_orphans_survive_restarts_before_the_snapshot_arrives(is_clean):
+    cluster = make_cluster()
+    ch = declare(cluster, "b")
+    ch.fill("q", b"1", b"2", properties=PERSISTENT)
+    lose_definitions(cluster, "b")
+    node = cluster.nodes["b"]
+    for _ in range(2):
+        node._finish_writes()
+        node.shut_down() if is_clean else node.lose_power()
+        node.start()
+    cluster.advance(6.0)
+    assert_repaired(cluster, "b")
+    assert channel(cluster, "a").get_bodies("q") == [b"1", b"2"]
+
+
+def test_a_replica_adopts_its_messages_and_can_lead_with_them():
+    cluster = make_cluster()
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
+    ch = declare(cluster, "b")
+    ch.fill("q", b"1", b"2", properties=PERSISTENT)
+    lose_definitions(cluster, "b")
+    cluster.advance(6.0)
+    assert_repaired(cluster, "b")
+    assert len(queue(cluster, "a").placement.in_sync) == 3
+    for name in "ac":
+        cluster.nodes[name].stop()
+        cluster.advance(8.0)
+    assert channel(cluster, "b").get_bodies("q") == [b"1", b"2"]
+
+
+def test_the_orphans_of_a_queue_that_was_deleted_meanwhile_are_dropped():
+    cluster = make_cluster()
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
+    declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
+    lose_definitions(cluster, "b")
+    cluster.nodes["b"].stop()
+    cluster.advance(6.0)
+    channel(cluster, "a").delete_queue("q")
+    cluster.nodes["b"].start()
+    cluster.advance(6.0)
+    assert_repaired(cluster, "b")
+    assert "q" not in broker(cluster, "b").vhosts["/"].queues
+
+
+def test_a_node_that_becomes_the_controller_falls_back_to_lost_and_found():
+    cluster = make_cluster("a")
+    declare(cluster, "a").fill("q", b"1", b"2", properties=PERSISTENT)
+    lose_definitions(cluster, "a")
+    cluster.advance(70.0)
+    restart(cluster, "a")
+    (found,) = broker(cluster, "a").vhosts[LOST_VHOST].queues.values()
+    assert found.leader == cluster.nodes["a"].id
+    assert [entry.message.body for entry in found.line.ready.entries()] == [b"1", b"2"]
