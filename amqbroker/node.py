@@ -138,8 +138,7 @@ class Node:
         if identity is None:
             apply_config(self._broker)
         else:
-            numbers = {} if recovered is None else recovered.numbers
-            self.cluster, self._gateway = join(self._broker, identity, numbers)
+            self.cluster, self._gateway = join(self._broker, identity, recovered or Recovered())
         self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
         self._link_definitions_version: i64 = -1
 

@@ -255,6 +255,9 @@ cluster:
   node: ""
   # Number of replicas of a durable classic queue, unless a policy sets ha-mode. Quorum queues have three by default.
   copies: 1
+  # After an outage of three or more nodes, how long a node waits for a second one that was in sync before it continues with its
+  # own data, which a faulty disk may have left out of date. 0 waits without limit, until `amqbroker ctl take_over`.
+  witness_timeout_s: 60
   # Listener for other nodes, as host:port. The default port is 25672.
   bind: "127.0.0.1:25672"
   # Address advertised to other nodes, if it differs from bind. Required if bind is 0.0.0.0.

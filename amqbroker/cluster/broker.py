@@ -114,6 +114,9 @@ class BrokerDefinitions(Definitions):
         found.sort(key=_dependency_order)
         return found
 
+    def checksum(self) -> int:
+        return self._broker.journal.definitions_checksum
+
     def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write or delete a node-local record, which is not replicated."""
         return write_local_record(self._broker.journal, name, value, can_wait=can_wait)
@@ -212,6 +215,12 @@ class BrokerHost(ClusterHost):
 
     def retry_waiting_commands(self) -> None:
         self.gateway.retry_waiting()
+
+    def set_data_aside(self, reason: str) -> None:
+        self.gateway.repairs.set_aside(reason)
+
+    def is_setting_data_aside(self) -> bool:
+        return self._broker.turn.damage.set_aside_reason != ""
 
     def set_wall_time(self, wall_s: float) -> None:
         self._broker.turn.wall_clock.offset += wall_s - self.wall_time()

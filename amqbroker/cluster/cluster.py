@@ -14,6 +14,7 @@ from mypy_extensions import i64
 
 from amqbroker import __version__
 from amqbroker.cluster.definitions.commit import CommitProtocol
+from amqbroker.cluster.definitions.disk_versions import DiskVersions
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import NONE, DefinitionLog, Definitions, read_version
 from amqbroker.cluster.links import protocol
@@ -56,6 +57,7 @@ MEMBERSHIP_KINDS: Final = (
     protocol.REGISTER,
     protocol.TIME_REQUEST,
     protocol.TIME_REPLY,
+    protocol.DISK_VERSION,
 )
 
 
@@ -76,7 +78,9 @@ class Cluster:
         self.links = nodes.links
         self.own_id = nodes.own_id
         self.version = __version__
+        self.election.own_member.version = __version__
         self.commits = CommitProtocol(nodes, log, journal, host)
+        self.disk_versions = DiskVersions(nodes, log, host)
         # The reason why this node was refused by the cluster, or an empty string.
         self.refusal_reason = ""
         # The reasons for which this node has refused peers, by peer id.
@@ -179,11 +183,13 @@ class Cluster:
         register = self.election.register
         if register is None or self.refusal_reason:
             return {}
-        return {
-            member.id: member.address
-            for member in register.members.values()
-            if member.id != self.own_id
-        }
+        addresses: dict[str, str] = {}
+        for member in register.members.values():
+            successor = self.election.successor_of(member)
+            is_address_reused = successor is not None and successor.address == member.address
+            if member.id != self.own_id and not is_address_reused:
+                addresses[member.id] = member.address
+        return addresses
 
     def link_opened(self, member_id: str, now: float) -> None:
         """Create the link for a new connection and start the handshake."""
@@ -191,6 +197,7 @@ class Cluster:
         self._send_hello(member_id)
         self._send_unreachable(self.links[member_id])
         self._send_register(self.links[member_id])
+        self.disk_versions.send_to(self.links[member_id])
 
     def link_closed(self, member_id: str, now: float) -> None:
         """Handle a lost connection."""
@@ -261,7 +268,8 @@ class Cluster:
         elif not link.handshake_done:
             return
         elif kind == protocol.CHANGE:
-            self.commits.on_change(link, unpacker)
+            if self.disk_versions.may_store_changes():
+                self.commits.on_change(link, unpacker)
         elif kind == protocol.STORED:
             self.commits.on_stored(link, unpacker)
         elif kind == protocol.COMMITTED:
@@ -272,6 +280,8 @@ class Cluster:
             self._on_unreachable(link.id, unpacker)
         elif kind == protocol.REGISTER:
             self._on_register(unpacker, now)
+        elif kind == protocol.DISK_VERSION:
+            self.disk_versions.on_disk_version(link.id, unpacker)
         elif kind == protocol.TIME_REQUEST:
             wall_ms = round(self._host.wall_time() * 1000)
             link.send(protocol.TIME_REPLY, pack_integers(unpacker.number(), wall_ms))
@@ -345,8 +355,9 @@ class Cluster:
             self.election.record_contact(link.id, now)
         if epoch > self.nodes.epoch:
             self.election.request_register_read()
-        neighbour = self.election.neighbour(Member(link.id, name, address, 0), now)
-        neighbour.member = Member(link.id, name, address, 0)
+        member = Member(link.id, name, address, 0, version)
+        neighbour = self.election.neighbour(member, now)
+        neighbour.member = member
         has_restarted = neighbour.incarnation not in (0, incarnation)
         is_new_link = not link.handshake_done
         neighbour.is_linked = True
@@ -456,7 +467,11 @@ class Cluster:
     def tick(self, now: float) -> None:
         """Run the election, report unreachable members and flush deferred messages."""
         self.election.lacks_definitions = self.commits.log.known_version().is_same(NONE)
+        self.disk_versions.tick(now)
         self.election.tick(now, self.commits.admissible_nodes())
+        if self.disk_versions.has_resumed():
+            # The controller answers by resending the changes that this node has ignored.
+            self._send_hello(self.nodes.followed_controller)
         self._request_time()
         unreachable = self.election.unreachable_members(now)
         if unreachable != self._unreachable_members:

@@ -25,6 +25,8 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NO_TERM, NewLeader
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
+from amqbroker.cluster.replication.repair import Repairs
+from amqbroker.cluster.replication.replacements import has_replica
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.orphans import adopt_orphans
@@ -47,6 +49,7 @@ class Failover:
         nodes: Nodes,
         led: QueueLeaders,
         mirrored: MirroredQueues,
+        repairs: Repairs,
         forwarding: Forwarding,
         new_leader: NewLeader,
         claims: Claims,
@@ -55,6 +58,7 @@ class Failover:
         self._nodes = nodes
         self._queue_leaders = led
         self._mirrored_queues = mirrored
+        self._repairs = repairs
         self._forwarding = forwarding
         self._new_leader = new_leader
         self._claims = claims
@@ -63,6 +67,8 @@ class Failover:
         self._queues_in_new_term: dict[int, Queue] = {}
         # Whether a replicated queue has been deleted since the last tick.
         self._queue_was_deleted = False
+        # The unassigned replicas that are cleared once their messages have been set aside, by id.
+        self._replicas_to_clear: dict[int, Queue] = {}
 
     # Placement changes.
 
@@ -77,11 +83,15 @@ class Failover:
             return
         assert before is None or before.term <= placement.term, "the term decreased"
         is_new_term = before is not None and placement.term > before.term
+        if queue.stream is not None and placement.eligible:
+            # Readers stay below the checkpoint from now on.
+            queue.stream.flush()
         queue.placement = placement
         queue.leader = placement.leader
         self._persist_definition(queue)
         led = self._queue_leaders.queues.get(queue.id)
         if before is None:
+            self._repairs.first_placement_applied(queue)
             self._apply_first_placement(queue, placement)
         elif is_new_term:
             self._queues_in_new_term[queue.id] = queue
@@ -89,19 +99,23 @@ class Failover:
                 self._stop_leading(queue)
             for settlement in self._new_leader.abandon(queue.id, placement.term):
                 self._claims.hold_settlement(settlement)
-            if self.is_leader(placement) and not self._mirrored_queues.has_lost_replica(queue):
-                self._queue_leaders.lead(queue, placement)
-                is_forced = self._nodes.own_id not in before.in_sync
-                self._new_leader.begin(queue, placement.term, is_forced=is_forced)
+            if self.is_leader(placement) and self._repairs.may_lead(queue):
+                is_source = self._nodes.own_id in before.sources()
+                self._take_over(queue, placement, not is_source or self._repairs.is_damaged(queue))
         elif led is not None:
             led.update_placement(placement)
         if queue.role == REMOTE_LEADER:
-            if not self._has_replica(placement):
-                self._clear_replica(queue)
+            if not has_replica(self._nodes, placement):
+                self._release_replica(queue)
             else:
                 for line in queue.lines():
                     attach(line, queue.replicator)
         self._mirrored_queues.placement_changed(queue, is_new_term=is_new_term)
+
+    def _take_over(self, queue: Queue, placement: Placement, is_forced: bool) -> None:
+        self._queue_leaders.lead(queue, placement)
+        self._new_leader.begin(queue, placement.term, is_forced=is_forced)
+        self._repairs.began_leading(queue)
 
     def definitions_applied(self, version: Version) -> None:
         """Send buffered publishes and client state to each new queue leader, now that all
@@ -130,7 +144,14 @@ class Failover:
             )
 
     def tick(self) -> None:
-        """Cancel the consumers that were waiting for the leader of a deleted queue."""
+        """Clear unassigned replicas, and cancel the consumers that were waiting for the leader of a
+        deleted queue.
+        """
+        waiting, self._replicas_to_clear = self._replicas_to_clear, {}
+        for queue in waiting.values():
+            placement = queue.placement
+            if placement is not None and not (queue.deleted or has_replica(self._nodes, placement)):
+                self._release_replica(queue)
         if self._queue_was_deleted:
             self._queue_was_deleted = False
             leader_changes.cancel_detached(self._broker)
@@ -146,16 +167,6 @@ class Failover:
             and placement.incarnation == self._nodes.election.incarnation
         )
 
-    def _has_replica(self, placement: Placement) -> bool:
-        """Return whether this node is assigned a replica, or has inherited the data of an absent
-        node that is assigned a replica.
-        """
-        nodes = self._nodes
-        return nodes.own_id in placement.replicas or any(
-            node in placement.replicas and not nodes.is_member(node)
-            for node in nodes.election.former_ids
-        )
-
     def queue_recovered(self, queue: Queue) -> None:
         """Set up a queue recovered at startup. A restarted node never resumes leading a replicated
         queue.
@@ -164,8 +175,9 @@ class Failover:
             return
         queue.role = REMOTE_LEADER
         self._convert_to_mirror(queue)
-        if not self._has_replica(queue.placement):
-            self._clear_replica(queue)
+        self._repairs.queue_recovered(queue)
+        if not has_replica(self._nodes, queue.placement):
+            self._release_replica(queue)
 
     def _convert_to_mirror(self, queue: Queue) -> None:
         """Turn the queue's recovered messages into a mirror's replica."""
@@ -191,6 +203,7 @@ class Failover:
                 self._new_leader.begin(queue, placement.term, is_forced=True)
         elif queue.role == LEADER:
             self._queue_leaders.lead(queue, placement)
+            self._repairs.began_leading(queue)
         elif self._nodes.own_id in placement.replicas:
             for line in queue.lines():
                 attach(line, None)
@@ -228,17 +241,17 @@ class Failover:
             if self.is_leader(placement):
                 queue.role = LEADER
                 self._queue_leaders.lead(queue, placement)
+                self._repairs.began_leading(queue)
             else:
                 # The placement was decided before this node restarted, so this node may not lead.
                 # Wait for the controller to appoint a leader.
                 queue.role = REMOTE_LEADER
                 self._forwarding.stop_accepting(queue)
                 self._step_down(queue)
-        elif self._has_replica(placement):
+        elif has_replica(self._nodes, placement):
             self._convert_to_mirror(queue)
             if self.is_leader(placement):
-                self._queue_leaders.lead(queue, placement)
-                self._new_leader.begin(queue, placement.term, is_forced=True)
+                self._take_over(queue, placement, True)
 
     def _held_entries(self, queue: Queue) -> list[QueueEntry]:
         """Return the queue's messages that are neither ready nor settled."""
@@ -285,6 +298,14 @@ class Failover:
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)
         self._step_down(queue)
+
+    def _release_replica(self, queue: Queue) -> None:
+        """Clear a replica that is no longer assigned to this node, as soon as that is safe."""
+        if self._repairs.may_discard(queue):
+            self._clear_replica(queue)
+            self._repairs.replica_cleared(queue)
+        else:
+            self._replicas_to_clear[queue.id] = queue
 
     def _clear_replica(self, queue: Queue) -> None:
         """Drop all messages of a queue that should have no replica on this node."""

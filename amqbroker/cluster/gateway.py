@@ -27,6 +27,8 @@ from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
+from amqbroker.cluster.replication.repair import Repairs
+from amqbroker.cluster.replication.replica_states import ReplicaStates
 from amqbroker.cluster.replication.reports import ReplicationReports
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
@@ -71,15 +73,17 @@ class ClusterGateway(ClusterApi):
         self.statuses = StatusExchange(broker, nodes)
         self.leader_counts = LeaderCounts(broker)
         self.deletions = Deletions(broker, nodes)
+        self.replica_states = ReplicaStates(nodes)
+        self.repairs = Repairs(broker, nodes, self.replica_states)
         self.placements = Placements(
-            broker, nodes, cluster.commits, self.statuses, self.leader_counts
+            broker, nodes, cluster.commits, self.statuses, self.leader_counts, self.replica_states
         )
         self.publish_numbers = PublishNumbers(
             broker.journal, numbers, source_id(nodes.own_id, self.incarnation)
         )
         self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
         self.mirrored_queues = MirroredQueues(
-            broker, nodes, self.placements, self.publish_numbers, self.queue_leaders
+            broker, nodes, self.repairs, self.publish_numbers, self.queue_leaders
         )
         self.forwarding = Forwarding(broker, nodes, self.queue_leaders, self.publish_numbers)
         self.queue_leaders.replica_count_listener = self.forwarding
@@ -96,6 +100,7 @@ class ClusterGateway(ClusterApi):
             nodes,
             self.queue_leaders,
             self.mirrored_queues,
+            self.repairs,
             self.forwarding,
             self.new_leader,
             self.claims,
@@ -158,6 +163,7 @@ class ClusterGateway(ClusterApi):
             protocol.SETTLEMENTS_IGNORED: self.claims.on_settlements_ignored,
             protocol.IN_SYNC: self.placements.on_in_sync,
             protocol.REPLICA_LOST: self.placements.on_replica_lost,
+            protocol.REPLICA_STATES: self.replica_states.on_replica_states,
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
             protocol.STREAM_CHECKPOINT: self.mirrored_queues.on_stream_checkpoint,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
@@ -197,6 +203,9 @@ class ClusterGateway(ClusterApi):
     def why_unsupported(self, release: int) -> str:
         return self.nodes.unsupported_reason(release)
 
+    def why_unavailable(self, release: int) -> str:
+        return self.why_unsupported(release) or self.nodes.find_stopped_older_node(release)
+
     def is_member(self, node: str) -> bool:
         return self.nodes.is_member(node)
 
@@ -235,11 +244,7 @@ class ClusterGateway(ClusterApi):
 
     def queue_created(self, queue: Queue, from_snapshot: bool) -> None:
         """Set up this node's role in a new queue."""
-        placement = queue.placement
-        if from_snapshot and placement is not None and self.node_id in placement.in_sync:
-            # The snapshot lists this node as in sync, but this node either lost the queue or never
-            # received the queue's first messages.
-            self.mirrored_queues.mark_replica_lost(queue)
+        self.repairs.queue_created(queue, from_snapshot)
         if not queue.durable and queue.leader == self.node_id:
             # Delete a transient queue that has been orphaned. Either the queue belonged to this
             # node's previous process and no controller cleaned it up, or its owner disconnected
@@ -462,11 +467,9 @@ class ClusterGateway(ClusterApi):
         self.failover.tick()
         if self.new_leader.takeovers:
             self.new_leader.serve_ready_queues()
-        self.mirrored_queues.report_lost_replicas()
         self.handovers.tick(now)
         self._reports.tick(now)
-        if self.nodes.is_controller:
-            self.placements.tick(now)
+        self.placements.tick(now)
         self.statuses.broadcast(
             is_draining=self.is_draining,
             under_replicated=len(self.queue_leaders.under_replicated_queues),
@@ -516,6 +519,7 @@ class ClusterGateway(ClusterApi):
         """Resend status, claims and unacknowledged publishes after a link is established."""
         link = self.nodes.links[node]
         self.statuses.send_to(link)
+        self.replica_states.send_to(link)
         self.new_leader.link_changed(node)
         self.failover.link_established(node)
         self.claims.link_established(node)
@@ -531,6 +535,7 @@ class ClusterGateway(ClusterApi):
         self.commit_checks.link_lost(node)
         self.queue_leaders.link_lost(node)
         self.mirrored_queues.link_lost(node)
+        self.replica_states.link_lost(node)
         self.claims.link_lost(node)
         self.new_leader.link_changed(node)
         self.sessions.link_lost(node)

@@ -159,7 +159,7 @@ class Handovers:
         if queue is None or placement is None or placement.version != version:
             return
         incarnation_of = self._nodes.incarnation_of
-        eligible = [each for each in placement.in_sync if incarnation_of(each) != 0]
+        eligible = self._placements.succession.trusted(queue, placement)
         if node != placement.leader or not eligible:
             return
         handover = self._handovers.pop(queue_id, None)

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Final, final
 
 from amqbroker.cluster.broker import BrokerDefinitions, BrokerHost
 from amqbroker.cluster.cluster import Cluster, saved_register
-from amqbroker.cluster.definitions.log import DefinitionLog
+from amqbroker.cluster.definitions.log import DefinitionLog, last_ran_older_release
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.election import Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
+from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
+from amqbroker.cluster.replication.repair import discard_records
 from amqbroker.cluster.replication.replacements import former_ids
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import KeyReader
 from amqbroker.core.delay_queues import is_shared
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.store.recovery import Recovered
 from amqbroker.timers import TimerTarget
 
 # The interval of the cluster's periodic work, such as failure detection.
@@ -32,6 +36,11 @@ class Identity:
     def __init__(self, member: Member, incarnation: int) -> None:
         self.member = member
         self.incarnation = incarnation
+
+
+def new_incarnation(random: Random) -> int:
+    """Draw the number of a new run. A counter would repeat on a disk that was reverted."""
+    return random.randint(1, INCARNATION_MASK)
 
 
 @final
@@ -51,22 +60,22 @@ class Ticker(TimerTarget):
 
 
 def join(
-    broker: Broker, identity: Identity, numbers: dict[int, dict[int, int]]
+    broker: Broker, identity: Identity, recovered: Recovered
 ) -> tuple[Cluster, ClusterGateway]:
-    """Turn a recovered broker into a cluster node.
-
-    `numbers` maps each queue id to the last publish number received from each publishing node, as
-    recovered from disk.
-    """
+    """Turn a recovered broker into a cluster node."""
     broker_definitions, host = BrokerDefinitions(broker), BrokerHost(broker)
     records = _local_records(broker)
-    log = DefinitionLog.recover(broker_definitions, records)
+    if last_ran_older_release(records):
+        discard_records(broker, list(records))
+    log = DefinitionLog.recover(broker_definitions, records, recovered.has_journal_damage())
     election = Election(identity.member, identity.incarnation, saved_register(records), broker.now)
+    election.witnesses.has_journal_damage = recovered.has_journal_damage()
+    election.witnesses.timeout_s = float(broker.config.cluster.witness_timeout_s)
     election.former_ids = former_ids(
         broker_definitions, records, election.own_member, election.saved_register
     )
     cluster = Cluster(Nodes(election), broker_definitions, log, broker.journal, host)
-    gateway = ClusterGateway(broker, cluster, numbers)
+    gateway = ClusterGateway(broker, cluster, recovered.numbers)
     broker_definitions.gateway = host.gateway = gateway
     broker.cluster = gateway
     broker.turn.forwarder = gateway

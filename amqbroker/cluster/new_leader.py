@@ -270,6 +270,8 @@ class NewLeader:
                 replica.truncate_at_gap()
             replica.begin_term(term)
             replica.replicator = queue.replicator
+            # After a restart, this replica is newer than those of earlier terms.
+            replica.advance_to(line.next_index)
         if queue.stream is not None:
             queue.stream.begin_term()
         self.takeovers[queue.id] = Takeover(queue, term, self._broker.now)

@@ -361,11 +361,13 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
 
     The node listens for other nodes on `bind` and advertises `address`, which defaults to `bind`.
     `copies` is the number of replicas of a durable classic queue, unless a policy overrides it.
+    `witness_timeout_s` is how long restarted data waits to be compared with a second node's.
     """
 
     name: str = ""
     node: str = ""
     copies: Annotated[int, Meta(ge=1, le=7)] = 1
+    witness_timeout_s: Annotated[int, Meta(ge=0, le=86_400)] = 60
     bind: NodeListener = NodeListener("127.0.0.1")
     address: str = ""
     secret: str = ""

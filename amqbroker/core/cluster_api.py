@@ -121,6 +121,13 @@ class ClusterApi(Forwarder):
         """Return why the cluster cannot use the features of `release` yet, or "" if it can."""
         raise NotImplementedError
 
+    def why_unavailable(self, release: int) -> str:
+        """Return why definitions may not use the features of `release` yet, or "" if they may.
+
+        Unlike `why_unsupported`, this includes stopped nodes, which would be unable to rejoin.
+        """
+        raise NotImplementedError
+
     def is_member(self, node: str) -> bool:
         """Return whether the given node is a cluster member, even if it is unreachable."""
         raise NotImplementedError

@@ -126,9 +126,12 @@ class OutgoingLetter:
 def _needs_replicas(letter: OutgoingLetter) -> bool:
     """Return whether the dead letter must wait while its target is below `min-in-sync`.
 
-    A delayed message does not wait, so that it is delivered on time as long as one node is up.
+    A delayed message waits only if the target has an eligible replica, which must have every
+    message in case the last in-sync disk fails. Otherwise it is delivered on time.
     """
-    return letter.may_wait and not letter.pending.queue.is_delay_queue
+    placement = letter.target.placement
+    has_eligible = placement is not None and len(placement.eligible) > 0
+    return letter.may_wait and (has_eligible or not letter.pending.queue.is_delay_queue)
 
 
 @final

@@ -1,9 +1,9 @@
 """Prevents a cluster from using features that one of its nodes is too old to support.
 
 A node ignores features that its release does not support, so it could lead a queue without
-enforcing one of its rules. A feature is therefore refused while such a node is a member, and such a
-node is refused while the feature is in use. A definition that uses a new feature has a `needs`
-field with the first release that supports it.
+enforcing one of its rules. A feature is therefore refused while such a node is a member or may
+rejoin, and such a node is refused while the feature is in use. A definition that uses a new feature
+has a `needs` field with the first release that supports it.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def check_exchange_type(cluster: ClusterApi | None, exchange: Exchange) -> None:
 
 
 def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
-    return cluster.why_unsupported(release) if cluster is not None and release > 0 else ""
+    return cluster.why_unavailable(release) if cluster is not None and release > 0 else ""
 
 
 def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release: int) -> str:

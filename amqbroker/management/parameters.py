@@ -150,7 +150,7 @@ def why_link_cannot_run(
 
 def why_links_are_unsupported(broker: Broker) -> str:
     """Return why the cluster cannot run links yet, or "" if it can."""
-    return "" if broker.cluster is None else broker.cluster.why_unsupported(LINKS_RELEASE)
+    return "" if broker.cluster is None else broker.cluster.why_unavailable(LINKS_RELEASE)
 
 
 def _checked_uris(

@@ -34,9 +34,19 @@ class DiskDamage:
         self.damaged_replicas: dict[int, Queue] = {}
         # The recovered entries that wait for their queue's definition, by log id (core/orphans.py).
         self.orphans: dict[int, list[Entry]] = {}
+        # The queues with newly reported damage that the cluster has yet to act on.
+        self.new_reports: list[Queue] = []
         # Why the data directory must be copied before the node may continue to join its cluster,
         # or "". The I/O layer makes the copy, and then clears this attribute.
         self.set_aside_reason = ""
+
+    def count_segment(self, segment: Segment) -> bool:
+        """Mark a segment as damaged, and return whether that is news."""
+        if segment.is_damaged:
+            return False
+        segment.is_damaged = True
+        self.found_count += 1
+        return True
 
 
 def has_other_source(queue: Queue) -> bool:
@@ -50,11 +60,9 @@ def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem:
     turn = queue.turn
     is_repairable = has_other_source(queue)
     if is_repairable:
-        turn.damage.damaged_replicas[queue.id] = queue
-    if segment.is_damaged:
+        turn.damage.new_reports.append(queue)
+    if not turn.damage.count_segment(segment):
         return
-    segment.is_damaged = True
-    turn.damage.found_count += 1
     remedy = ". Its messages will be copied from another replica" if is_repairable else ""
     text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
     turn.log(log.ERROR, text, queue=queue.name)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, final
 
+from amqbroker.queues.damage import report_damaged_segment
 from amqbroker.queues.memory import ReadHandler, ReadRequest
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.store.backlog import SegmentSlice
@@ -67,7 +68,7 @@ class HoleReader(ReadHandler):
 
     def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
         """Record the holes of the segment that was read. If the segment is unreadable, the mirror
-        will fetch its messages from the leader.
+        drops it and fetches its messages from the leader.
         """
         self._is_reading = False
         log, segment = self._log, self._segment
@@ -79,5 +80,17 @@ class HoleReader(ReadHandler):
         ):
             return
         if log.backlog.segment_of(segment.first) is segment and not segment.knows_holes():
+            problem = reason if data is None else _find_problem(segment, data)
+            if problem:
+                report_damaged_segment(self._queue, segment, request.offset, problem)
+                return
             log.scan_holes(segment, data or b"")
         self.is_done()
+
+
+def _find_problem(segment: Segment, data: bytes) -> str:
+    """Describe the damage in a segment's content after its header, or return ""."""
+    reader = segment.reader(data, FILE_HEADER_BYTES, segment.size, False, True)
+    while reader.next_block():
+        pass
+    return reader.stop_reason or ("the file ends early" if reader.offset < segment.size else "")

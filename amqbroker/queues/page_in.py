@@ -16,10 +16,11 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import VOLATILE
+from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX, DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.memory import SMALL_READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.paging import retry_if_tampered
+from amqbroker.queues.paging import retry_if_stopped
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segments import SegmentReader
 
@@ -145,9 +146,10 @@ class DeadLetterLoader(ReadHandler):
             self._drop_unreadable(turn, request, reason)
         else:
             segment = self._segment_of(entry)
-            reader = segment.reader(data, request.offset, segment.offset)
+            stops = has_other_source(self._queue)
+            reader = segment.reader(data, request.offset, segment.offset, False, stops)
             self._load(first, reader)
-            if retry_if_tampered(turn, request, segment, reader):
+            if retry_if_stopped(turn, request, segment, reader):
                 self._is_reading = True
                 return
             for offset, problem in reader.problems:

@@ -1,9 +1,10 @@
 """Loads paged-out messages back into their queue.
 
-The I/O layer reads part of a segment, and this module decodes it into entries. Corrupt data is
-skipped, counted, and logged with its file and offset. A failed read is retried for a while, because
-the error may be temporary. A block that fails authentication is never skipped: its queue waits
-until the file is restored or the queue is purged.
+The I/O layer reads part of a segment, and this module decodes it into entries. If another node has
+the queue's messages, a reader waits at unreadable data until that node takes over (damage.py).
+Otherwise corrupt data is skipped, counted, and logged with its file and offset. A failed read is
+retried for a while, because the error may be temporary. A block that fails authentication is never
+skipped: its queue waits until the file is restored or the queue is purged.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
+from amqbroker.queues.damage import has_other_source, report_damaged_segment
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.memory import ReadRequest
@@ -31,6 +33,10 @@ READ_ATTEMPTS_MAX: Final = 60
 # The maximum number of read attempts for a segment that has already lost messages.
 DAMAGED_ATTEMPTS_MAX: Final = 3
 READ_RETRY_DELAY_S: Final = 1.0
+# The number of retries after which a replicated queue treats a failing read as damage.
+REPAIRABLE_RETRIES_MAX: Final = 2
+# A read that fails for one of these reasons says nothing about the disk.
+RESOURCE_ERRORS: Final = ("Too many open files", "Cannot allocate memory")
 
 
 @final
@@ -46,17 +52,26 @@ class ReadRetry(TimerTarget):
         self._turn.memory.reads.append(self._request)
 
 
-def retry_if_tampered(
+def _retry_later(turn: Turn, request: ReadRequest) -> None:
+    turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+
+
+def retry_if_stopped(
     turn: Turn, request: ReadRequest, segment: Segment, reader: SegmentReader
 ) -> bool:
     """Repeat a read later if it stopped at its first block. Return whether it did."""
+    queue = request.line.queue
     if not reader.stop_reason or reader.offset > request.offset:
         if segment.tampered_offset == request.offset:
             segment.tampered_offset = -1
+        if reader.problems:
+            turn.damage.count_segment(segment)
         return False
-    if segment.tampered_offset != request.offset:
+    if has_other_source(queue):
+        report_damaged_segment(queue, segment, request.offset, reader.stop_reason)
+    elif segment.tampered_offset != request.offset:
         segment.tampered_offset = request.offset
-        queue = request.line.queue
+        turn.damage.count_segment(segment)
         discard = "purge the queue" if queue.stream is None else "delete the stream"
         advice = f"The queue cannot deliver past it: restore the file, or {discard}"
         if reader.stop_reason != TAMPERED_BLOCK:
@@ -64,7 +79,23 @@ def retry_if_tampered(
         problem = f"{reader.stop_reason}. {advice}"
         _log_problem(turn, queue, request.name, request.offset, problem)
     request.attempts = 0
-    turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+    _retry_later(turn, request)
+    return True
+
+
+def _awaits_repair(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> bool:
+    """Return whether a failed or short read is repeated until another replica takes over."""
+    queue, queue_log = request.line.queue, request.line.log
+    segment = None if queue_log is None else queue_log.backlog.segment_named(request.name)
+    if segment is None or not has_other_source(queue):
+        if segment is not None and data is not None:
+            turn.damage.count_segment(segment)
+        return False
+    if data is not None:
+        report_damaged_segment(queue, segment, request.offset + len(data), "the file ends early")
+    elif request.attempts >= REPAIRABLE_RETRIES_MAX and not reason.endswith(RESOURCE_ERRORS):
+        report_damaged_segment(queue, segment, request.offset, reason)
+    _retry_later(turn, request)
     return True
 
 
@@ -73,9 +104,13 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     error.
     """
     reader = request.reader
+    is_incomplete = data is None or len(data) < request.length
     if reader is not None:
-        if data is None and request.attempts < READ_ATTEMPTS_MAX and reader.should_retry(request):
-            turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+        may_retry = is_incomplete and reader.should_retry(request)
+        if may_retry and _awaits_repair(turn, request, data, reason):
+            return
+        if may_retry and data is None and request.attempts < READ_ATTEMPTS_MAX:
+            _retry_later(turn, request)
         else:
             reader.piece_read(turn, request, data, reason)
         return
@@ -83,6 +118,8 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     queue = line.queue
     backlog = line.backlog
     if queue.deleted or backlog is None or backlog.generation != request.generation:
+        return
+    if is_incomplete and _awaits_repair(turn, request, data, reason):
         return
     if data is not None:
         _load(turn, request, data)
@@ -94,9 +131,10 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
                 f"{reason}. Deliveries are suspended while it retries for a minute. Check the disk",
                 queue=queue.name,
             )
-        turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+        _retry_later(turn, request)
         return
     else:
+        turn.damage.count_segment(backlog.segment_being_read())
         lost = backlog.read_failed()
         line.ready.load([], 0, 0, lost, backlog.next_index)
         _log_problem(turn, queue, request.name, request.offset, reason)
@@ -110,7 +148,7 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
     queue = line.queue
     backlog = line.backlog
     assert backlog is not None, queue.name
-    reader = backlog.begin_read(data)
+    reader = backlog.begin_read(data, has_other_source(queue))
     redelivered = backlog.redelivered
     counts = line.log.counts if line.log is not None else None
     if counts is not None and not counts.in_segments:
@@ -166,7 +204,7 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
             size += message.cost
             body_bytes += len(message.body)
             entries.append(entry)
-    if retry_if_tampered(turn, request, backlog.segment_being_read(), reader):
+    if retry_if_stopped(turn, request, backlog.segment_being_read(), reader):
         return
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)

@@ -17,6 +17,8 @@ REMOTE_LEADER: Final = 2  # another node is the leader, or is about to be
 # than the normal increase between two such recoveries.
 RECOVERY_VERSION_STEP: Final = 1 << 32
 RECOVERY_TERM_STEP: Final = 1 << 13
+# The number of forced recoveries that a placement, or the cluster's register, remembers.
+RECOVERIES_KEPT: Final = 8
 # The number of offsets that a stream's leader reserves at a time.
 OFFSETS_PER_RESERVATION: Final = 1 << 30
 # The number of offsets that a forced recovery skips if it discards definitions, and with them an
@@ -64,11 +66,13 @@ class Placement:
     """
 
     __slots__ = (
+        "eligible",
         "in_sync",
         "incarnation",
         "leader",
         "offsets",
         "peak_in_sync",
+        "recoveries",
         "replicas",
         "term",
         "version",
@@ -93,10 +97,24 @@ class Placement:
         self.replicas = replicas
         self.peak_in_sync: i64 = max(peak_in_sync, len(in_sync))
         self.offsets = offsets or INITIAL_OFFSETS
+        # While only one replica is in sync, those that left last. Nothing is confirmed without
+        # them, so they still have every confirmed message.
+        self.eligible: list[str] = []
+        # For each recent term whose leader may have lacked messages, the index from which it did,
+        # by priority. A missing priority stands for index 0.
+        self.recoveries: dict[int, dict[int, int]] = {}
 
     def sources(self) -> list[str]:
         """Return the nodes that have every confirmed message, unless their disks are faulty."""
-        return self.in_sync
+        return self.in_sync + self.eligible if self.eligible else self.in_sync
+
+    def has_replicas_of(self, other: Placement) -> bool:
+        """Return whether both placements give every node the same part, apart from the leader."""
+        return (
+            (self.in_sync, self.eligible) == (other.in_sync, other.eligible)
+            and self.replicas == other.replicas
+            and self.peak_in_sync == other.peak_in_sync
+        )
 
     def next_version(
         self, in_sync: list[str], replicas: list[str], leader: str = "", incarnation: i64 = 0
@@ -108,7 +126,7 @@ class Placement:
         else:
             leader = self.leader
             incarnation = int(self.incarnation)
-        return Placement(
+        following = Placement(
             self.version + 1,
             term,
             leader,
@@ -118,15 +136,28 @@ class Placement:
             self.peak_in_sync,
             self.offsets,
         )
+        if len(in_sync) == 1:
+            following.eligible = [node for node in self.sources() if node not in in_sync]
+        following.recoveries = self.recoveries
+        return following
+
+    def with_forced_leader(self, leader: str, incarnation: i64, ends: dict[int, int]) -> Placement:
+        """Return the next version, with a leader that may lack the messages from `ends` onward."""
+        replicas = [leader, *[node for node in self.replicas if node != leader]]
+        forced = self.next_version([leader], replicas, leader, incarnation)
+        forced.eligible = []
+        forced.offsets = self.offsets.skipped()
+        recoveries = [*self.recoveries.items(), (int(forced.term), ends)]
+        forced.recoveries = dict(recoveries[-RECOVERIES_KEPT:])
+        return forced
 
     def after_forced_recovery(self, era: i64) -> Placement:
-        """Return the placement to use after an operator has forced a recovery that discards
-        definitions.
+        """Return the placement to use after a forced recovery that discards definitions.
 
         The new version and term exceed those of any discarded placement, even one that this node
         never saw, and so do the offsets. `era` increases with each forced recovery.
         """
-        return Placement(
+        following = Placement(
             max(self.version + RECOVERY_VERSION_STEP, era * RECOVERY_VERSION_STEP),
             max(self.term + RECOVERY_TERM_STEP, era * RECOVERY_TERM_STEP),
             self.leader,
@@ -138,6 +169,9 @@ class Placement:
                 max(self.offsets.limit + RECOVERY_OFFSET_STEP, era * RECOVERY_OFFSET_STEP)
             ),
         )
+        following.eligible = self.eligible
+        following.recoveries = self.recoveries
+        return following
 
     def to_table(self, has_offsets: bool = False) -> Table:
         """Encode the placement for storage in the queue's definition. The leader is omitted,
@@ -151,6 +185,13 @@ class Placement:
             "copies": list(self.replicas),
             "most": int(self.peak_in_sync),
         }
+        if self.eligible:
+            table["eligible"] = list(self.eligible)
+        if self.recoveries:
+            table["recoveries"] = {
+                str(term): {str(priority): index for priority, index in ends.items()}
+                for term, ends in self.recoveries.items()
+            }
         if has_offsets:
             table["first_offset"] = int(self.offsets.first)
             table["offset_limit"] = int(self.offsets.limit)
@@ -164,7 +205,7 @@ def read_placement(leader: str, table: object) -> Placement | None:
     offsets: OffsetRange | None = None
     if "first_offset" in table:
         offsets = OffsetRange(_as_int(table["first_offset"]), _as_int(table["offset_limit"]))
-    return Placement(
+    placement = Placement(
         _as_int(table["version"]),
         _as_int(table["term"]),
         leader,
@@ -174,6 +215,10 @@ def read_placement(leader: str, table: object) -> Placement | None:
         _as_int(table["most"]),
         offsets,
     )
+    placement.eligible = _as_strings(table.get("eligible", []))
+    for term, ends in table.get("recoveries", {}).items():
+        placement.recoveries[int(term)] = {int(key): _as_int(end) for key, end in ends.items()}
+    return placement
 
 
 def _as_int(value: object) -> int:

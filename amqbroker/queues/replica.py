@@ -54,6 +54,7 @@ class Replica(LogObserver):
         "caught_up_to",
         "entries",
         "journal_bytes",
+        "leader_next_index",
         "line",
         "missing_until",
         "previous_term_end",
@@ -70,6 +71,8 @@ class Replica(LogObserver):
         # and `missing_until`.
         self.caught_up_to: i64 = -1
         self.missing_until: i64 = 0
+        # The leader's next index, which the mirror has reached once its catch-up is complete.
+        self.leader_next_index: i64 = 0
         # The first index that this replica dropped because earlier messages never arrived.
         self.truncated_from_index: i64 = NO_INDEX
         # The index at which this leader's messages ended when its term began.
@@ -362,6 +365,13 @@ class Replica(LogObserver):
             self.truncated_from_index = min(self.truncated_from_index, self.missing_until)
             self.missing_until = 0
 
+    def advance_to(self, next_index: i64) -> None:
+        """Record that this replica has received everything below `next_index`."""
+        line = self.line
+        line.next_index = max(line.next_index, next_index)
+        if line.log is not None:
+            line.log.advance_to(next_index)
+
     def begin_term(self, term: i64) -> None:
         """Start a term, so that new messages get indexes that no other leader has used."""
         line = self.line
@@ -475,6 +485,12 @@ def sole_owner(line: Line) -> Replica | None:
     return observer if isinstance(observer, Replica) and not has_ready_list else None
 
 
+def missing_until_of(line: Line) -> i64:
+    """Return the end of the gap in a line's replica, or 0 if there is no gap or no replica."""
+    observer = None if line.log is None else line.log.observer
+    return observer.missing_until if isinstance(observer, Replica) else 0
+
+
 def attach(line: Line, replicator: Replicator | None) -> Replica:
     """Return the line's replica, creating it if necessary. The replica will report its changes to
     `replicator`.
@@ -486,5 +502,9 @@ def attach(line: Line, replicator: Replicator | None) -> Replica:
         replica = Replica(line)
         log.observer = replica
         line.stores_transient = True
+    # Replicas are compared by their indexes. With one line and no remembered ids, it does not
+    # matter whether a replica has received messages that are already settled.
+    queue = line.queue
+    log.records_every_index = queue.priority_lines is not None or queue.deduplication is not None
     replica.replicator = replicator
     return replica

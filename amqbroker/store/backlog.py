@@ -152,6 +152,22 @@ class Backlog:
         for segment in self.segments:
             segment.mark_all_read()
 
+    def has_damage(self) -> bool:
+        """Return whether any segment is known to be damaged."""
+        return any(segment.is_damaged for segment in self.segments)
+
+    def discard_damaged(self) -> None:
+        """Remove a mirror's damaged segments, and keep their files for inspection."""
+        for segment in self.segments:
+            if segment.is_damaged:
+                self._outbox.quarantine(segment)
+        self.segments = [segment for segment in self.segments if not segment.is_damaged]
+        self.mark_all_read()
+
+    def segment_named(self, name: str) -> Segment | None:
+        """Return the segment that is stored in this file, unless it has been removed."""
+        return next((segment for segment in self.segments if segment.name == name), None)
+
     def _reset_read_state(self) -> None:
         self.generation += 1
         self.cancel_read()
@@ -366,11 +382,13 @@ class Backlog:
         assert self._segment_being_read is not None, self.queue_id
         return self._segment_being_read
 
-    def begin_read(self, data: bytes) -> SegmentReader:
+    def begin_read(self, data: bytes, stops_at_damage: bool = False) -> SegmentReader:
         """Return a reader for the data of the current read. Call `end_read` afterwards."""
         segment = self.segment_being_read()
         end = self._read_limit(segment)
-        return segment.reader(data, self._cursor_offset, end, self._is_searching_for_block)
+        return segment.reader(
+            data, self._cursor_offset, end, self._is_searching_for_block, stops_at_damage
+        )
 
     def _read_limit(self, segment: Segment) -> i64:
         """Return the file offset at which the current read or reread of `segment` must stop."""

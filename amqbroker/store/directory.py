@@ -101,7 +101,7 @@ class JournalFiles:
         self._first_header = first_header
         self._file_number = numbers[-1]
         self._file_name = journal_name(self._file_number)
-        # Every startup creates a journal file, so this number identifies the node's incarnation.
+        # Every startup creates a journal file, so this number identifies the run.
         self.first_file_number = numbers[-1]
         self._file_size = FILE_HEADER_BYTES
         self._synced_size = FILE_HEADER_BYTES

@@ -43,6 +43,7 @@ from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.journal_health import JournalHealth
 from amqbroker.store.keyring import Keyring
+from amqbroker.store.local_records import definition_checksum
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -147,6 +148,10 @@ class Journal:
         self._ranges_to_retry: list[tuple[i64, list[tuple[int, int]]]] = []
         # The current durable definitions, by key.
         self.definitions: dict[bytes, bytes] = dict(recovered.definitions)
+        # Tells a cluster node after damage whether it still has all its definitions.
+        self.definitions_checksum = 0
+        for key, value in self.definitions.items():
+            self.definitions_checksum ^= definition_checksum(key, value)
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
         self._writer = BlockWriter(recovered.sequence)
@@ -563,7 +568,12 @@ class Journal:
         self._skip_idle_positions()
 
     def barrier_position(self) -> i64:
-        """Return the position to wait for until all earlier changes are durable and replicated."""
+        """Return the position to wait for until all earlier changes are durable and replicated.
+
+        A broken journal never reaches that position, so nothing that waits for it is acknowledged.
+        """
+        if self.broken:
+            return self.position
         is_due = self._definitions_are_due or self.awaits_turn or self.is_disk_full()
         if self.appended or is_due or self.definitions_to_replicate or self.moved_bytes:
             return self.position
@@ -571,7 +581,7 @@ class Journal:
 
     def _skip_idle_positions(self) -> None:
         """Advance `synced_position` over positions that had nothing to write."""
-        if self.barrier_position() == self.synced_position and not self.broken:
+        if self.barrier_position() == self.synced_position:
             self.synced_position = self.position - 1
 
     def on_disk_full(self, reason: str) -> None:
@@ -648,6 +658,8 @@ class Journal:
             self.record_definition_change(key)
         if self.broken or not durable:
             return self.position
+        self.definitions_checksum ^= definition_checksum(key, self.definitions.get(key))
+        self.definitions_checksum ^= definition_checksum(key, value)
         if value is None:
             self.definitions.pop(key, None)
         else:

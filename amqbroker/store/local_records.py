@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.store.journal import Journal
+from amqbroker.store.checksum import crc32
+
+if TYPE_CHECKING:
+    from amqbroker.store.journal import Journal
 
 # The first byte of a node-local record's key. core/definitions.py lists the other kinds of keys.
 LOCAL_KIND: Final = b"n"
@@ -16,6 +19,11 @@ def local_key(name: str) -> bytes:
     """Return the journal key of the node-local record with this name."""
     encoded = name.encode()
     return LOCAL_KIND + bytes([len(encoded)]) + encoded
+
+
+def definition_checksum(key: bytes, value: bytes | None) -> int:
+    """Return a definition's term in the XOR of all definitions that are not node-local."""
+    return 0 if value is None or key[:1] == LOCAL_KIND else int(crc32(value, crc32(key)))
 
 
 def write_local_record(

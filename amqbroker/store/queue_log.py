@@ -53,6 +53,7 @@ class QueueLog:
         "next_index",
         "observer",
         "queue_id",
+        "records_every_index",
     )
 
     def __init__(
@@ -77,6 +78,8 @@ class QueueLog:
         self._is_closed = False
         # Set only if the queue is replicated to other nodes.
         self.observer: LogObserver | None = None
+        # Whether `next_index` survives a crash even if the newest entries were never written.
+        self.records_every_index = False
 
     def append(self, entry: Entry) -> i64:
         """Add an entry to the next batch, and return the position to wait for."""
@@ -88,7 +91,8 @@ class QueueLog:
         message = entry.message
         journal.appended.append(entry)
         journal.pending_bytes += len(message.header) + len(message.body) + ENTRY_OVERHEAD_BYTES
-        self.next_index = entry.index + 1
+        if entry.index >= self.next_index:
+            self.next_index = entry.index + 1
         self._pending_entry_count += 1
         if not self.is_dirty:
             self._make_dirty()
@@ -118,8 +122,28 @@ class QueueLog:
         elif state == PENDING:
             entry.state = SETTLED
             self._pending_entry_count -= 1
+            if self.records_every_index:
+                self._add_to_ranges(entry.index)
         if self.observer is not None:
             self.observer.settled(entry.index, entry.index)
+
+    def advance_to(self, next_index: i64) -> None:
+        """Raise `next_index` durably, by recording the unused index before it as settled."""
+        if next_index > self.next_index:
+            self.next_index = next_index
+            self._add_to_ranges(next_index - 1)
+
+    def _add_to_ranges(self, index: i64) -> None:
+        if index == self._open_range_last + 1:
+            self._open_range_last += 1
+        else:
+            self._begin_range(index)
+
+    def stored_count(self) -> int:
+        """Return the number of entries in the journal and in segments."""
+        self._flush_settled_count()
+        in_segments = sum([segment.live() for segment in self.backlog.segments])
+        return int(self._pending_entry_count + in_segments) + sum(self.live.values())
 
     def _mark_replaced(self, entry: Entry) -> None:
         journal = self.journal

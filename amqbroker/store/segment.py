@@ -60,6 +60,7 @@ class Segment:
         "first",
         "first_offset",
         "is_damaged",
+        "is_loss_counted",
         "is_searching_for_block",
         "keyring",
         "last",
@@ -117,6 +118,8 @@ class Segment:
         self._seek_offsets: list[int] = []
         self.recovered = False
         self.is_damaged = False
+        # Whether a reader that leaves the messages in place has counted the unreadable ones.
+        self.is_loss_counted = False
         self.tampered_offset: i64 = -1
 
     def live(self) -> i64:
@@ -126,9 +129,17 @@ class Segment:
     def cipher(self) -> FileCipher | None:
         return file_cipher(self.keyring, self.name)
 
-    def reader(self, data: bytes, base: i64, end: i64, searching: bool = False) -> SegmentReader:
+    def reader(
+        self,
+        data: bytes,
+        base: i64,
+        end: i64,
+        searching: bool = False,
+        stops_at_damage: bool = False,
+    ) -> SegmentReader:
         """Return a cursor over `data`, which was read from this segment at offset `base`."""
-        stops_at_damage = self.keyring is not None and not self.keyring.skips_damage
+        if self.keyring is not None and not self.keyring.skips_damage:
+            stops_at_damage = True
         return SegmentReader(data, base, end, self.crc, searching, self.cipher(), stops_at_damage)
 
     def salvage_reader(self, data: bytes) -> SegmentReader:

@@ -149,7 +149,7 @@ def check_nothing_is_under_way(cluster):
             "queues that lack messages on a mirror": others.queue_leaders.lagging_queues,
             "queues that have more to settle": others.queue_leaders.queues_with_settlements,
             "leaders that are to come": others.mirrored_queues._pending_terms,
-            "lost copies": others.mirrored_queues._lost_replicas,
+            "damaged replicas": others._broker.turn.damage.damaged_replicas,
             "copies that are read": others.mirrored_queues._readers,
             "queues that take publishes later": others.forwarding._deferred_queues,
         }

@@ -104,6 +104,12 @@ class Around(ClusterHost):
     def confirmed_up_to(self):
         return -1
 
+    def set_data_aside(self, reason):
+        pass
+
+    def is_setting_data_aside(self):
+        return False
+
     def set_wall_time(self, wall_s):
         pass
 

@@ -117,6 +117,7 @@ class ClusterCommands:
             "coordinator_answers": self._is_coordinator_available(),
             "coordinator_error": self._coordination.error(),
             "members": members,
+            "waiting": self._cluster.disk_versions.describe_wait(),
         }
 
     def _is_coordinator_available(self) -> bool:
@@ -241,13 +242,15 @@ class ClusterCommands:
         register = election.register
         if register is None:
             raise CommandError(REFUSED, "ZooKeeper is unreachable, but a takeover must write to it")
-        if gateway.is_up(register.controller) and not gateway.is_controller():
+        is_running = gateway.nodes.incarnation_of(register.controller) == register.incarnation
+        if is_running and not gateway.is_controller():
             text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
             raise CommandError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
-        names = [
-            each.name for each in register.members.values() if each.id != election.own_member.id
+        others = [
+            node for node in [*register.members, *register.last_left] if node != gateway.node_id
         ]
+        names = [gateway.name_of(node) for node in others]
         warning = refused_publishes_warning(self._runner.node.broker, gateway.node_id)
         if not force:
             text = (

@@ -334,7 +334,7 @@ class Forwarding(ReplicaCountListener):
         started = incoming.started_queues
         if publish.flags & OLDEST != 0:
             started[publish.queue_id] = True
-        if not self._accepts_publishes(queue):
+        if self._broker.journal.broken or not self._accepts_publishes(queue):
             started.pop(publish.queue_id, None)
         if started.get(publish.queue_id, False):
             self._admit_remote(node, incoming, queue, publish)

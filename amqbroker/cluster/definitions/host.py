@@ -82,6 +82,14 @@ class ClusterHost:
         """
         raise NotImplementedError
 
+    def set_data_aside(self, reason: str) -> None:
+        """Request a copy of the data directory, because it has data that the cluster lacks."""
+        raise NotImplementedError
+
+    def is_setting_data_aside(self) -> bool:
+        """Return whether the requested copy of the data directory is unfinished."""
+        raise NotImplementedError
+
     def set_wall_time(self, wall_s: float) -> None:
         """Adopt the controller's wall-clock time."""
         raise NotImplementedError

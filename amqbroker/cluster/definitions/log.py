@@ -67,6 +67,8 @@ NONE: Final = Version(0, 0)
 # A sentinel version for a node whose definitions have diverged from the cluster's. It differs from
 # NONE so that the node is not mistaken for a new node.
 DIVERGED: Final = Version(0, 1)
+# A sentinel version for a node that has lost some of its definitions to disk damage.
+DAMAGED: Final = Version(0, 2)
 
 
 def read_version(unpacker: Unpacker) -> Version:
@@ -150,6 +152,10 @@ class Definitions:
         """Return a snapshot of all definitions."""
         raise NotImplementedError
 
+    def checksum(self) -> int:
+        """Return a checksum of all durable definitions."""
+        return 0
+
     def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write a node-local record, or delete it if `value` is None. Return the journal position
         to wait for.
@@ -186,8 +192,13 @@ class DefinitionLog:
         self.recent_entries: deque[tuple[Version, LogEntry]] = deque()
 
     @staticmethod
-    def recover(definitions: Definitions, records: dict[str, bytes]) -> DefinitionLog:
-        """Rebuild the log from the node-local records at startup."""
+    def recover(
+        definitions: Definitions, records: dict[str, bytes], has_journal_damage: bool = False
+    ) -> DefinitionLog:
+        """Rebuild the log from the node-local records at startup.
+
+        After damage, the definitions are kept only if they match the checksum of their version.
+        """
         pending: list[LogEntry] = []
         for name, value in records.items():
             if name.startswith(PENDING_RECORD_PREFIX):
@@ -202,7 +213,13 @@ class DefinitionLog:
         applied = (
             read_version(Unpacker(records[VERSION_RECORD])) if VERSION_RECORD in records else NONE
         )
-        return DefinitionLog(definitions, applied, pending)
+        log = DefinitionLog(definitions, applied, pending)
+        if has_journal_damage and (pending or _stored_checksum(records) != definitions.checksum()):
+            log._discard_pending()
+            log._invalidate(DAMAGED)
+        elif VERSION_RECORD in records and last_ran_older_release(records):
+            log._persist_version()
+        return log
 
     # Operations of every member.
 
@@ -216,14 +233,17 @@ class DefinitionLog:
         Return -1 if the change does not directly follow this node's newest version.
         """
         if pending.is_snapshot:
-            for old in self.pending_entries:
-                self._definitions.write_local_record(_record_name(old), None)
-            self.pending_entries.clear()
+            self._discard_pending()
             self._needs_snapshot = False
         elif self._needs_snapshot or not self.newest_version.is_same(after):
             return -1
         self.newest_version = pending.version
         return self._add_pending(pending)
+
+    def _discard_pending(self) -> None:
+        for old in self.pending_entries:
+            self._definitions.write_local_record(_record_name(old), None)
+        self.pending_entries.clear()
 
     def known_version(self) -> Version:
         """Return the newest version, or NONE if this node still needs a snapshot."""
@@ -334,8 +354,11 @@ class DefinitionLog:
 
     def mark_diverged(self) -> None:
         """Mark the local definitions as diverged, so that this node gets a snapshot."""
-        self.newest_version = DIVERGED
-        self.applied_version = DIVERGED
+        self._invalidate(DIVERGED)
+
+    def _invalidate(self, sentinel: Version) -> None:
+        self.newest_version = sentinel
+        self.applied_version = sentinel
         self._needs_snapshot = True
         self._persist_version()
 
@@ -387,12 +410,30 @@ class DefinitionLog:
     def _persist_version(self, *, can_wait: bool = False) -> None:
         packer = Packer()
         self.applied_version.pack(packer)
+        packer.number(self._definitions.checksum())
         self._definitions.write_local_record(VERSION_RECORD, packer.take(), can_wait=can_wait)
 
 
 # The names of the log's node-local records.
 VERSION_RECORD: Final = "cluster.mark"
 PENDING_RECORD_PREFIX: Final = "cluster.pending."
+
+
+def last_ran_older_release(records: dict[str, bytes]) -> bool:
+    """Return whether a release before 0.5 was the last to join a cluster with these records.
+
+    Such a release rewrites the version record when it joins, without a checksum.
+    """
+    return _stored_checksum(records) < 0
+
+
+def _stored_checksum(records: dict[str, bytes]) -> int:
+    """Return the checksum that was stored with the applied version, or -1 if there is none."""
+    if VERSION_RECORD not in records:
+        return -1
+    unpacker = Unpacker(records[VERSION_RECORD])
+    read_version(unpacker)
+    return unpacker.number() if unpacker.has_more() else -1
 
 
 def _version_key(pending: LogEntry) -> tuple[int, int]:

@@ -28,6 +28,9 @@ REGISTER: Final = 12
 TIME_REQUEST: Final = 13
 # Answers TIME_REQUEST. Fields: request number, wall-clock time in milliseconds.
 TIME_REPLY: Final = 14
+# Reports the definitions on the sender's disk (membership/witnesses.py). Field: definitions
+# version. Ignored by older nodes.
+DISK_VERSION: Final = 15
 
 # Definitions (definitions/commit.py).
 
@@ -108,8 +111,12 @@ SETTLEMENTS_IGNORED: Final = 51
 
 # Proposes a queue's in-sync set. Fields: queue id, placement version, repeated node ids.
 IN_SYNC: Final = 39
-# Reports that the sender has lost its replica of a queue. Field: queue id.
+# Reports that the sender has lost its replica of a queue. Field: queue id. Sent only by and to
+# nodes older than 0.5.
 REPLICA_LOST: Final = 40
+# Reports the replicas that the sender cannot vouch for, to all nodes. Fields: repeated (queue id,
+# state), as listed in replication/replica_states.py. Ignored by older nodes.
+REPLICA_STATES: Final = 55
 # Asks to reserve a stream's offsets below a limit. Fields: queue id, limit.
 RESERVE_OFFSETS: Final = 61
 
@@ -139,7 +146,7 @@ DEDUPLICATION_IDS: Final = 53
 # SETTLED that follows.
 WITHDRAWN: Final = 54
 # Announces that missing messages below an index will be sent in order. Fields: queue id, priority,
-# that index (0 if no messages are missing).
+# that index (0 if no messages are missing), the line's next index (since 0.5).
 CATCH_UP_LIMIT: Final = 48
 # Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py). Fields: queue id, record.
 STREAM_CHECKPOINT: Final = 60

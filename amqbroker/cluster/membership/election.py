@@ -14,7 +14,7 @@ loses contact with the controller takes over and removes the old controller in t
 Otherwise two nodes that cannot reach each other would keep replacing each other.
 
 If the controller can reach two members that cannot reach each other, it removes one of them until
-they reconnect.
+they reconnect. A node that has restarted needs a witness to become the controller (witnesses.py).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from amqbroker.cluster.membership.register import (
     Member,
     Register,
 )
+from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, Witnesses
 
 # A member serves clients only if it has heard from the controller within this time.
 CONTACT_TIMEOUT_S: Final = 2.0
@@ -117,6 +118,9 @@ class Election:
         # Whether this node has just started and so lacks the transient definitions, which are not
         # on disk.
         self.lacks_definitions = False
+        self.witnesses = Witnesses(me.id)
+        # The verdict (witnesses.py) on which this node last proposed itself as the controller.
+        self.last_verdict = ELECT
         # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving_nodes: dict[str, bool] = {}
         self._register_read_at = -POLL_INTERVAL_S
@@ -162,6 +166,19 @@ class Election:
         if register is None or node == "" or node in register.members:
             return False
         return node not in register.absent_members or register.absent_members[node].number == 0
+
+    def successor_of(self, node: Member) -> Member | None:
+        """Return the running node that has the name of the stopped `node`, but another disk."""
+        running = [self.own_member]
+        running += [each.member for each in self.neighbours.values() if each.is_linked]
+        if any(each.id == node.id for each in running):
+            return None
+        return next((each for each in running if each.name == node.name), None)
+
+    def replaced_nodes(self) -> list[str]:
+        """Return the ids of the nodes that have returned with another disk, and so another id."""
+        known = [] if self.register is None else self.register.known_nodes()
+        return [node.id for node in known if self.successor_of(node) is not None]
 
     def former_ids_of(self, node: str) -> list[str]:
         """Return the ids of the nodes whose data `node` has inherited."""
@@ -228,6 +245,7 @@ class Election:
         neighbour = self.neighbours.get(member_id)
         if neighbour is not None:
             neighbour.is_linked = False
+        self.witnesses.peer_versions.pop(member_id, None)
 
     def set_disk_hangs(self, member_id: str, hangs: bool) -> None:
         """Record whether a peer's disk has stopped completing writes."""
@@ -276,6 +294,7 @@ class Election:
         if before is not None and before.epoch != register.epoch:
             # The stalled controller has been replaced.
             self.controller_is_stuck = False
+            self._controller_vacant_since = -1.0
         self.register = register
         self.cluster_id = register.cluster_id
         for member in register.members.values():
@@ -328,6 +347,8 @@ class Election:
         proposal = register.next(members, self.own_member.id, self.incarnation)
         proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
         proposal.version = 1
+        proposal.last_left = []
+        self.last_verdict = ELECT
         if is_from_backup:
             proposal.absent_members = {
                 each.id: each.with_number(0) for each in register.known_nodes()
@@ -335,17 +356,20 @@ class Election:
         self._propose(proposal, now)
 
     def take_over(self, now: float) -> None:
-        """Propose this node as the controller and only member, at an operator's request.
-
-        Nodes with newer definitions are assumed to be permanently lost.
+        """Propose this node as the controller and only member, although other nodes may have newer
+        definitions.
         """
+        self.last_verdict = TAKE_OVER
+        self._force_recovery({}, now)
+
+    def _force_recovery(self, others: dict[str, Member], now: float) -> None:
         register = self.register
         assert register is not None
         me = register.members.get(self.own_member.id) or self.own_member.with_number(
             register.next_member_number
         )
-        proposal = register.next({me.id: me}, me.id, self.incarnation)
-        proposal.skip_epochs(TAKEOVER_EPOCH_SKIP)
+        proposal = register.next({**others, me.id: me}, me.id, self.incarnation)
+        proposal.force_recovery(self.witnesses.own_version)
         self._propose(proposal, now)
 
     # Decisions.
@@ -359,6 +383,8 @@ class Election:
         register = self.register
         if register is None or not self.is_member():
             self._is_join_pending = True
+            if register is not None and self.proposal is None and not self.disk_hangs:
+                self._fill_vacancy(register, now)
             return
         self._is_join_pending = any(
             known.is_linked and known.member.id not in register.members
@@ -375,8 +401,36 @@ class Election:
             return
         if self.in_sync is not None:
             self._update_members(register, self.in_sync, now, ready)
-        elif self._must_become_controller(register, now):
+        else:
+            self._fill_vacancy(register, now)
+
+    def _fill_vacancy(self, register: Register, now: float) -> None:
+        """Propose this node as the controller if there is none, and its definitions qualify."""
+        if not self._must_become_controller(register, now):
+            self.witnesses.awaited_nodes = []
+            return
+        verdict = self.witnesses.verdict(
+            register,
+            self.replaced_nodes(),
+            now - self._controller_vacant_since,
+            has_restarted=self.lacks_definitions,
+        )
+        if verdict == ELECT:
             self._become_controller(register, now)
+        elif verdict == REPLACE:
+            running = {
+                node: member
+                for node, member in register.members.items()
+                if self.neighbours[node].is_linked
+            }
+            self._force_recovery(running, now)
+        elif verdict == TAKE_OVER:
+            self.take_over(now)
+        else:
+            return
+        self.last_verdict = verdict
+        self._controller_vacant_since = -1.0
+        self.witnesses.awaited_nodes = []
 
     def _update_members(
         self, register: Register, in_sync: InSyncSet, now: float, ready: dict[str, Member]
@@ -403,7 +457,7 @@ class Election:
             ):
                 # Commits must wait for the new member from now on, even if the register write
                 # fails.
-                members[member.id] = Member(member.id, member.name, member.address, number)
+                members[member.id] = member.with_number(number)
                 number += 1
         is_forgotten = any(member_id in self.leaving_nodes for member_id in register.absent_members)
         if has_moved or is_forgotten or members.keys() != register.members.keys():
@@ -442,8 +496,8 @@ class Election:
         return count
 
     def _update_addresses(self, members: dict[str, Member]) -> bool:
-        """Update the names and addresses of members that restarted with new ones. Return whether
-        any member was updated.
+        """Update the names, addresses and versions of members that restarted with new ones. Return
+        whether any member was updated.
         """
         has_moved = False
         for known in list(members.values()):
@@ -452,7 +506,8 @@ class Election:
                 if known.id == self.own_member.id
                 else self.neighbours[known.id].member
             )
-            if (known.name, known.address) != (current.name, current.address):
+            is_same = (known.name, known.address) == (current.name, current.address)
+            if not is_same or current.version not in ("", known.version):
                 members[known.id] = current.with_number(known.number)
                 has_moved = True
         return has_moved
@@ -474,7 +529,7 @@ class Election:
             return False
         if self._controller_vacant_since < 0:
             self._controller_vacant_since = now
-        delay = sorted(register.members).index(self.own_member.id) * RANK_DELAY_S
+        delay = len([node for node in register.members if node < self.own_member.id]) * RANK_DELAY_S
         reachable, silent = self._count_reachable(register, now)
         if silent >= reachable:
             delay += MINORITY_DELAY_S
@@ -527,7 +582,6 @@ class Election:
             controller is None or controller.has_failed(now)
         ):
             members.pop(register.controller, None)
-        self._controller_vacant_since = -1.0
         self.controller_is_stuck = False
         self._propose(register.next(members, self.own_member.id, self.incarnation), now)
 

@@ -7,7 +7,7 @@ from typing import final
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer
 from amqbroker.cluster.membership.election import Election, Neighbour
-from amqbroker.releases import release_of
+from amqbroker.releases import WITNESS_RELEASE, release_of
 
 
 @final
@@ -85,6 +85,37 @@ class Nodes:
             if found.version != "" and release_of(found.version) < release:
                 return f"node '{found.member.name}' runs the older version {found.version}"
         return ""
+
+    def find_stopped_older_node(self, release: int) -> str:
+        """Describe a former member that may rejoin and last ran a release before `release`, or
+        return "".
+        """
+        election = self.election
+        absent = {} if election.register is None else election.register.absent_members
+        for member in absent.values():
+            if election.is_lost(member.id) or election.successor_of(member) is not None:
+                continue
+            found = election.neighbours.get(member.id)
+            version = (found.version if found is not None else "") or member.version
+            # Only releases before WITNESS_RELEASE leave a node's version unrecorded.
+            if (release_of(version) if version else WITNESS_RELEASE - 1) < release:
+                return (
+                    f"node '{member.name}' is stopped, and last ran "
+                    f"{f'the older version {version}' if version else 'an older version'}: "
+                    "upgrade it, or remove it with `amqbroker ctl forget_cluster_node`"
+                )
+        return ""
+
+    def release_of(self, node: str) -> int:
+        """Return the release that `node` runs or last ran, or 0 if it is unknown."""
+        election = self.election
+        if node == self.own_id:
+            return release_of(election.own_member.version)
+        found = election.neighbours.get(node)
+        if found is not None:
+            return release_of(found.version or found.member.version)
+        absent = None if election.register is None else election.register.absent_members.get(node)
+        return 0 if absent is None else release_of(absent.version)
 
     def _present_neighbours(self) -> list[Neighbour]:
         return [

@@ -14,6 +14,8 @@ import json
 from collections.abc import Container
 from typing import Final, final
 
+from amqbroker.queues.placement import RECOVERIES_KEPT
+
 FORMAT: Final = 1
 # The number of epochs skipped when an operator restores the register from a node that may have
 # missed register updates. Skipping ensures that no epoch is reused.
@@ -21,6 +23,9 @@ RESTORE_EPOCH_SKIP: Final = 1 << 10
 # The number of epochs skipped when an operator forces a node to become the controller although it
 # may have missed definition changes.
 TAKEOVER_EPOCH_SKIP: Final = 1 << 16
+
+# The epoch and number of the newest definitions on a node's disk. The epoch is 0 if it has none.
+DiskVersion = tuple[int, int]
 
 
 class RegisterError(ValueError):
@@ -32,18 +37,22 @@ class Member:
     """A node as listed in the membership register.
 
     `address` is where peers connect to the node. `number` identifies the node in connection ids and
-    is never reused. A node whose disk is lost has the number 0.
+    is never reused. A node whose disk is lost has the number 0. `version` is the broker version
+    that the node last ran, or "" if a controller older than 0.5 wrote the register.
     """
 
-    def __init__(self, member_id: str, name: str, address: str, number: int) -> None:
+    def __init__(
+        self, member_id: str, name: str, address: str, number: int, version: str = ""
+    ) -> None:
         self.id = member_id
         self.name = name
         self.address = address
         self.number = number
+        self.version = version
 
     def with_number(self, number: int) -> Member:
         """Return a copy of this member with the given number."""
-        return Member(self.id, self.name, self.address, number)
+        return Member(self.id, self.name, self.address, number, self.version)
 
 
 @final
@@ -71,6 +80,11 @@ class Register:
         self.members = members
         self.absent_members = absent or {}
         self.next_member_number = next_number
+        # While there is only one member, the nodes that left last. They are its witnesses.
+        self.last_left: list[str] = []
+        # For each recent forced recovery, the definitions version from which the cluster continued,
+        # by the epoch that the recovery began.
+        self.recoveries: dict[int, DiskVersion] = {}
 
     def encode(self) -> bytes:
         """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
@@ -84,6 +98,8 @@ class Register:
             "next_number": self.next_member_number,
             "members": _encode_members(self.members),
             "away": _encode_members(self.absent_members),
+            "last_left": self.last_left,
+            "recoveries": [[epoch, base[0], base[1]] for epoch, base in self.recoveries.items()],
         }
         return json.dumps(value, indent=1).encode()
 
@@ -101,7 +117,7 @@ class Register:
             for member_id, member in {**self.absent_members, **self.members}.items()
             if member_id not in members and member_id not in forgotten
         }
-        return Register(
+        register = Register(
             self.version + 1,
             self.cluster_id,
             self.epoch + 1 if is_elected else self.epoch,
@@ -112,6 +128,19 @@ class Register:
             self.write_count + 1,
             absent,
         )
+        if len(members) == 1:
+            register.last_left = [
+                node for node in [*self.last_left, *self.members] if node in absent
+            ]
+        register.recoveries = self.recoveries
+        return register
+
+    def force_recovery(self, base: DiskVersion) -> None:
+        """Make this new epoch continue from definitions that may lack the newest changes."""
+        self.skip_epochs(TAKEOVER_EPOCH_SKIP)
+        self.last_left = []
+        recoveries = [*self.recoveries.items(), (self.epoch, base)]
+        self.recoveries = dict(recoveries[-RECOVERIES_KEPT:])
 
     def skip_epochs(self, epochs: int) -> None:
         """Advance `epoch` and `count` by `epochs`, past any values that other nodes may have
@@ -135,7 +164,12 @@ def _member_name(member: Member) -> str:
 
 def _encode_members(members: dict[str, Member]) -> dict[str, dict[str, object]]:
     return {
-        member.id: {"name": member.name, "address": member.address, "number": member.number}
+        member.id: {
+            "name": member.name,
+            "address": member.address,
+            "number": member.number,
+            "version": member.version,
+        }
         for member in members.values()
     }
 
@@ -147,6 +181,7 @@ def _decode_members(members: dict[str, dict[str, object]]) -> dict[str, Member]:
             _require_string(member["name"]),
             _require_string(member["address"]),
             _require_count(member["number"]),
+            str(member.get("version", "")),
         )
         for member_id, member in members.items()
     }
@@ -173,6 +208,10 @@ def decode(data: bytes, version: int) -> Register:
             _require_count(value["count"]),
             _decode_members(value["away"]),
         )
+        register.last_left = [_require_string(node) for node in value.get("last_left", [])]
+        for epoch, base_epoch, base_number in value.get("recoveries", []):
+            base = (_require_count(base_epoch), _require_count(base_number))
+            register.recoveries[_require_count(epoch)] = base
     except RegisterError:
         raise
     except (ValueError, KeyError, TypeError, AttributeError) as error:

@@ -170,15 +170,15 @@ class StatusExchange:
             link.send(protocol.STATUS, self._last_sent_status)
 
     def _disk_hangs(self) -> bool:
-        """Return whether the local disk has been stalled or full for so long that this node is
-        considered failed.
+        """Return whether the local disk has failed, or has been stalled or full for so long that
+        this node is considered failed.
         """
         journal, now = self._broker.journal, self._broker.now
         is_idle = journal.is_idle() and not journal.is_disk_full()
         if is_idle or journal.synced_position != self._last_synced_position:
             self._last_synced_position = journal.synced_position
             self._disk_progress_at = now
-        hangs = now - self._disk_progress_at > FAILURE_TIMEOUT_S
+        hangs = journal.broken or now - self._disk_progress_at > FAILURE_TIMEOUT_S
         self._nodes.election.disk_hangs = hangs
         return hangs
 

@@ -19,10 +19,12 @@ from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, pack_integers, pack_ranges
 from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_append
+from amqbroker.log import ERROR
 from amqbroker.message import TERM_BITS, Message
+from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.paging import retry_if_tampered
+from amqbroker.queues.paging import retry_if_stopped
 from amqbroker.queues.replica import Replica, attach
 from amqbroker.queues.streams.storage import offset_in
 from amqbroker.store.backlog import Backlog, SegmentSlice
@@ -111,6 +113,10 @@ class Transfer(ReadHandler):
         """Return whether everything has been sent."""
         raise NotImplementedError
 
+    def may_end(self, position: i64) -> bool:
+        """Return whether the transfer is over. `position` is this turn's journal position."""
+        return self.is_done()
+
     def step(self) -> i64:
         """Send the next chunk of data, and return the number of bytes sent since the previous
         call.
@@ -198,12 +204,14 @@ class CatchUp(Transfer):
     """Sends a mirror the missing messages of one line."""
 
     __slots__ = (
+        "_done_position",
         "_is_reading",
         "_missing_indexes",
         "_read_offset",
         "_replica",
         "_segment",
         "_sent_bytes",
+        "_unreadable_count",
         "_unreadable_until",
     )
 
@@ -223,9 +231,24 @@ class CatchUp(Transfer):
         self._sent_bytes: i64 = 0
         # In a stream, the offset that follows the last unreadable message, or 0.
         self._unreadable_until: i64 = 0
+        # The number of skipped messages that have not been counted as lost yet.
+        self._unreadable_count: i64 = 0
+        # The journal position at which the last message was sent, or 0.
+        self._done_position: i64 = 0
 
     def is_done(self) -> bool:
         return self._missing_indexes.total == 0
+
+    def may_end(self, position: i64) -> bool:
+        """Return whether the mirror has stored all messages.
+
+        It then erases the record of its gap, which even a full disk accepts.
+        """
+        link = self.mirror.link
+        if self._done_position == 0 and self.is_done():
+            self._done_position = position
+            link.send(protocol.STORAGE_ACK_REQUEST, b"")
+        return 0 < self._done_position <= link.peer_stored_position
 
     def step(self) -> i64:
         log = self._replica.line.log
@@ -264,9 +287,17 @@ class CatchUp(Transfer):
         self._sent_bytes += message.cost
 
     def end(self) -> None:
-        stream = self._replica.line.queue.stream
-        if stream is not None and self._unreadable_until > 0:
-            stream.record_unreadable(self._unreadable_until)
+        queue = self._replica.line.queue
+        if queue.stream is not None and self._unreadable_until > 0:
+            queue.stream.record_unreadable(self._unreadable_until)
+        elif self._unreadable_count > 0:
+            queue.turn.log(
+                ERROR,
+                f"queue '{queue.name}' has lost {self._unreadable_count} messages that cannot be "
+                "read for a mirror, and that no other replica has. Check the disk",
+                queue=queue.name,
+            )
+        queue.turn.damage.lost_message_count += self._unreadable_count
         self.mirror.send_catch_up_limit(self._replica.line, 0)
 
     # Reading from segments.
@@ -308,7 +339,8 @@ class CatchUp(Transfer):
         if not self.mirror.is_following() or segment is None:
             return
         if data is None:
-            # Unreadable messages are lost on the leader, so the mirror skips them too.
+            # No other node has the unreadable messages, so the mirror skips them too.
+            turn.damage.count_segment(segment)
             self._send_from_journal(segment, segment.last + 1)
             return
         log = self._replica.line.log
@@ -318,11 +350,12 @@ class CatchUp(Transfer):
         if log.backlog.segment_of(segment.first) is not segment:
             # The segment was dropped because all its messages were settled meanwhile.
             return
-        reader = segment.reader(data, request.offset, segment.readable_bytes)
+        stops = has_other_source(request.line.queue)
+        reader = segment.reader(data, request.offset, segment.readable_bytes, False, stops)
         while reader.next_block():
             if self._missing_indexes.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
-        if retry_if_tampered(turn, request, segment, reader):
+        if retry_if_stopped(turn, request, segment, reader):
             # The messages are not lost, so the mirror must not count as in sync without them.
             self._is_reading = True
             return
@@ -362,9 +395,16 @@ class CatchUp(Transfer):
             entry = self._replica.entries.get(index)
             if entry is not None:
                 self._send(entry.message, index, entry.expires_at, entry.deliveries)
-            elif self._replica.line.queue.stream is not None and _holds(segment, index):
-                self._unreadable_until = offset_in(segment, index) + 1
+            elif _holds(segment, index):
+                self._skip_unreadable(segment, index)
             self._missing_indexes.remove_through(index)
+
+    def _skip_unreadable(self, segment: Segment, index: i64) -> None:
+        if self._replica.line.queue.stream is not None:
+            self._unreadable_until = offset_in(segment, index) + 1
+        if segment.is_damaged and (self._unreadable_count > 0 or not segment.is_loss_counted):
+            segment.is_loss_counted = True
+            self._unreadable_count += 1
 
 
 def _holds(segment: Segment, index: i64) -> bool:
@@ -416,7 +456,7 @@ class CatchUps:
                 if size > 0:
                     in_flight = self._in_flight.setdefault(each.mirror.node, deque())
                     in_flight.append((int(position), int(size)))
-            if each.is_done():
+            if each.may_end(position):
                 each.end()
                 ended.append(each)
             elif size > 0:

@@ -98,7 +98,7 @@ class Mirror(CatchUpTarget):
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
         self.link.send_later(
             protocol.CATCH_UP_LIMIT,
-            pack_integers(self.queue_id, line.id - self.queue_id, missing_until),
+            pack_integers(self.queue_id, line.id - self.queue_id, missing_until, line.next_index),
         )
 
     def caught_up(self) -> None:
@@ -208,9 +208,11 @@ class QueueLeader(Replicator):
             self.hold_confirms()
         queue = self.queue
         # A mirror needs even a settled message to store its deduplication id, its stream offset, or
-        # the publish number that another node may resend.
+        # the publish number that another node may resend. Replicas of a priority queue are
+        # compared by the sum of their indexes (replica_states.py), so none may be skipped.
         may_omit = (
             queue.deduplication is None
+            and queue.priority_lines is None
             and queue.stream is None
             and source == led.publish_numbers.own_source_id
         )

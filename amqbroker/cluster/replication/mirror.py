@@ -17,13 +17,13 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.leader import QueueLeaders
-from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
+from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.core.broker import Broker
 from amqbroker.queues.deduplication import DeduplicationCache
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import NO_INDEX, Replica, attach
 
@@ -39,13 +39,13 @@ class MirroredQueues:
         self,
         broker: Broker,
         nodes: Nodes,
-        placements: Placements,
+        repairs: Repairs,
         numbers: PublishNumbers,
         led: QueueLeaders,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._placements = placements
+        self._repairs = repairs
         self._publish_numbers = numbers
         self._queue_leaders = led
         # The leader that this node follows, by queue id.
@@ -54,13 +54,13 @@ class MirroredQueues:
         self._pending_terms: dict[int, int] = {}
         # FOLLOW requests that cannot be answered yet, as (leader, term, arrival time) by queue id.
         self._deferred_follows: dict[int, tuple[str, int, float]] = {}
-        # The queues whose local replica has been lost.
-        self._lost_replicas: dict[int, Queue] = {}
         # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
 
     def tick(self) -> None:
-        """Retry the deferred FOLLOW requests."""
+        """Restart the catch-up of damaged mirrors, and retry the deferred FOLLOW requests."""
+        for queue in self._repairs.tick():
+            self._stop_following(queue.id)
         deferred, self._deferred_follows = self._deferred_follows, {}
         for queue_id, (node, term, since) in deferred.items():
             # Drop old requests, since the queue may have been deleted.
@@ -94,10 +94,18 @@ class MirroredQueues:
         packer.number(queue_id)
         self._nodes.send(node, protocol.NOT_FOLLOWING, packer)
 
+    def _stop_following(self, queue_id: i64) -> None:
+        """Make the leader, if there is one, start a new catch-up."""
+        leader = self._followed_leaders.pop(queue_id, None)
+        if leader is not None:
+            self._send_not_following(leader, queue_id)
+
     def placement_changed(self, queue: Queue, *, is_new_term: bool) -> None:
         """Adopt a queue's new placement, and answer any deferred FOLLOW request for the queue."""
         if is_new_term:
             self._followed_leaders.pop(queue.id, None)
+        if self._repairs.doubt_if_eligible(queue):
+            self._stop_following(queue.id)
         placement = queue.placement
         if placement is not None and self._pending_terms.get(queue.id, 0) <= placement.term:
             self._pending_terms.pop(queue.id, None)
@@ -118,7 +126,8 @@ class MirroredQueues:
             return
         if not self._may_follow(node, queue_id, term, placement):
             return
-        if self._must_scan_segments(queue) or _is_settling(queue):
+        is_prepared = self._repairs.prepare_catch_up(queue)
+        if not is_prepared or self._must_scan_segments(queue) or _is_settling(queue):
             # Defer the reply until the segments are scanned and pending removals are written, so
             # that a resent message is written after the removal of its old copy.
             self._deferred_follows[queue_id] = (node, int(term), since)
@@ -126,6 +135,7 @@ class MirroredQueues:
         # This FOLLOW request supersedes a deferred one: the leader processes one reply per queue.
         self._deferred_follows.pop(queue_id, None)
         self._followed_leaders[queue_id] = node
+        self._repairs.catch_up_began(queue)
         self._publish_numbers.begin_catch_up(queue_id)
         if queue.deduplication is not None:
             queue.deduplication.begin_sync()
@@ -133,7 +143,9 @@ class MirroredQueues:
         packer.number(queue_id)
         packer.number(term)
         for line in queue.lines():
-            ranges = attach(line, None).indexes()
+            replica = attach(line, None)
+            replica.leader_next_index = 0
+            ranges = replica.indexes()
             packer.number(line.id - queue_id)
             packer.number(len(ranges))
             for first, last in ranges:
@@ -168,6 +180,7 @@ class MirroredQueues:
         for queue_id, leader in list(self._followed_leaders.items()):
             if leader == node:
                 del self._followed_leaders[queue_id]
+                self._repairs.doubt_if_eligible(self._broker.queues_by_id[queue_id])
         for queue_id, (leader, _, _) in list(self._deferred_follows.items()):
             if leader == node:
                 del self._deferred_follows[queue_id]
@@ -178,7 +191,7 @@ class MirroredQueues:
         self._pending_terms.pop(queue_id, None)
         self._followed_leaders.pop(queue_id, None)
         self._deferred_follows.pop(queue_id, None)
-        self._lost_replicas.pop(queue_id, None)
+        self._repairs.forget(queue_id)
         self._readers.pop(queue_id, None)
 
     # Changes from the leader.
@@ -203,7 +216,11 @@ class MirroredQueues:
         if append.is_catch_up:
             replica.caught_up_to = append.index
         self._publish_numbers.record_replicated(
-            append.queue_id, append.source_id, append.publish_number, is_catch_up=append.is_catch_up
+            append.queue_id,
+            append.source_id,
+            append.publish_number,
+            is_catch_up=append.is_catch_up,
+            is_ordered=replica.line.queue.priority_lines is None,
         )
         replica.put(append.message, append.index, append.expires_at, append.deliveries)
         cache = replica.line.queue.deduplication
@@ -302,56 +319,35 @@ class MirroredQueues:
         """
         queue_id = unpacker.number()
         replica = self._followed_replica(node, queue_id, unpacker.number())
-        if replica is not None:
-            replica.missing_until = unpacker.number()
-            replica.caught_up_to = -1
-            replica.truncated_from_index = NO_INDEX
+        if replica is None:
+            return
+        before, replica.missing_until = replica.missing_until, unpacker.number()
+        replica.caught_up_to = -1
+        replica.truncated_from_index = NO_INDEX
+        replica.leader_next_index = unpacker.number() if unpacker.has_more() else 0
+        if replica.missing_until != before:
+            self._repairs.gap_changed(replica.line.queue)
 
     def on_publish_numbers(self, node: str, unpacker: Unpacker) -> None:
         """Adopt the leader's record of the last publish that a queue received from each node."""
         queue_id = unpacker.number()
         if self._followed_leaders.get(queue_id) == node:
             is_complete = unpacker.number() != 0
-            cache = self._deduplication_cache(node, queue_id)
-            if is_complete and cache is not None:
-                cache.finish_sync()
+            if is_complete:
+                self._finish_catch_up(self._broker.queues_by_id[queue_id])
             numbers: dict[int, int] = {}
             while unpacker.has_more():
                 source = unpacker.number()
                 numbers[source] = unpacker.number()
             self._publish_numbers.replace(queue_id, numbers, is_complete=is_complete)
 
-    # Lost replicas.
-
-    def mark_replica_lost(self, queue: Queue) -> None:
-        """Record that this node is listed as in sync for a queue but has none of its messages."""
-        self._lost_replicas[queue.id] = queue
-
-    def has_lost_replica(self, queue: Queue) -> bool:
-        """Return whether this node must not lead a queue because it has lost its replica.
-
-        Return False if no other replica is in sync. Such a queue was about to be deleted, and this
-        node restarts it empty.
-        """
-        placement = queue.placement
-        return (
-            queue.id in self._lost_replicas and placement is not None and len(placement.in_sync) > 1
-        )
-
-    def report_lost_replicas(self) -> None:
-        """Report each lost replica to the controller, until this node is removed from that queue's
-        in-sync set.
-        """
-        for queue in list(self._lost_replicas.values()):
-            placement = queue.placement
-            if (
-                queue.role != REMOTE_LEADER
-                or placement is None
-                or self._nodes.own_id not in placement.in_sync
-            ):
-                del self._lost_replicas[queue.id]
-            else:
-                self._placements.report_lost_replica(queue)
+    def _finish_catch_up(self, queue: Queue) -> None:
+        if queue.deduplication is not None:
+            queue.deduplication.finish_sync()
+        for line in queue.lines():
+            replica = attach(line, None)
+            replica.advance_to(replica.leader_next_index)
+        self._repairs.caught_up(queue)
 
 
 def _line_for_priority(queue: Queue, priority: i64) -> Line:

@@ -1,8 +1,8 @@
 """The controller's choice of replicas and leader for each replicated queue.
 
-Only an in-sync replica may lead. If the leader fails or restarts, an in-sync replica starts a new
-term. Failed nodes are removed from the in-sync set, except for the last one: the queue is
-unavailable until that node returns.
+If the leader fails, restarts or finds damage, a replica that has every confirmed message starts a
+new term (succession.py). Failed nodes and damaged replicas are removed from the in-sync set, except
+for the last one: the queue is unavailable until that node returns.
 
 A placement lists as many nodes as the queue's configured replica count, if the cluster is large
 enough. Absent nodes fill the slots that no running node can take. As a result, the default of
@@ -25,6 +25,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
+from amqbroker.cluster.membership.witnesses import REPLACE, WITNESS_NODES_MIN
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.policies import (
     ReplicaSpec,
@@ -33,6 +34,8 @@ from amqbroker.cluster.replication.policies import (
     lowered_peak,
 )
 from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
+from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
+from amqbroker.cluster.replication.succession import Succession
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.delay_queues import create_shared_delay_queues
@@ -59,12 +62,15 @@ class Placements:
         commits: CommitProtocol,
         statuses: StatusExchange,
         loads: LeaderCounts,
+        states: ReplicaStates,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
         self._commits = commits
         self._statuses = statuses
         self._leader_counts = loads
+        self._states = states
+        self.succession = Succession(broker, nodes, states)
         # Placements that are decided but not applied yet, by queue id.
         self._decided_placements: dict[int, Placement] = {}
         # The newest queue settings that this controller has decided, by queue id.
@@ -93,15 +99,25 @@ class Placements:
         self._decided_placements = {}
         self._settings = {}
         self._must_check_all_queues = True
+        self.succession.forget_all()
         uncommitted, self._uncommitted_placements = self._uncommitted_placements, {}
         changes: list[Change] = []
         was_forced = self._commits.log.was_takeover_forced
+        has_witness = self._nodes.election.last_verdict == REPLACE
         era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
         for queue in self._broker.queues_by_id.values():
             placement = uncommitted.get(queue.id)
             if was_forced:
                 known = placement or queue.placement
                 placement = None if known is None else known.after_forced_recovery(era)
+                if (
+                    placement
+                    and known
+                    and has_witness
+                    and self.succession.is_protected(queue, known)
+                ):
+                    # No reader has seen an offset that this node does not know of.
+                    placement.offsets = known.offsets
             if placement is not None:
                 changes.append(self._record_decision(queue, placement))
         if changes:
@@ -118,6 +134,7 @@ class Placements:
         self._decided_placements.pop(queue.id, None)
         self._settings.pop(queue.id, None)
         self._queues_to_check.pop(queue.id, None)
+        self.succession.forget(queue.id)
 
     def latest_placement(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
@@ -130,11 +147,22 @@ class Placements:
 
     def tick(self, now: float) -> None:
         """Re-evaluate the scheduled queues and replicate any new placements."""
+        states = self._states
+        reported, states.changed_queue_ids = states.changed_queue_ids, {}
+        if not self._nodes.is_controller:
+            return
+        if states.has_new_list:
+            states.has_new_list = False
+            self._must_check_all_queues = True
+        for queue_id in [*reported, *self.succession.take_overdue(now)]:
+            if queue_id in self._broker.queues_by_id:
+                self.rules_changed(self._broker.queues_by_id[queue_id])
         if now >= self._next_replacement_at:
             self._next_replacement_at = NEVER
             self._must_check_all_queues = True
         if not self._must_check_all_queues and not self._queues_to_check:
             return
+        self.succession.refresh()
         members = self._nodes.members()
         for node in members:
             self._absent_since.pop(node, None)
@@ -242,7 +270,8 @@ class Placements:
         agreed = [
             each
             for each in placement.replicas
-            if each == placement.leader or (each in in_sync and each in members)
+            if each == placement.leader
+            or (each in in_sync and each in members and not self._is_damaged(each, queue))
         ]
         if node == placement.leader:
             self.propose(queue, placement.next_version(agreed, placement.replicas))
@@ -250,22 +279,11 @@ class Placements:
             # replicas were in sync.
             self.rules_changed(queue)
 
-    def report_lost_replica(self, queue: Queue) -> None:
-        """Report to the controller that this node has lost its replica of a queue."""
-        if self._nodes.is_controller:
-            self._handle_lost_replica(self._nodes.own_id, queue.id)
-            return
-        packer = Packer()
-        packer.number(queue.id)
-        self._nodes.send(self._nodes.controller(), protocol.REPLICA_LOST, packer)
-
     def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
-        """Remove a node that has lost its replica from the queue's in-sync set."""
-        if self._nodes.is_controller:
-            self._handle_lost_replica(node, unpacker.number())
-
-    def _handle_lost_replica(self, node: str, queue_id: i64) -> None:
-        queue = self._broker.queues_by_id.get(queue_id)
+        """Remove an older node that has lost its replica from the queue's in-sync set."""
+        if not self._nodes.is_controller:
+            return
+        queue = self._broker.queues_by_id.get(unpacker.number())
         placement = None if queue is None else self.latest_placement(queue)
         if queue is None or placement is None or node not in placement.in_sync:
             return
@@ -277,9 +295,7 @@ class Placements:
         elif placement is queue.placement and incarnation != 0:
             # No other replica is in sync, so make this node the leader even though it has lost
             # messages.
-            forced = placement.next_version([node], placement.replicas, node, incarnation)
-            forced.offsets = placement.offsets.skipped()
-            self.propose(queue, forced)
+            self.propose(queue, placement.with_forced_leader(node, incarnation, {}))
 
     def reserve_offsets(self, queue: Queue, limit: i64) -> None:
         """Ask the controller to reserve a stream's offsets below `limit`. Called on its leader."""
@@ -308,7 +324,8 @@ class Placements:
     # Operator commands.
 
     def leaderless_queues(self, node: str) -> list[Queue]:
-        """Return the queues that have a replica on `node` but no reachable in-sync replica."""
+        """Return the queues that have a replica on `node`, and wait for nodes that are down."""
+        self.succession.refresh()
         members = self._nodes.members()
         nodes = [node, *self._nodes.election.former_ids_of(node)]
         found: list[Queue] = []
@@ -318,7 +335,11 @@ class Placements:
             in_sync = [queue.leader] if placement is None else placement.in_sync
             if queue.durable and any(each in replicas for each in nodes):
                 present = [each for each in in_sync if each in members]
-                if not any(self._nodes.incarnation_of(each) != 0 for each in present):
+                if not any(self._nodes.incarnation_of(each) != 0 for each in present) or (
+                    placement is not None
+                    and not self._has_sound_leader(queue, placement, members)
+                    and self.succession.choose(queue, placement) is None
+                ):
                     found.append(queue)
         return found
 
@@ -359,10 +380,11 @@ class Placements:
             return False
         if placement is None:
             placement = single_replica_placement(leader, incarnation)
+            placement.offsets = placement.offsets.skipped()
         else:
-            replicas = [leader, *[node for node in placement.replicas if node != leader]]
-            placement = placement.next_version([leader], replicas, leader, incarnation)
-        placement.offsets = placement.offsets.skipped()
+            ends = self.succession.confirmed_ends(queue, leader)
+            placement = placement.with_forced_leader(leader, incarnation, ends)
+        self.succession.forget(queue.id)
         self.propose(queue, placement)
         return True
 
@@ -386,6 +408,7 @@ class Placements:
         assert placement.in_sync, "no node is in sync"
         assert placement.leader in placement.replicas, placement.leader
         assert all(node in placement.replicas for node in placement.in_sync), placement.in_sync
+        placement.eligible = self.succession.eligible(queue, placement)
         self._decided_placements[queue.id] = placement
         return self._definition_change(queue, placement)
 
@@ -423,40 +446,93 @@ class Placements:
                 [leader],
                 self._fill_with_absent(spec, nodes, []),
             )
-        names = [] if spec is None else spec.names
+        elected = self._elect(queue, placement, members, loads)
+        if elected is None:
+            return None
+        spec = spec or ReplicaSpec(1)
+        in_sync = [
+            node
+            for node in elected.in_sync
+            if node == elected.leader or (node in members and not self._is_damaged(node, queue))
+        ]
+        nodes = self._next_replicas(spec, elected, in_sync, members, loads, now)
+        in_sync = [node for node in in_sync if node in nodes]
+        changed = elected.next_version(in_sync, nodes)
+        changed.version = placement.version + 1
+        changed.peak_in_sync = lowered_peak(queue, spec, placement, nodes)
+        changed.eligible = self.succession.eligible(queue, changed)
+        if elected is placement and changed.has_replicas_of(placement):
+            return None
+        if self._is_damaged(changed.leader, queue):
+            # With fewer sources, the damaged leader may have to continue by force.
+            self.rules_changed(queue)
+        return changed
+
+    def _elect(
+        self, queue: Queue, placement: Placement, members: list[str], loads: dict[str, int]
+    ) -> Placement | None:
+        """Return `placement` if its leader stays, a version with a new leader, or None if the queue
+        has no leader and must wait.
+        """
+        if self._has_sound_leader(queue, placement, members):
+            return placement
+        successors = self.succession.choose(queue, placement)
+        if successors is None:
+            # A damaged leader serves what it can read until another source returns.
+            return placement if self._has_leader(placement, members) else None
+        leader = self.next_leader(successors.nodes, placement.leader, loads)
+        incarnation = self._nodes.incarnation_of(leader)
+        if successors.is_forced:
+            ends = self.succession.confirmed_ends(queue, leader)
+            return placement.with_forced_leader(leader, incarnation, ends)
+        in_sync = placement.in_sync if leader in placement.in_sync else [leader, *placement.in_sync]
+        elected = placement.next_version(in_sync, placement.replicas, leader, incarnation)
+        elected.eligible = [node for node in placement.eligible if node != leader]
+        return elected
+
+    def _has_leader(self, placement: Placement, members: list[str]) -> bool:
+        """Return whether the leader is an in-sync member, and has not restarted."""
+        leader = placement.leader
+        is_same_run = self._nodes.incarnation_of(leader) in (0, placement.incarnation)
+        return leader in placement.in_sync and leader in members and is_same_run
+
+    def _has_sound_leader(self, queue: Queue, placement: Placement, members: list[str]) -> bool:
+        """Return whether the queue has a leader that need not be replaced because of damage."""
+        is_forced = placement.term in placement.recoveries and len(placement.sources()) == 1
+        return self._has_leader(placement, members) and (
+            is_forced or not self._is_damaged(placement.leader, queue)
+        )
+
+    def _is_damaged(self, node: str, queue: Queue) -> bool:
+        return self._states.has_condition(node, queue.id, DAMAGED)
+
+    def _next_replicas(
+        self,
+        spec: ReplicaSpec,
+        placement: Placement,
+        in_sync: list[str],
+        members: list[str],
+        loads: dict[str, int],
+        now: float,
+    ) -> list[str]:
+        """Return the nodes that should have replicas once only `in_sync` are in sync."""
         present = [
             node
             for node in placement.replicas
-            if self._is_present(node, members, now) or self._is_named_and_may_rejoin(node, names)
+            if self._is_present(node, members, now)
+            or self._is_named_and_may_rejoin(node, spec.names)
         ]
-        in_sync = [node for node in placement.in_sync if node in members]
-        leader = placement.leader
-        # A leader that has restarted or lost its replica must be replaced.
-        has_leader = leader in in_sync and incarnation_of(leader) in (0, placement.incarnation)
-        if not has_leader:
-            eligible = [node for node in in_sync if incarnation_of(node) != 0]
-            if not eligible:
-                return None
-            leader = self.next_leader(eligible, leader, loads)
-        nodes = self._choose_replicas(spec or ReplicaSpec(1), leader, present, members, loads)
-        nodes = self._fill_with_absent(spec or ReplicaSpec(1), nodes, placement.replicas)
+        nodes = self._choose_replicas(spec, placement.leader, present, members, loads)
+        nodes = self._fill_with_absent(spec, nodes, placement.replicas)
+        is_protected = len(nodes) >= WITNESS_NODES_MIN
         if not all(node in placement.in_sync for node in nodes):
             # Keep the old in-sync replicas until the new replicas have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
-        in_sync = [node for node in in_sync if node in nodes]
-        peak = lowered_peak(queue, spec or ReplicaSpec(1), placement, nodes)
-        if not has_leader:
-            changed = placement.next_version(in_sync, nodes, leader, incarnation_of(leader))
-        elif (in_sync, nodes, peak) == (
-            placement.in_sync,
-            placement.replicas,
-            placement.peak_in_sync,
-        ):
-            return None
-        else:
-            changed = placement.next_version(in_sync, nodes)
-        changed.peak_in_sync = peak
-        return changed
+        if is_protected and len(in_sync) == 1:
+            # An eligible replica has the only other copy of the confirmed messages.
+            is_gone = self.succession.is_gone
+            nodes += [each for each in placement.sources() if not (each in nodes or is_gone(each))]
+        return nodes
 
     def next_leader(self, eligible: list[str], previous_leader: str, loads: dict[str, int]) -> str:
         """Choose the eligible node that leads the fewest queues, avoiding draining nodes and the
@@ -475,7 +551,7 @@ class Placements:
         if node in members:
             return True
         replace_at = self._absent_since.setdefault(node, now) + REPLACE_AFTER_S
-        if now >= replace_at or not self._nodes.may_rejoin(node):
+        if now >= replace_at or self.succession.is_gone(node):
             return False
         self._next_replacement_at = min(self._next_replacement_at, replace_at)
         return True
@@ -487,7 +563,7 @@ class Placements:
         nodes = self._nodes
         # If this controller does not know the node's name, assume that the policy lists the node.
         is_named = nodes.name_of(node) == node or nodes.matches_any_name(node, names)
-        return bool(names) and is_named and nodes.may_rejoin(node)
+        return bool(names) and is_named and not self.succession.is_gone(node)
 
     def _choose_replicas(
         self,

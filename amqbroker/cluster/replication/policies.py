@@ -73,7 +73,7 @@ def required_in_sync(queue: Queue) -> int:
     publishes while they catch up.
     """
     placement = queue.placement
-    return 1 if placement is None else _required_for(queue, placement)
+    return 1 if placement is None else required_in_sync_for(queue, placement)
 
 
 def lowered_peak(queue: Queue, spec: ReplicaSpec, before: Placement, replicas: list[str]) -> int:
@@ -83,13 +83,16 @@ def lowered_peak(queue: Queue, spec: ReplicaSpec, before: Placement, replicas: l
     has all its replicas in sync and accepts publishes gains a replica.
     """
     peak, count = int(before.peak_in_sync), len(before.replicas)
-    if len(before.in_sync) == count < len(replicas) and count >= _required_for(queue, before):
+    if len(before.in_sync) == count < len(replicas) and count >= required_in_sync_for(
+        queue, before
+    ):
         peak = count
     configured = spec.count or len(spec.names)
     return min(peak, max(configured, len(replicas))) if configured else peak
 
 
-def _required_for(queue: Queue, placement: Placement) -> int:
+def required_in_sync_for(queue: Queue, placement: Placement) -> int:
+    """Like `required_in_sync`, for a placement that may not be applied yet."""
     required = effective_policy(queue).get(MIN_IN_SYNC)
     if not isinstance(required, int) or required < 1:
         required = 2 if len(placement.replicas) >= QUORUM_REPLICAS else 1

@@ -98,12 +98,25 @@ class PublishNumbers:
         self._catch_up_publishes.setdefault(int(queue_id), {})
 
     def record_replicated(
-        self, queue_id: i64, source: i64, number: i64, *, is_catch_up: bool
+        self,
+        queue_id: i64,
+        source: i64,
+        number: i64,
+        *,
+        is_catch_up: bool,
+        is_ordered: bool = False,
     ) -> None:
-        """Record a publish that the leader has replicated to this mirror."""
+        """Record a publish that the leader has replicated to this mirror.
+
+        `is_ordered` means that the catch-up has sent all earlier publishes, as in a queue without
+        priorities. The number is then stored, and survives a restart during the catch-up.
+        """
         partial = self._catch_up_publishes.get(queue_id)
         if partial is None:
             if number != 0:
+                self.record(queue_id, source, number)
+        elif is_catch_up and is_ordered:
+            if number != 0 and not self.has_received(queue_id, source, number):
                 self.record(queue_id, source, number)
         elif is_catch_up:
             partial[(int(source), int(number))] = True

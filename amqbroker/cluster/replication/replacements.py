@@ -98,6 +98,16 @@ class Replacements:
         )
 
 
+def has_replica(nodes: Nodes, placement: Placement) -> bool:
+    """Return whether this node is assigned a replica, or has inherited the data of an absent node
+    that is assigned a replica.
+    """
+    return nodes.own_id in placement.replicas or any(
+        node in placement.replicas and not nodes.is_member(node)
+        for node in nodes.election.former_ids
+    )
+
+
 def single_replica_placement(node: str, incarnation: int) -> Placement:
     """Return the first placement for a queue whose only replica is on `node`."""
     return Placement(1, 1, node, incarnation, [node], [node])

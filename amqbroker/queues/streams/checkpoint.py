@@ -54,6 +54,8 @@ class Checkpoint:
         # The offset that follows the last message that a catch-up could not read. A replica may
         # have confirmed messages after a gap below this offset.
         self.unreadable_until: i64 = 0
+        # Counts the saved changes of a replicated stream, so that two replicas can be compared.
+        self.serial = 0
         # (journal position, progress, offset) of the acknowledgements of transactions whose
         # publishes may not be on disk yet.
         self._transactional_acks: deque[tuple[int, Progress, int]] = deque()
@@ -71,6 +73,9 @@ class Checkpoint:
         stored = self._stored_record()
         is_empty = not self.bookmarks and self.committed_offset == 0 and self.unreadable_until == 0
         if record != stored and (stored is not None or not is_empty):
+            if self._queue.replicator is not None:
+                self.serial += 1
+                record = self.encode()
             write_local_record(self._storage.journal(), self._record_name, record)
             if self._queue.replicator is not None:
                 self._queue.replicator.checkpoint_saved(record)
@@ -127,18 +132,23 @@ class Checkpoint:
         table: FieldTable = {"committed": int(self.committed_offset), "names": names}
         if self.unreadable_until > 0:
             table["unreadable_until"] = int(self.unreadable_until)
+        if self.serial > 0:
+            table["serial"] = self.serial
         return encode_table(table)
 
     def _decode(self, record: bytes) -> None:
         table = decode_table(record, 0)
         committed, names = table["committed"], table["names"]
         unreadable_until = table.get("unreadable_until", 0)
+        serial = table.get("serial", 0)
         assert isinstance(committed, int), committed
+        assert isinstance(serial, int), serial
         assert isinstance(unreadable_until, int), unreadable_until
         assert isinstance(names, list), names
         # A new leader's values may be lower than those that an earlier leader sent to this node.
         self.committed_offset = max(self.committed_offset, committed)
         self.unreadable_until = max(self.unreadable_until, unreadable_until)
+        self.serial = serial
         self.bookmarks = {}
         for row in names:
             assert isinstance(row, list), row

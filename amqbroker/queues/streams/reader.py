@@ -5,8 +5,9 @@ the piece counts towards the node's message memory. Segments have no index: a re
 beginning of the file and skips the blocks before its offset, which is fast because a stream's
 segments are only a few MiB long.
 
-Messages that cannot be read are logged and skipped. The file stays, for other readers and for
-inspection. An encrypted block that fails authentication is never skipped: the reader waits there.
+Messages that cannot be read, and that no other node has, are logged and skipped. The file stays,
+for other readers and for inspection. An encrypted block that fails authentication is never skipped:
+the reader waits there.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import Message
+from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.paging import retry_if_tampered
+from amqbroker.queues.paging import retry_if_stopped
 from amqbroker.queues.streams.stamps import offset_of, time_in
 from amqbroker.queues.streams.storage import Storage, offset_in
 from amqbroker.store.backlog import SegmentSlice
@@ -171,7 +173,7 @@ class Reader(ReadHandler):
         """Prepare the next read, or abandon the segment if the rest of it is unreadable."""
         request = self._request
         assert request is not None, segment.name
-        if retry_if_tampered(request.line.queue.turn, request, segment, piece):
+        if retry_if_stopped(request.line.queue.turn, request, segment, piece):
             self._release_piece()
             self._request = request
             return
@@ -215,8 +217,9 @@ class Reader(ReadHandler):
             f"reader skips the messages at offsets {self.offset} to {offset - 1}. Check the disk",
             queue=queue.name,
         )
-        if not segment.is_damaged:
-            segment.is_damaged = True
+        queue.turn.damage.count_segment(segment)
+        if not segment.is_loss_counted:
+            segment.is_loss_counted = True
             queue.turn.damage.lost_message_count += offset - self.offset
         self._problem = ""
         self._index = index
@@ -264,7 +267,11 @@ class Reader(ReadHandler):
             self._abandon(segment)
         else:
             self._piece = segment.reader(
-                data, request.offset, segment.size, self._is_searching_for_block
+                data,
+                request.offset,
+                segment.size,
+                self._is_searching_for_block,
+                has_other_source(request.line.queue),
             )
             self._piece_bytes = len(data)
             turn.memory.bytes += self._piece_bytes

@@ -129,8 +129,8 @@ class Stream(TimerTarget):
     def truncate_at_gap(self) -> None:
         """Drop the messages that follow a missing one, before this in-sync replica starts to lead.
 
-        A mirror stores new messages while it catches up, and after a restart no longer knows that
-        older ones are missing, so the gap must be found from the offsets. Nothing after it was
+        A mirror stores new messages while it catches up. Release 0.4 does not record that older
+        ones are missing, so the gap is also searched for by offset. Nothing after it was
         committed. Other gaps lie below the checkpoint, before a forced recovery, or where a
         catch-up has skipped unreadable messages.
         """
@@ -184,7 +184,7 @@ class Stream(TimerTarget):
                 line.memory.release(entry.message)
 
     def flush(self) -> None:
-        """Save the newest named offsets before a shutdown."""
+        """Save the checkpoint now, before a shutdown or before the last mirror leaves."""
         if self._queue.role != REMOTE_LEADER:
             self._save_checkpoint()
 
@@ -241,8 +241,10 @@ class Stream(TimerTarget):
         """Return the offset below which messages may be shown to clients."""
         queue = self._queue
         end = self.end_offset()
-        if queue.line.first_uncommitted_index == 0:
-            # This is a new leader, whose mirrors may lack the messages that it has inherited.
+        is_only_copy = queue.placement is not None and len(queue.placement.eligible) > 0
+        if queue.line.first_uncommitted_index == 0 or is_only_copy:
+            # A replica that may lead next lacks the newest messages: a mirror of this new leader,
+            # or an eligible replica, which takes over if this disk fails.
             end = min(end, self.checkpoint.committed_offset)
         return end if queue.placement is None else min(end, queue.placement.offsets.limit)
 

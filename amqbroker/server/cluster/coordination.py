@@ -192,7 +192,7 @@ class Coordination:
             )
         elif (
             not election.cluster_id
-            and election.own_member.id not in register.members
+            and not register.lists_node(election.own_member.id)
             and not self._cluster.is_empty()
         ):
             self.join_error = (

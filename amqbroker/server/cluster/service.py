@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from random import SystemRandom
 from typing import Final, TypeVar, final
 
 import anyio
@@ -24,7 +25,7 @@ from amqbroker.admin.registry import (
     Commands,
 )
 from amqbroker.cluster.gateway import ClusterGateway
-from amqbroker.cluster.join import Identity
+from amqbroker.cluster.join import Identity, new_incarnation
 from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config, NodeTls, Tls
@@ -44,11 +45,16 @@ logger = logging.getLogger("amqbroker.cluster")
 
 T = TypeVar("T")
 
-# From high to low bits, a connection id holds the node number, the low 12 bits of the node's
-# incarnation, and a counter.
+# From high to low bits, a connection id holds the node number, the low 12 bits of the number of
+# this run's first journal file, and a counter.
 NODE_NUMBER_SHIFT: Final = 44
-INCARNATION_SHIFT: Final = 32
-INCARNATION_MASK: Final = 0xFFF
+RUN_SHIFT: Final = 32
+RUN_MASK: Final = 0xFFF
+
+
+def first_connection_id(node_number: int, first_file_number: int) -> int:
+    """Return the id of a node's first connection in this run."""
+    return (node_number << NODE_NUMBER_SHIFT | (first_file_number & RUN_MASK) << RUN_SHIFT) + 1
 
 
 class Environment:
@@ -102,9 +108,9 @@ class LocalNode:
         own_id = node_id(data_dir, directory.recovered)
         self.bound_socket = _bind(cluster)
         address = advertised_address(cluster, self.bound_socket.getsockname()[1])
-        self.identity = Identity(
-            Member(own_id, cluster.node, address, 0), directory.first_file_number
-        )
+        member = Member(own_id, cluster.node, address, 0)
+        self.identity = Identity(member, new_incarnation(SystemRandom()))
+        self.first_file_number = directory.first_file_number
 
 
 def _create_peer_access(cluster: Cluster) -> PeerCredentials:
@@ -246,14 +252,11 @@ class ClusterService:
         if self._join_refusal:
             self._joined.set()
         elif self._cluster.nodes.is_ready and self._cluster.election.is_member():
-            member, incarnation = (
-                self._cluster.election.own_member,
-                self._local_node.identity.incarnation,
+            number, run = (
+                self._cluster.election.own_member.number,
+                self._local_node.first_file_number,
             )
-            first = (member.number << NODE_NUMBER_SHIFT) | (
-                (incarnation & INCARNATION_MASK) << INCARNATION_SHIFT
-            )
-            self._runner.set_next_connection_id(first + 1)
+            self._runner.set_next_connection_id(first_connection_id(number, run))
             self._compare_configuration()
             self._joined.set()
 

@@ -8,17 +8,13 @@ the decisions that the real process makes in code that needs files or sockets.
 from contextlib import suppress
 from random import Random
 
-from amqbroker.cluster.join import Identity
+from amqbroker.cluster.join import Identity, new_incarnation
 from amqbroker.cluster.membership.node_id import choose_node_id
 from amqbroker.cluster.membership.register import Member
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.node import Node
 from amqbroker.server.cluster.coordination import Coordination
-from amqbroker.server.cluster.service import (
-    INCARNATION_MASK,
-    INCARNATION_SHIFT,
-    NODE_NUMBER_SHIFT,
-)
+from amqbroker.server.cluster.service import first_connection_id
 from amqbroker.store.directory import ID_FILE_NAME, open_directory
 from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.writer import MARK_DELAY_S, JournalWriter
@@ -49,7 +45,7 @@ def start_process(name, disk, random):
     if id_file != f"{own_id}\n".encode():
         disk.put(ID_FILE_NAME, f"{own_id}\n".encode())
     member = Member(own_id, f"node-{name}", name, 0)
-    return recovered, journal, files, Identity(member, files.first_file_number)
+    return recovered, journal, files, Identity(member, new_incarnation(random))
 
 
 def exit_reason(node):
@@ -237,5 +233,5 @@ class DiskNode(ClusterNode):
         elif cluster.nodes.is_ready and election.is_member():
             self.say("accepts clients")
             self.has_joined = self.is_serving = True
-            self._next_id = 1 + (election.own_member.number << NODE_NUMBER_SHIFT)
-            self._next_id += (self._files.first_file_number & INCARNATION_MASK) << INCARNATION_SHIFT
+            number = election.own_member.number
+            self._next_id = first_connection_id(number, self._files.first_file_number)

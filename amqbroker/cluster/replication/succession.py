@@ -1,0 +1,188 @@
+"""The controller's choice of a queue's next leader, when one of the disks may be faulty.
+
+A leader makes its mirrors drop whatever it lacks, so it must have every confirmed message. The
+candidates are the queue's *sources*: the in-sync replicas and, if only one is left, the *eligible*
+replicas that left last. Nothing was confirmed after they left. The first rule that applies wins:
+
+1. A trusted in-sync replica leads (replica_states.py).
+2. Two sources have reported. At most one has a faulty disk, so the newest undamaged replica has
+   every confirmed message. A damaged replica, or a node whose disk is gone, counts as a report.
+3. One undamaged in-sync replica has reported, and no other source returns in time. It leads, and a
+   replica that returns with newer messages sets them aside (repair.py).
+4. All sources are damaged. The newest leads, and the messages that it lacks are lost.
+
+A queue whose confirms need only one disk does not wait for a second report.
+"""
+
+from __future__ import annotations
+
+from typing import final
+
+from amqbroker import log
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.membership.witnesses import TAKE_OVER, WITNESS_NODES_MIN
+from amqbroker.cluster.replication.policies import required_in_sync_for
+from amqbroker.cluster.replication.replica_states import (
+    DAMAGED,
+    TRUSTED,
+    UNVERIFIED,
+    ReplicaState,
+    ReplicaStates,
+)
+from amqbroker.core.broker import Broker
+from amqbroker.queues.placement import Placement
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.watermark import is_async
+from amqbroker.releases import WITNESS_RELEASE
+
+
+@final
+class Successors:
+    """The nodes that are equally fit to lead. With `is_forced`, they may lack messages."""
+
+    def __init__(self, nodes: list[str], is_forced: bool = False) -> None:
+        self.nodes = nodes
+        self.is_forced = is_forced
+
+
+@final
+class Succession:
+    """Finds the nodes that may lead a queue, and tracks the queues that wait for a witness."""
+
+    def __init__(self, broker: Broker, nodes: Nodes, states: ReplicaStates) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        self._states = states
+        # The time at which each queue began to wait for a second report, by id, oldest first.
+        self._waiting_since: dict[int, float] = {}
+        self._has_logged_wait = False
+        # The nodes that will never return with their data.
+        self._gone_nodes: list[str] = []
+
+    def refresh(self) -> None:
+        """Prepare for a series of decisions."""
+        election = self._nodes.election
+        known = [] if election.register is None else election.register.known_nodes()
+        self._gone_nodes = election.replaced_nodes()
+        self._gone_nodes += [node.id for node in known if election.is_lost(node.id)]
+
+    def is_gone(self, node: str) -> bool:
+        """Return whether a node will never return with its data."""
+        nodes = self._nodes
+        return node in self._gone_nodes or not (nodes.is_member(node) or nodes.may_rejoin(node))
+
+    def is_protected(self, queue: Queue, placement: Placement) -> bool:
+        """Return whether every confirmed message is on two disks, whose nodes can compare them."""
+        return (
+            len(placement.replicas) >= WITNESS_NODES_MIN
+            and required_in_sync_for(queue, placement) >= 2
+            and not is_async(queue)
+            and all(self._nodes.release_of(node) >= WITNESS_RELEASE for node in placement.sources())
+        )
+
+    def eligible(self, queue: Queue, placement: Placement) -> list[str]:
+        """Return those of a placement's eligible replicas that can still act as such."""
+        if not placement.eligible or not self.is_protected(queue, placement):
+            return []
+        return [
+            node
+            for node in placement.eligible
+            if node in placement.replicas and not self.is_gone(node)
+        ]
+
+    def trusted(self, queue: Queue, placement: Placement) -> list[str]:
+        """Return the running in-sync replicas that may lead without a comparison."""
+        return [
+            node
+            for node in placement.in_sync
+            if self._nodes.is_member(node) and self._states.has_condition(node, queue.id, TRUSTED)
+        ]
+
+    def choose(self, queue: Queue, placement: Placement) -> Successors | None:
+        """Return the nodes that may become the next leader, or None if the queue must wait."""
+        trusted = self.trusted(queue, placement)
+        found = Successors(trusted) if trusted else self._compare(queue, placement)
+        if found is not None:
+            self.forget(queue.id)
+        return found
+
+    def _compare(self, queue: Queue, placement: Placement) -> Successors | None:
+        is_protected = self.is_protected(queue, placement)
+        sources = placement.sources() if is_protected else placement.in_sync
+        reports: dict[str, ReplicaState] = {}
+        absent: list[str] = []
+        for node in sources:
+            if self._nodes.is_member(node) and self._nodes.is_up(node):
+                state = self._states.state_of(node, queue.id)
+                if state is None or state.condition == TRUSTED:
+                    # The report is about to arrive.
+                    return None
+                reports[node] = state
+            elif not self.is_gone(node):
+                absent.append(node)
+        if not reports or all(node in absent for node in placement.in_sync):
+            return None
+        undamaged = _newest(placement, reports, UNVERIFIED)
+        if not undamaged:
+            return None if absent else Successors(_newest(placement, reports, DAMAGED), True)
+        if not is_protected or not absent or len(sources) - len(absent) >= 2:
+            return Successors(undamaged)
+        return Successors(undamaged, True) if self._has_timed_out(queue) else None
+
+    def confirmed_ends(self, queue: Queue, node: str) -> dict[int, int]:
+        """Return the indexes below which a node is known to have every message, by priority."""
+        state = self._states.state_of(node, queue.id)
+        return state.ends if state is not None and state.condition == UNVERIFIED else {}
+
+    # Waiting for a witness.
+
+    def _has_timed_out(self, queue: Queue) -> bool:
+        election, now = self._nodes.election, self._broker.now
+        if election.last_verdict == TAKE_OVER and len(self._nodes.members()) == 1:
+            # This node has already waited as long to become the controller.
+            return True
+        waited_s = now - self._waiting_since.setdefault(int(queue.id), now)
+        return 0 < election.witnesses.timeout_s <= waited_s
+
+    def take_overdue(self, now: float) -> list[int]:
+        """Return the ids of the queues whose wait has timed out, and log a wait that continues."""
+        timeout_s = self._nodes.election.witnesses.timeout_s
+        overdue: list[int] = []
+        for queue_id, since in self._waiting_since.items():
+            if now - since >= 1 and not self._has_logged_wait:
+                self._has_logged_wait = True
+                self._log_wait(timeout_s)
+            if not 0 < timeout_s <= now - since:
+                break
+            overdue.append(queue_id)
+        return overdue
+
+    def _log_wait(self, timeout_s: float) -> None:
+        limit = f"for up to {timeout_s:.0f} s" if timeout_s else "without a time limit"
+        self._broker.log(
+            log.WARNING,
+            f"{len(self._waiting_since)} queues wait {limit} (cluster.witness_timeout_s) for a "
+            "second node that was in sync, because their only running replica has restarted and "
+            "its disk may have lost its latest writes. Start the nodes that are down, or run "
+            "`amqbroker ctl let_lead NODE` if they cannot return",
+        )
+
+    def forget(self, queue_id: int) -> None:
+        """End a queue's wait."""
+        self._waiting_since.pop(queue_id, None)
+        self._has_logged_wait = self._has_logged_wait and bool(self._waiting_since)
+
+    def forget_all(self) -> None:
+        """End all waits, which belong to an earlier epoch."""
+        self._waiting_since = {}
+        self._has_logged_wait = False
+
+
+def _newest(placement: Placement, reports: dict[str, ReplicaState], condition: int) -> list[str]:
+    """Return the newest of the replicas in this condition. In a tie, in-sync replicas win."""
+    nodes = [node for node, state in reports.items() if state.condition == condition]
+    if not nodes:
+        return []
+    best = max([reports[node].progress() for node in nodes])
+    newest = [node for node in nodes if reports[node].progress() == best]
+    return [node for node in newest if node in placement.in_sync] or newest
