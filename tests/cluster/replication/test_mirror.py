@@ -71,7 +71,7 @@ def test_a_mirror_that_has_lost_its_messages_is_not_in_sync_until_it_has_them_ag
     cluster.cuts = {frozenset("bc")}
     cluster.run()
     copied.line.log.observer.clear()
-    broker(cluster, "c").cluster.mirrored_queues.mark_replica_lost(copied)
+    broker(cluster, "c").cluster.repairs.queue_created(copied, from_snapshot=True)
     cluster.advance(0.2)
     assert in_sync(cluster) == "ab"
     cluster.cuts = set()
