@@ -172,7 +172,7 @@ class Node:
         client = self._broker.clients[connection_id]
         if client.state == CLOSING:
             client.finish()
-        return client.state == DONE or read_ahead.on_input_closed(client, has_socket=True)
+        return client.state == DONE or read_ahead.on_input_closed(client, [], has_socket=True)
 
     def report_client_idle_time(self, connection_id: int, seconds: float, now: float) -> None:
         """Record how many seconds ago a paused connection last sent data. The heartbeat check uses
@@ -203,16 +203,19 @@ class Node:
                 )
             )
 
-    def client_lost(self, connection_id: int, reason: str, now: float) -> None:
+    def client_lost(
+        self, connection_id: int, reason: str, now: float, unread: list[bytes] | None = None
+    ) -> None:
         """Handle a socket that either side has closed. Input that is already buffered will still be
         processed.
 
-        `reason` is the I/O error, or empty for a normal end of stream.
+        `reason` is the I/O error, or empty for a normal end of stream. `unread` is further input
+        from the socket, which is processed over the following turns.
         """
         broker = self._broker
         broker.now = now
         client = broker.clients[connection_id]
-        has_buffered_input = read_ahead.on_input_closed(client, has_socket=False)
+        has_buffered_input = read_ahead.on_input_closed(client, unread or [], has_socket=False)
         client.log_disconnect(reason)
         if not has_buffered_input:
             del broker.clients[connection_id]

@@ -16,6 +16,7 @@ from typing import Final, final
 
 from amqbroker.config import Listener
 from amqbroker.node import PeerInfo
+from amqbroker.server.connecting import lost_if_cancelled
 from amqbroker.server.connection import Connection, address_of
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
@@ -89,7 +90,8 @@ class Acceptor:
             return
         protocol = ClientProtocol(Connection(runner, listener.mechanisms, None, peer))
         try:
-            await runner.loop.connect_accepted_socket(lambda: protocol, accepted)
+            with lost_if_cancelled(protocol):
+                await runner.loop.connect_accepted_socket(lambda: protocol, accepted)
         except OSError:
             accepted.close()  # The peer has already disconnected.
 

@@ -18,7 +18,8 @@ there the remaining output is written immediately. linger.py drains a peer that 
 the broker's last byte.
 
 When a connection ends, the node receives every byte that has arrived: the pending slices and, after
-a reset, the bytes still in the socket's receive buffer.
+a reset, the bytes still in the socket's receive buffer. That buffer can hold a million commands, so
+the node processes them over many turns.
 """
 
 from __future__ import annotations
@@ -47,8 +48,9 @@ READ_BYTES: Final = 4 * SLICE_BYTES
 # The longest time for which reading pauses after each full slice of input, if a publisher is faster
 # than its consumers. A publisher that sends less than SLICE_BYTES at a time is never paused.
 YIELD_S: Final = 0.001
-# An upper bound on the reads needed to drain a socket's receive buffer.
-DRAIN_READS_MAX: Final = 128
+# An upper bound on the reads needed to drain a socket's receive buffer, which Linux limits to
+# 32 MiB by default.
+DRAIN_READS_MAX: Final = 1024
 
 
 @final
@@ -133,7 +135,8 @@ class Connection:
 
     def eof_received(self) -> bool:
         """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
-        self._feed_all_slices()
+        while self._slices:
+            self._runner.on_data_received(self.id, self._slices.pop())
         if self._runner.eof_received(self.id) or self._tls is not None:
             self.flush()
             has_output = not self._is_writable or not self._runner.node.must_close(self.id)
@@ -145,37 +148,40 @@ class Connection:
         """Pass the remaining input to the node and report that the socket has closed."""
         transport = self._transport
         self._transport = None
-        if self.id == 0:
+        # This method can be called twice; see connecting.py.
+        if self.id == 0 or transport is None:
             return
-        self._feed_all_slices()
+        unread = self._slices[::-1]
+        self._slices = []
         is_broken = exc is not None or self._runner.node.must_reset(self.id)
-        if is_broken and transport is not None and self._tls is None and self._linger is None:
-            self._drain_socket(transport)
+        if is_broken and self._tls is None and self._linger is None:
+            unread += self._drain_socket(transport)
+        # A short remainder often ends with connection.close, which makes this a normal close.
+        if len(unread) == 1:
+            self._runner.on_data_received(self.id, unread.pop())
         # A reset is not an error: it occurs whenever a client closes its socket with unread data.
         is_normal_close = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
-        self._runner.on_connection_lost(self.id, "" if is_normal_close else str(exc))
+        reason = "" if is_normal_close else str(exc)
+        self._runner.on_connection_lost(self.id, reason, unread)
 
-    def _feed_all_slices(self) -> None:
-        while self._slices:
-            self._runner.on_data_received(self.id, self._slices.pop())
-
-    def _drain_socket(self, transport: asyncio.Transport) -> None:
-        """Pass the bytes left in a broken socket to the node.
+    def _drain_socket(self, transport: asyncio.Transport) -> list[bytes]:
+        """Return the bytes left in a broken socket, in slices.
 
         The event loop stops reading a socket at the first failed write, but closes it only after
         `connection_lost` returns.
         """
         socket = transport.get_extra_info("socket")
         descriptor = -1 if socket is None else socket.fileno()
-        buffer = self._runner.read_buffer
+        slices: list[bytes] = []
         for _ in range(DRAIN_READS_MAX):
             try:
-                count = os.readv(descriptor, [buffer])
+                data = os.read(descriptor, SLICE_BYTES)
             except OSError:
-                return
-            if count == 0:
-                return
-            self._runner.on_data_received(self.id, bytes(buffer[:count]))
+                break
+            if not data:
+                break
+            slices.append(data)
+        return slices
 
     def pause_writing(self) -> None:
         """Stop taking output from the node: the write buffer is full."""

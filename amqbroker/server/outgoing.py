@@ -20,6 +20,7 @@ import anyio
 import anyio.to_thread
 
 from amqbroker.config.addresses import is_allowed_address
+from amqbroker.server.connecting import lost_if_cancelled
 from amqbroker.server.connection import writelines_of
 from amqbroker.server.tls import TlsError, make_link_context
 from amqbroker.transfer.relay.connection import LinkConnection
@@ -109,9 +110,10 @@ class LinkSocket(asyncio.BufferedProtocol):
         server_name = None if uri.tls is None else uri.tls.server_name or uri.host
         for address in addresses:
             try:
-                await self._runner.loop.create_connection(
-                    lambda: self, address, uri.port, ssl=context, server_hostname=server_name
-                )
+                with lost_if_cancelled(self):
+                    await self._runner.loop.create_connection(
+                        lambda: self, address, uri.port, ssl=context, server_hostname=server_name
+                    )
             except (OSError, ValueError) as error:
                 reason = _describe(error)
             else:

@@ -191,11 +191,11 @@ class Runner:
         self.end_turn()
         return self.node.client_input_ended(connection_id, self.now)
 
-    def on_connection_lost(self, connection_id: int, reason: str) -> None:
-        """Unregister a connection whose socket has closed."""
+    def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
+        """Unregister a connection whose socket has closed. `unread` is its remaining input."""
         del self.connections[connection_id]
         self.paused_connections.pop(connection_id, None)
-        self.node.client_lost(connection_id, reason, self.now)
+        self.node.client_lost(connection_id, reason, self.now, unread)
         self._connection_lost.set()
         self._connection_lost = anyio.Event()
         self.end_turn()

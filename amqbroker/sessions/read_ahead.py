@@ -11,6 +11,10 @@ are removed immediately, and deliveries that the buffered input does not settle 
 connection stays listed until its input has been executed. The exception is a connection blocked by
 an alarm, whose input is discarded with the socket.
 
+A closed connection can leave tens of megabytes of input, here and in its socket. That input is
+parsed within the work budget of each turn. Deliveries are requeued only when all of it has been
+parsed, because its last command may be an ack.
+
 Consumer timeouts use `PendingCommands.next_command_arrived_at`, the arrival time of the next
 command, so a buffered ack counts from when it arrived.
 """
@@ -47,6 +51,13 @@ OVERHEAD_BYTES: Final = 200
 # The maximum number of parsed commands in a chunk. The limit is small because the remainder of a
 # chunk is copied each time a publish is throttled.
 COMMANDS_PER_CHUNK_MAX: Final = 256
+# The input of a closed connection is parsed in pieces of this size.
+PARSE_BYTES: Final = 8192
+# The work that is spent on parsing at the moment when a connection closes.
+INITIAL_PARSE_WORK: Final = 2048
+# The work of parsing a piece, and of parsing a method in it. A publish or an ack counts as 1.
+PIECE_PARSE_WORK: Final = 8
+METHOD_PARSE_WORK: Final = 8
 CHECK_INTERVAL_S: Final = 0.05
 # After a pause in reading, new input may have been waiting in the socket. It is dated to the start
 # of the pause until reading has continued for this many seconds.
@@ -79,6 +90,10 @@ class ReadAhead(TimerTarget):
     def __init__(self, client: Client) -> None:
         self._client = client
         self._chunks: deque[Chunk] = deque()
+        # After the peer has stopped sending, the chunks that `drain` has not filtered yet. They
+        # follow those in `_chunks`.
+        self._unfiltered: deque[Chunk] = deque()
+        self._is_scheduled = False
         self.size: i64 = 0
         # The time from which input may have been waiting unread in the socket; 0 if none is
         # waiting.
@@ -119,25 +134,50 @@ class ReadAhead(TimerTarget):
         size_max = client.broker.config.limits.publish_buffer_bytes_max
         return self.size >= size_max or is_total_limit_reached(client.broker)
 
+    def _has_chunks(self) -> bool:
+        return bool(self._chunks) or bool(self._unfiltered)
+
     def _has_commands(self) -> bool:
-        return bool(self._chunks) or bool(self._client.pending_commands.commands)
+        return self._has_chunks() or bool(self._client.pending_commands.commands)
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._client.broker.deferred_jobs.append(ReadAheadJob(self._client))
+
+    def resume_scheduled(self) -> None:
+        """Continue the work that an earlier turn had to leave."""
+        self._is_scheduled = False
+        self.resume()
 
     def resume(self) -> None:
         """Execute buffered input as far as the publish limits and the turn's budget allow."""
         client = self._client
         broker = client.broker
         work_max = broker.turn.connection_work_limit()
-        while self._chunks and not client.pending_commands.commands and self._can_resume():
+        while self._delays_requeue() or self._can_run_chunk():
             if broker.turn.work >= work_max:
-                broker.deferred_jobs.append(ReadAheadJob(client))
+                self._schedule()
                 return
             broker.turn.work += 1
-            self._run_next_chunk()
+            if self._delays_requeue():
+                self._filter_next_chunk()
+            else:
+                self._run_next_chunk()
         if self.drain is not None and not self._has_commands() and client.deferred_bytes == 0:
             self.drain.end()
 
-    def _can_resume(self) -> bool:
+    def _has_deliveries(self) -> bool:
+        return any(channel.unacked.count > 0 for channel in self._client.channels.values())
+
+    def _delays_requeue(self) -> bool:
+        """Return whether input must be parsed ahead, to find the deliveries that it settles."""
+        return bool(self._unfiltered) and self._has_deliveries()
+
+    def _can_run_chunk(self) -> bool:
         client = self._client
+        if not self._has_chunks() or client.pending_commands.commands:
+            return False
         if self.drain is not None and not self.drain.has_socket:
             # The socket is closed, so discard the replies.
             client.take_output()
@@ -147,6 +187,9 @@ class ReadAhead(TimerTarget):
         return not client.must_hold_input() and (cluster is None or not cluster.is_cut_off())
 
     def _run_next_chunk(self) -> None:
+        if not self._chunks:
+            self._filter_next_chunk()
+            return
         client = self._client
         chunk = self._chunks.popleft()
         self._adjust_size(-chunk.size)
@@ -182,7 +225,7 @@ class ReadAhead(TimerTarget):
             self._record_pause()
         elif now - self._paused_at >= CATCH_UP_S:
             self._unread_since = 0.0
-        if any(channel.unacked.count > 0 for channel in client.channels.values()):
+        if self._has_deliveries():
             self._report_delay(
                 max(1, int((now - client.pending_commands.next_command_arrived_at) * 1000))
             )
@@ -196,6 +239,7 @@ class ReadAhead(TimerTarget):
         client = self._client
         client.broker.timers.cancel(self._timer)
         self._chunks.clear()
+        self._unfiltered.clear()
         self._adjust_size(-self.size)
         self.drain = None
         client.read_ahead = None
@@ -212,7 +256,7 @@ class ReadAhead(TimerTarget):
     def log_discard(self) -> None:
         """Log a warning if closing the connection discards buffered input."""
         client = self._client
-        if self._chunks or has_publish(client.pending_commands.commands):
+        if self._has_chunks() or has_publish(client.pending_commands.commands):
             size = self.size + Chunk(b"", client.pending_commands.commands, 0.0).size
             client.broker.log(
                 log.WARNING,
@@ -222,33 +266,59 @@ class ReadAhead(TimerTarget):
                 user=client.user.name,
             )
 
+    def add_unread(self, unread: list[bytes]) -> None:
+        """Append the bytes that were left in a closed socket, without executing anything."""
+        client = self._client
+        for data in unread:
+            client.byte_counters.bytes_received += len(data)
+            self._append(Chunk(data, [], self._unread_since or client.broker.now))
+
     def start_drain(self) -> InputDrain:
-        """Parse and filter the remaining input after the peer has stopped sending."""
+        """Start to parse and filter the remaining input after the peer has stopped sending."""
         client = self._client
         drain = InputDrain(client)
         self.drain = drain
-        chunks = [
-            Chunk(
-                b"",
-                client.pending_commands.commands,
-                client.pending_commands.next_command_arrived_at,
-            ),
-            *self._chunks,
-        ]
-        client.pending_commands.commands = []
-        self._chunks.clear()
-        self._adjust_size(-self.size)
-        for chunk in chunks:
-            commands = drain.filter_commands(
-                client.parse(chunk.data) if chunk.data else chunk.commands
-            )
-            for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
-                self._append(
-                    Chunk(b"", commands[start : start + COMMANDS_PER_CHUNK_MAX], chunk.arrived_at)
-                )
+        pending = client.pending_commands
+        self._unfiltered = self._chunks
+        self._chunks = deque()
+        self._add_unfiltered(Chunk(b"", pending.commands, pending.next_command_arrived_at))
+        pending.commands = []
+        turn = client.broker.turn
+        work_max = turn.work + INITIAL_PARSE_WORK
+        while self._unfiltered and turn.work < work_max:
+            self._filter_next_chunk()
         drain.begin()
-        client.broker.deferred_jobs.append(ReadAheadJob(client))
+        self._schedule()
         return drain
+
+    def _add_unfiltered(self, chunk: Chunk) -> None:
+        self._unfiltered.appendleft(chunk)
+        self._adjust_size(chunk.size)
+
+    def _filter_next_chunk(self) -> None:
+        client = self._client
+        drain = self.drain
+        assert drain is not None, client.name
+        chunk = self._unfiltered.popleft()
+        self._adjust_size(-chunk.size)
+        if len(chunk.data) > PARSE_BYTES:
+            for start in reversed(range(0, len(chunk.data), PARSE_BYTES)):
+                self._add_unfiltered(
+                    Chunk(chunk.data[start : start + PARSE_BYTES], [], chunk.arrived_at)
+                )
+            return
+        received = client.parse(chunk.data) if chunk.data else chunk.commands
+        turn = client.broker.turn
+        turn.work += PIECE_PARSE_WORK
+        for command in received:
+            turn.work += METHOD_PARSE_WORK if isinstance(command, Method) else 1
+        commands = drain.filter_commands(received)
+        for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
+            self._append(
+                Chunk(b"", commands[start : start + COMMANDS_PER_CHUNK_MAX], chunk.arrived_at)
+            )
+        if not self._unfiltered:
+            drain.on_input_filtered()
 
 
 @final
@@ -260,7 +330,7 @@ class ReadAheadJob(Work):
 
     def resume(self) -> None:
         if self._client.read_ahead is not None:
-            self._client.read_ahead.resume()
+            self._client.read_ahead.resume_scheduled()
 
 
 @final
@@ -274,6 +344,8 @@ class InputDrain:
     def __init__(self, client: Client) -> None:
         self._client = client
         self.has_socket = True
+        self._has_begun = False
+        self._has_filtered_all = False
         owned = client.broker.exclusive_queues.get(client.id, {})
         self._exclusive_queue_names = {queue.name: True for queue in owned.values()}
         # The (channel number, delivery tag) pairs that the buffered input will settle individually.
@@ -338,9 +410,16 @@ class InputDrain:
         for channel in client.channels.values():
             for command in self.filter_commands(channel.take_deferred()):
                 channel.defer(command)
+        self._has_begun = True
         self.release()
         assert client.vhost is not None, client.name
         ExclusiveQueueCleanup(client.broker, client.vhost, client.id).resume()
+
+    def on_input_filtered(self) -> None:
+        """Record that all settlements are known, so that the other deliveries can be requeued."""
+        self._has_filtered_all = True
+        if self._has_begun:
+            self.release()
 
     def release(self) -> None:
         """Cancel the consumers, and requeue deliveries that the buffered input will not settle."""
@@ -348,7 +427,8 @@ class InputDrain:
         for channel in list(client.channels.values()):
             if not channel.closing:
                 self._cancel_consumers(channel)
-                self._requeue_deliveries(channel)
+                if self._has_filtered_all:
+                    self._requeue_deliveries(channel)
 
     def _cancel_consumers(self, channel: Channel) -> None:
         client = self._client
@@ -421,8 +501,8 @@ def has_deferred_publishes(client: Client) -> bool:
     return False
 
 
-def on_input_closed(client: Client, *, has_socket: bool) -> bool:
-    """Handle the end of input from the peer.
+def on_input_closed(client: Client, unread: list[bytes], *, has_socket: bool) -> bool:
+    """Handle the end of input from the peer. `unread` is the input that was left in the socket.
 
     Return whether the client must be kept alive until its buffered input has been executed.
     """
@@ -433,8 +513,9 @@ def on_input_closed(client: Client, *, has_socket: bool) -> bool:
         has_input = bool(client.pending_commands.commands) or (
             buffer is not None and buffer.size > 0
         )
-        if not has_input and not has_deferred_publishes(client):
+        if not has_input and not unread and not has_deferred_publishes(client):
             return False
+        ensure_read_ahead(client).add_unread(unread)
         if buffer is None and client.reading_blocked:
             # Discard the input. During an alarm, keeping the input of every closed connection could
             # use unbounded memory.

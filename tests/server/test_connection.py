@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,12 +10,17 @@ from pathlib import Path
 import pytest
 from pamqp import commands, frame
 
+from amqbroker.server.connection import SLICE_BYTES, Connection
 from amqbroker.server.linger import LINGER_ZERO
+from amqbroker.server.protocol import ClientProtocol
+from amqbroker.server.runner import Runner
+from tests.core.house import House, core
 from tests.semantics import wire
 from tests.semantics.peer import PROTOCOL_HEADER
 from tests.semantics.transports import SocketTransport
 
 from .process import BrokerProcess, broker_process, wait_until
+from .test_runner import read_nothing
 
 
 @pytest.fixture(scope="module")
@@ -175,3 +181,37 @@ def test_throttled_publishes_outlive_their_socket(
         wait_until(
             lambda: watcher.declare_queue("q", passive=True).message_count == 300, "all are there"
         )
+
+
+def test_a_reset_socket_is_not_processed_in_one_callback() -> None:
+    """Its receive buffer can hold enough commands to stall all other clients for seconds."""
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("q")
+    queue = core(house.node).vhosts["/"].queues["q"]
+    message = wire.publish(1, "", "q") + wire.header(1, 100) + wire.body(1, bytes(100))
+    count = 3 * SLICE_BYTES // 2 // len(message)
+
+    async def test() -> None:
+        runner = Runner(house.node, lambda *_: None, read_nothing, lambda *_: None)
+        runner.set_next_connection_id(100)
+        connection = Connection(runner)
+        near, far = socket.socketpair()
+        far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * SLICE_BYTES)
+        transport, _ = await runner.loop.connect_accepted_socket(
+            lambda: ClientProtocol(connection), near
+        )
+        # Attach the socket to the client that has logged in.
+        connection.id = house.core_client(ch.peer).id
+        runner.connections[connection.id] = connection
+        with far:
+            far.sendall(message * count)
+            connection.connection_lost(ConnectionResetError())
+        transport.abort()
+        assert queue.ready_count() == 0
+        async with asyncio.timeout(10):
+            while queue.ready_count() < count:
+                await runner.wait_turn()
+        runner.halt()
+
+    asyncio.run(test())

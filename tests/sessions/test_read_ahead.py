@@ -1,12 +1,15 @@
 """Throttled input is buffered, and is executed even after its client disconnects."""
 
+from itertools import pairwise
+
 import pytest
 from msgspec.structs import replace
+from pamqp import frame
 from pamqp.commands import Basic, Connection, Queue, Tx
 
 from amqbroker.management.actions import close_connections
 from amqbroker.management.vhosts import set_vhost_limits
-from amqbroker.sessions.read_ahead import CATCH_UP_S, CHECK_INTERVAL_S
+from amqbroker.sessions.read_ahead import CATCH_UP_S, CHECK_INTERVAL_S, PARSE_BYTES, flush_all
 from tests.cluster.nodes import MemoryCluster
 from tests.core.house import PERSISTENT, House, core
 from tests.semantics import wire
@@ -363,3 +366,72 @@ def test_input_counts_as_delayed_for_a_while_after_the_socket_is_read_again(benc
     ch.ack(tag)
     bench.advance(3)
     assert ready(bench, "timed") == 0
+
+
+def reset(bench, ch, data):
+    """Lose a client's socket while `data` is still in it. Run no turn."""
+    transport = ch.peer.transport
+    transport.closed = True
+    del bench.node._connections[transport._id]
+    slices = [data[at : at + 65_536] for at in range(0, len(data), 65_536)]
+    bench.node.node.client_lost(transport._id, "", bench.node.now, slices)
+
+
+def publishes(count):
+    """Return the bodies and the frames of `count` publishes to "out"."""
+    bodies = [b"%d" % number for number in range(count)]
+    start = wire.publish(1, "", "out")
+    return bodies, b"".join(start + wire.header(1, len(b)) + wire.body(1, b) for b in bodies)
+
+
+@pytest.mark.parametrize("holds_a_delivery", [False, True])
+def test_input_left_in_a_socket_is_parsed_over_many_turns(holds_a_delivery):
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("in")
+    ch.fill("in", b"m")
+    if holds_a_delivery:
+        ch.must_get("in")
+    broker = core(house.node)
+    # A basic.get is dropped as soon as it is parsed, so the buffer shrinks as parsing advances.
+    data = frame.marshal(Basic.Get(queue="in"), 1) * 20_000
+    slices = [data[at : at + 65_536] for at in range(0, len(data), 65_536)]
+    house.node.client_lost(ch.peer.transport._id, "", house.now, slices)
+    sizes = [len(data), broker.read_ahead_bytes]
+    while house.node.has_work():
+        house.node.end_turn(house.now)
+        sizes.append(broker.read_ahead_bytes)
+    assert max(before - after for before, after in pairwise(sizes)) < 2 * PARSE_BYTES
+    assert sizes[-1] == 0
+    assert not broker.clients
+
+
+def test_input_left_in_a_socket_is_executed_in_order(bench):
+    bodies, data = publishes(3000)
+    reset(bench, bench.channel(), data)
+    bench.advance(1)
+    assert bench.channel().get_bodies("out") == bodies
+    assert bench.node.node.broker.read_ahead_bytes == 0
+
+
+def test_an_ack_at_the_end_of_a_long_remainder_is_honoured(bench):
+    """The other delivery is requeued without waiting for the throttled publishes."""
+    ch = bench.channel()
+    first, _ = ch.must_get("in"), ch.must_get("in")
+    limit(bench, 1)
+    reset(bench, ch, publishes(5000)[1] + frame.marshal(Basic.Ack(first.tag), 1))
+    bench.advance(0.2)
+    assert ready(bench, "out") < 5
+    assert bench.channel().get_bodies("in") == [b"second"]
+    limit(bench, -1)
+    bench.advance(2)
+    assert (ready(bench, "out"), ready(bench, "in")) == (5000, 0)
+
+
+def test_a_shutdown_executes_input_that_is_not_parsed_yet():
+    house = House()
+    ch = house.channel()
+    ch.declare_queue("out")
+    house.node.client_lost(ch.peer.transport._id, "", house.now, [publishes(5000)[1]])
+    flush_all(core(house.node))
+    assert core(house.node).vhosts["/"].queues["out"].ready_count() == 5000

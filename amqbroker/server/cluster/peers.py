@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 from amqbroker.cluster.links.packing import PacketError
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
+from amqbroker.server.connecting import lost_if_cancelled
 
 if TYPE_CHECKING:
     from amqbroker.server.runner import Runner
@@ -91,7 +92,9 @@ class PeerConnection(asyncio.Protocol):
             self._peers.on_data_received(self, data)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Unregister the connection and ignore further input. A second call has no effect."""
         self.transport = None
+        self._handshake = None
         if self._timer is not None:
             self._timer.cancel()
         self._peers.on_connection_lost(self)
@@ -209,12 +212,11 @@ class Peers:
     async def connect(self, peer_id: str, address: str) -> None:
         """Connect to a node. Raises OSError."""
         host, _, port = address.rpartition(":")
-        await self.runner.loop.create_connection(
-            lambda: PeerConnection(self, connects=True),
-            host.strip("[]"),
-            int(port),
-            ssl=self.access.client_tls,
-        )
+        connection = PeerConnection(self, connects=True)
+        with lost_if_cancelled(connection):
+            await self.runner.loop.create_connection(
+                lambda: connection, host.strip("[]"), int(port), ssl=self.access.client_tls
+            )
 
     # Methods called by PeerConnection.
 
@@ -263,7 +265,7 @@ class Peers:
     def on_connection_lost(self, connection: PeerConnection) -> None:
         """Unregister a closed connection."""
         self.open_connections.discard(connection)
-        peer_id = connection.peer_id
+        peer_id, connection.peer_id = connection.peer_id, ""
         if peer_id:
             del self.connections[peer_id]
             # Reconnect immediately: a refused connection shows that the node is dead.

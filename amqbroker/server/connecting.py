@@ -1,0 +1,27 @@
+"""Makes it safe to cancel `create_connection` and `connect_accepted_socket`.
+
+The event loop calls a protocol's `connection_made`, and perhaps `data_received`, before the task
+that awaits the connection resumes. If that task is cancelled in between, for example by a timeout
+after the process has stalled, uvloop closes the socket without calling `connection_lost`. The
+protocol would stay registered, and its next write would raise RuntimeError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+
+@contextmanager
+def lost_if_cancelled(protocol: asyncio.BaseProtocol) -> Iterator[None]:
+    """Call the protocol's `connection_lost` if the task is cancelled within the block.
+
+    That method must tolerate a connection that was never made, and a second call from the event
+    loop. With TLS, the protocol may also still receive data, which it must ignore.
+    """
+    try:
+        yield
+    except asyncio.CancelledError:
+        protocol.connection_lost(None)
+        raise
