@@ -64,6 +64,7 @@ INTERPRETED = (
     *("cluster/membership/coordinator.py", "cluster/membership/in_memory.py"),
     *("cluster/membership/zookeeper.py", "cluster/membership/zookeeper_session.py"),
     *("store/backup.py", "store/conversion.py", "store/files.py", "wire/methods.py"),
+    "store/uncached_reads.py",
 )
 
 PURE = os.environ.get("AMQBROKER_PURE")

@@ -32,10 +32,12 @@ from amqbroker.core.compaction import compact_file, compact_sparse_file
 from amqbroker.core.memory_usage import MemoryUsage, measure_usage
 from amqbroker.core.page_out import page_out_unacked, reduce_memory
 from amqbroker.core.recovery import restore
+from amqbroker.core.verification import VerificationRead, Verifier
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
+from amqbroker.queues.damage import report_repaired_journal
 from amqbroker.queues.expiry import handle_clock_jump
-from amqbroker.queues.memory import ReadRequest
+from amqbroker.queues.memory import FileRead, ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
 from amqbroker.queues.waiting import WaitingMessages
@@ -141,8 +143,13 @@ class Node:
             self.cluster, self._gateway = join(self._broker, identity, recovered or Recovered())
         self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
         self._link_definitions_version: i64 = -1
+        self.verifier: Verifier | None = None
 
     # Inputs.
+
+    def start_verification(self, id_file_name: str = "") -> None:
+        """Start verifying the data directory. `id_file_name` is the file that has the node's id."""
+        self.verifier = Verifier(self._broker, id_file_name)
 
     def client_connected(self, connection_id: int, peer: PeerInfo, now: float) -> None:
         """Register a newly accepted connection."""
@@ -233,18 +240,22 @@ class Node:
     def journal_synced(self, position: int) -> None:
         """Record that all batches up to this position are durable."""
         self._journal.synced(position)
+        turn = self._broker.turn
+        if turn.damage.damaged_journal_files and not self._journal.health.is_repairing():
+            report_repaired_journal(turn)
         self._broker.alarms.record_disk_write(self._batch_bytes)
         if position != RELIEF_POSITION:
             self._after_sync()
 
-    def messages_read(
-        self, request: ReadRequest, data: bytes | None, reason: str, now: float
-    ) -> None:
-        """Handle a completed segment read. If the read failed, `data` is None and `reason`
+    def messages_read(self, request: FileRead, data: bytes | None, reason: str, now: float) -> None:
+        """Handle a completed read. If the read failed, `data` is None and `reason`
         describes the error.
         """
         self._broker.now = now
-        messages_read(self._broker.turn, request, data, reason)
+        if isinstance(request, ReadRequest):
+            messages_read(self._broker.turn, request, data, reason)
+        elif isinstance(request, VerificationRead) and self.verifier is not None:
+            self.verifier.on_read(request, data, reason)
 
     def journal_refused(self, reason: str, now: float) -> None:
         """Handle a journal write that failed because the disk is full.
@@ -308,6 +319,8 @@ class Node:
         broker.config = config
         broker.handshake_offer = make_offer(config)
         broker.users.loopback_users = dict.fromkeys(config.loopback_users, True)
+        if self.verifier is not None and config.store != before.store:
+            self.verifier.reschedule()
         if config.limits.consumer_timeout_ms != before.limits.consumer_timeout_ms:
             broker.change_consumer_timeout(config.limits.consumer_timeout_ms)
         if self.cluster is not None:
@@ -571,6 +584,8 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
+        if self.verifier is not None:
+            self.verifier.stop()
         if self.cluster is not None:
             self.cluster.flush_changes()
         while self._broker.deferred_jobs:
@@ -709,8 +724,8 @@ class Node:
         if memory.is_evicting_unacked:
             page_out_unacked(self._broker)
 
-    def take_reads(self) -> list[ReadRequest]:
-        """Take the pending segment reads. Report each result with `messages_read`."""
+    def take_reads(self) -> list[FileRead]:
+        """Take the pending reads. Report each result with `messages_read`."""
         memory = self._broker.memory
         if memory.outbox.failed_writes:
             return full_disk.serve_unwritten_reads(self._broker)

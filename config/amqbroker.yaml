@@ -195,6 +195,9 @@ store:
   # clients that publish, acknowledge or declare. With direct, larger writes also use the main thread while they take less than
   # 5 ms and no other client is active: on a cluster node that only mirrors queues, or while one publisher fills a long queue.
   small_writes: direct
+  # Maximum rate at which the broker reads its own files in the background to find disk damage, in bytes per second. A pass over
+  # all files starts at most every 4 seconds. 0 turns verification off.
+  verify_bytes_per_second: 1MiB
 
 # Encryption of the data directory and its backups. Needs the extra `encryption`. Set at most one source of keys. A key is 64
 # hexadecimal digits (openssl rand -hex 32). The first key encrypts, and all keys decrypt. A reload reads the keys again. To

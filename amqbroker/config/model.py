@@ -274,6 +274,7 @@ class Store(Struct, frozen=True, forbid_unknown_fields=True):
         67_108_864
     )
     small_writes: Literal["direct", "thread"] = "direct"
+    verify_bytes_per_second: Annotated[int, Meta(ge=0, le=4_294_967_296, extra=SIZE)] = 1_048_576
 
 
 class Encryption(Struct, frozen=True, forbid_unknown_fields=True):

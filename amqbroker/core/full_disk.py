@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker import log
-from amqbroker.queues.memory import ReadRequest
+from amqbroker.queues.memory import FileRead, ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.timers import TimerTarget
 
@@ -61,18 +61,18 @@ def on_disk_full(broker: Broker, reason: str) -> None:
     broker.timers.set(broker.now + RETRY_INTERVAL_S, WriteRetryTimer(broker), 0)
 
 
-def serve_unwritten_reads(broker: Broker) -> list[ReadRequest]:
+def serve_unwritten_reads(broker: Broker) -> list[FileRead]:
     """Serve read requests from memory where the full disk has prevented writing the data.
 
     Return the requests that must still be read from disk.
     """
     memory = broker.memory
     outbox = memory.outbox
-    remaining: list[ReadRequest] = []
+    remaining: list[FileRead] = []
     # Serving a request may append a new request to `memory.reads` during this loop.
     for request in memory.reads:
         data = outbox.read_unwritten(request.name, request.offset, request.length)
-        if data is None:
+        if data is None or not isinstance(request, ReadRequest):
             remaining.append(request)
         else:
             messages_read(broker.turn, request, data, "")

@@ -14,6 +14,7 @@ from amqbroker import log
 if TYPE_CHECKING:
     from amqbroker.message import Entry
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
 
@@ -36,6 +37,10 @@ class DiskDamage:
         self.orphans: dict[int, list[Entry]] = {}
         # The queues with newly reported damage that the cluster has yet to act on.
         self.new_reports: list[Queue] = []
+        # The journal files, snapshot or mark that `Journal.replace_files` has yet to replace.
+        self.damaged_journal_files: dict[str, bool] = {}
+        # Whether the I/O layer must write the node id's file again. It then clears this attribute.
+        self.is_id_file_damaged = False
         # Why the data directory must be copied before the node may continue to join its cluster,
         # or "". The I/O layer makes the copy, and then clears this attribute.
         self.set_aside_reason = ""
@@ -66,3 +71,22 @@ def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem:
     remedy = ". Its messages will be copied from another replica" if is_repairable else ""
     text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
     turn.log(log.ERROR, text, queue=queue.name)
+
+
+def report_damaged_file(turn: Turn, name: str, problem: str) -> None:
+    """Log and count a damaged file whose contents are also in memory."""
+    turn.damage.found_count += 1
+    turn.log(log.ERROR, f"{name}, {problem}. The broker repairs it from memory. Check the disk")
+
+
+def report_repaired_file(turn: Turn, name: str) -> None:
+    """Log and count a file that has been written again or is no longer needed."""
+    turn.damage.repair_count += 1
+    turn.log(log.WARNING, f"the damaged file {name} has been repaired")
+
+
+def report_repaired_journal(turn: Turn) -> None:
+    """Log and count the files that a finished `Journal.replace_files` has repaired."""
+    for name in turn.damage.damaged_journal_files:
+        report_repaired_file(turn, name)
+    turn.damage.damaged_journal_files = {}

@@ -97,15 +97,22 @@ class ReadHandler:
         raise NotImplementedError
 
 
+class FileRead:
+    """A request to read part of a file. The result is passed to `Node.messages_read`."""
+
+    def __init__(self, name: str, offset: i64, length: i64) -> None:
+        self.name = name
+        self.offset: i64 = offset
+        self.length: i64 = length
+
+
 @final
-class ReadRequest:
-    """A request to read part of a segment. The result is passed to `Node.messages_read`."""
+class ReadRequest(FileRead):
+    """A request to read part of a segment for its queue."""
 
     def __init__(self, line: Line, piece: SegmentSlice) -> None:
+        super().__init__(piece.name, piece.offset, piece.length)
         self.line = line
-        self.name = piece.name
-        self.offset: i64 = piece.offset
-        self.length: i64 = piece.length
         self.generation: i64 = piece.generation
         self.attempts = 1
         # The handler for the data, or None if the data refills the line's ready list.
@@ -145,8 +152,8 @@ class Memory:
         self.writer = SegmentWriter()
         # The lines that are being paged out.
         self.spilling_lines: list[Line] = []
-        # The segment reads that the I/O layer has not started yet.
-        self.reads: list[ReadRequest] = []
+        # The reads that the I/O layer has not started yet.
+        self.reads: list[FileRead] = []
         # Lines with a long backlog on disk and a tail that is worth writing.
         self.backlogged_lines: list[Line] = []
         # Whether a line with a long backlog on disk has had a tail since the last batch was taken.

@@ -22,6 +22,7 @@ import anyio.to_thread
 from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
+from amqbroker.server.damage_watch import DamageWatch
 from amqbroker.server.runner import Runner
 from amqbroker.store.files import DataDirectory
 
@@ -188,6 +189,7 @@ class ResourceMonitor:
     def __init__(self, runner: Runner, directory: DataDirectory) -> None:
         self._runner = runner
         self._directory = directory
+        self._damage_watch = DamageWatch(runner, directory)
         self._disk_error = ""
         self._malloc_trim = find_malloc_trim()
         self._trim_policy = TrimPolicy()
@@ -234,6 +236,7 @@ class ResourceMonitor:
             await self._trim_heap(resident)
         runner.node.check_clock(runner.now)
         await self.measure_disk()
+        await self._damage_watch.poll()
         runner.end_turn()
 
     async def measure_disk(self) -> None:

@@ -27,10 +27,11 @@ from anyio.abc import TaskGroup
 
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.core.broker import Broker
+from amqbroker.core.verification import VerificationRead
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
-from amqbroker.queues.memory import ReadRequest
+from amqbroker.queues.memory import FileRead
 from amqbroker.server.authentication import repeat_until_authorized, run_check
 from amqbroker.server.bursts import Bursts
 from amqbroker.server.connection import READ_BYTES, YIELD_S
@@ -93,12 +94,14 @@ class Runner:
         read_at: Callable[[str, int, int], Awaitable[bytes]],
         read_cached: Callable[[str, int, int], bytes | None],
         clock: Callable[[], float] = time.monotonic,
+        read_uncached: Callable[[str, int, int], Awaitable[bytes]] | None = None,
     ) -> None:
         self.node = node
         self._read_clock = clock
         self._write = write
         self._read_at = read_at
         self._read_cached = read_cached
+        self._read_uncached = read_uncached or read_at
         self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
         self.loop = asyncio.get_running_loop()
         # The context in which every turn runs. A turn may be requested from a worker thread's
@@ -332,8 +335,10 @@ class Runner:
         if self.after_turn_callback is not None:
             self.after_turn_callback()
         for index, request in enumerate(node.take_reads()):
-            if index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
-                assert self._tasks is not None
+            assert self._tasks is not None
+            if isinstance(request, VerificationRead):
+                start(self._tasks, self._read_for_verification, request)
+            elif index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
                 start(self._tasks, self._read, request)
         for check in node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
             assert self._tasks is not None
@@ -443,7 +448,7 @@ class Runner:
                 )
         self.end_turn()
 
-    def _try_cached_read(self, request: ReadRequest) -> bool:
+    def _try_cached_read(self, request: FileRead) -> bool:
         """Try to serve a read from the page cache, without a thread. Return True on success."""
         data = self._read_cached(request.name, request.offset, request.length)
         if data is None:
@@ -453,7 +458,7 @@ class Runner:
         self.end_turn()
         return True
 
-    async def _read(self, request: ReadRequest) -> None:
+    async def _read(self, request: FileRead) -> None:
         """Read paged-out messages from a segment and pass them to the node."""
         data: bytes | None = None
         reason = ""
@@ -464,6 +469,15 @@ class Runner:
                 reason = str(error)
         self.node.messages_read(request, data, reason, self.now)
         self._run_turn()
+
+    async def _read_for_verification(self, request: FileRead) -> None:
+        try:
+            data = await self._read_uncached(request.name, request.offset, request.length)
+        except DiskError as error:
+            self.node.messages_read(request, None, str(error), self.now)
+        else:
+            self.node.messages_read(request, data, "", self.now)
+        self.end_turn()
 
     async def _check_password(self, check: PasswordCheck) -> None:
         is_valid = await run_check(check, self._password_limiter)

@@ -52,6 +52,7 @@ from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
+from amqbroker.server.cluster.identity import ID_FILE_NAME
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
@@ -262,7 +263,11 @@ def _make_runner(
     """Create the node and the runner that connects it to the disk and the clock."""
     clock = environment.clock if local_node is None else cluster_clock
     node = make_node(config, directory, clock(), environment.wall_time, local_node)
-    return Runner(node, directory.writer.write, directory.read_at, directory.read_cached, clock)
+    node.start_verification("" if local_node is None else ID_FILE_NAME)
+    write = directory.writer.write
+    return Runner(
+        node, write, directory.read_at, directory.read_cached, clock, directory.read_uncached
+    )
 
 
 def _add_login_backends(runner: Runner, config: Config) -> list[Callable[[], Awaitable[None]]]:

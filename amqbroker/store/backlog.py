@@ -14,7 +14,8 @@ Invariants:
 - A segment contains every durable message of its queue between its `first` and `last` index. A
   queue that has read all its segments may deliver straight from memory, and must then start a new
   segment.
-- A segment that existed at startup, or before the encryption key changed, is never appended to.
+- A segment that existed at startup, or before the encryption key changed, is never appended to. Nor
+  is a damaged one.
 - A segment is deleted when it is fully read and has no live messages, after the batch that records
   this is synced.
 
@@ -123,6 +124,7 @@ class Backlog:
         """Adopt the segments found by recovery, which are in index order."""
         self._next_segment_number = next_number
         for segment in segments:
+            self._outbox.in_use[segment.name] = segment
             segment.recovered = True
             segment.settled_at_recovery = segment.settled.total
             segment.readable_bytes = segment.size
@@ -247,7 +249,7 @@ class Backlog:
         """
         segment = self._open_segment
         holes = holes_between(entries)
-        if segment is not None and segment.seed != self._outbox.seed:
+        if segment is not None and (segment.seed != self._outbox.seed or segment.is_damaged):
             segment = None
         if segment is None or holes or segment.last + 1 != entries[0].index:
             segment = self._new_segment(entries[0].index)

@@ -27,10 +27,11 @@ from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
 from amqbroker.store.key_usage import bytes_by_key
 from amqbroker.store.keyring import Keyring
-from amqbroker.store.open_file import OpenFile, OsErrors, sync_all
+from amqbroker.store.open_file import CREATE_FLAGS, OpenFile, OsErrors, sync_all
 from amqbroker.store.pinned_disk import PinnedDisk
-from amqbroker.store.records import SEED_BYTES
+from amqbroker.store.records import SEED_BYTES, journal_number
 from amqbroker.store.recovery import Recovered
+from amqbroker.store.uncached_reads import UncachedReads
 from amqbroker.store.writer import JournalWriter
 
 # Amount of read-ahead to request from the kernel after a blocking read.
@@ -44,6 +45,7 @@ REWRITE_CHUNK_BYTES: Final = 1024 * 1024
 NO_DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
 OPEN_ATTEMPTS: Final = 50
 OPEN_RETRY_S: Final = 0.1
+SHORTAGE_RETRY_S: Final = 1.0
 
 
 def _open(path: Path, flags: int) -> int:
@@ -110,6 +112,8 @@ class RealDisk:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        # The journal files that were deleted while they were being written, and were restored.
+        self.restored_names: list[str] = []
 
     def list_names(self, directory: str = "") -> list[str]:
         path = self._directory / directory
@@ -156,14 +160,18 @@ class RealDisk:
     def create(self, name: str) -> OpenFile:
         path = self._directory / name
         with OsErrors(path, "create", is_write=True):
-            return OpenFile(_open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL), path)
+            return self._appending(_open(path, CREATE_FLAGS), name)
 
     def open_append(self, name: str) -> OpenFile:
         path = self._directory / name
         with OsErrors(path, "open"):
-            descriptor = _open(path, os.O_WRONLY)
+            descriptor = _open(path, os.O_RDWR)
             os.lseek(descriptor, 0, os.SEEK_END)
-            return OpenFile(descriptor, path)
+            return self._appending(descriptor, name)
+
+    def _appending(self, descriptor: int, name: str) -> OpenFile:
+        restored_names = None if journal_number(name) is None else self.restored_names
+        return OpenFile(descriptor, self._directory / name, restored_names=restored_names)
 
     def open_overwrite(self, name: str) -> OpenFile:
         path = self._directory / name
@@ -349,8 +357,11 @@ class DataDirectory:
         files: JournalFiles,
         recovered: Recovered,
         journal: Journal,
+        restored_names: list[str],
     ) -> None:
-        self._path = path
+        # See `RealDisk.restored_names`. The journal's thread appends to this list.
+        self.restored_names = restored_names
+        self.path = path
         self._backup_is_running = False
         self.recovered = recovered
         self.journal = journal
@@ -362,11 +373,23 @@ class DataDirectory:
         self._free_bytes = aiofiles.os.wrap(disk.free_bytes)
         self._read_at = aiofiles.os.wrap(disk.read_at)
         self.read_cached = CachedReads(path).read_cached
+        self._read_uncached = aiofiles.os.wrap(UncachedReads(path).read)
 
     async def read_at(self, name: str, offset: int, length: int) -> bytes:
         """Read part of a segment in a worker thread. Raise DiskError on failure."""
         data: bytes = await self._read_at(name, offset, length)
         return data
+
+    async def read_uncached(self, name: str, offset: int, length: int) -> bytes:
+        """Read part of a file from the device in a worker thread. A missing file appears empty.
+
+        Wait while the process lacks descriptors or memory. Raise DiskError for any other failure.
+        """
+        while True:
+            data: bytes | None = await self._read_uncached(name, offset, length)
+            if data is not None:
+                return data
+            await anyio.sleep(SHORTAGE_RETRY_S)
 
     async def free_bytes(self) -> int:
         """Return the free disk space, for the disk alarm."""
@@ -375,7 +398,7 @@ class DataDirectory:
 
     async def bytes_by_key(self) -> dict[str, int]:
         """Return the total size of the files that each key encrypts, by key id."""
-        return await to_thread.run_sync(bytes_by_key, RealDisk(self._path))
+        return await to_thread.run_sync(bytes_by_key, RealDisk(self.path))
 
     async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
         """Back up the data directory to `destination`, and return the finished `Backup`.
@@ -387,7 +410,7 @@ class DataDirectory:
         if self._backup_is_running:
             raise DiskError("another backup is under way")
         self._backup_is_running = True
-        backup = Backup(self._path, destination)
+        backup = Backup(self.path, destination)
         try:
             await to_thread.run_sync(backup.begin)
             try:
@@ -447,7 +470,8 @@ def open_data_directory(
             raise DiskError(f"the data directory {path} is not a directory") from None
     lock = DirectoryLock(path)
     try:
-        disk = PinnedDisk(RealDisk(path))
+        real_disk = RealDisk(path)
+        disk = PinnedDisk(real_disk)
         seed = os.urandom(SEED_BYTES)
         recovered, journal, files = open_directory(
             disk, seed, file_bytes_max, keyring, is_cluster_node
@@ -460,4 +484,4 @@ def open_data_directory(
     except DiskError:
         lock.release()
         raise
-    return DataDirectory(path, lock, disk, files, recovered, journal)
+    return DataDirectory(path, lock, disk, files, recovered, journal, real_disk.restored_names)

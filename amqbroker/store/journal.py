@@ -388,6 +388,11 @@ class Journal:
         """Return whether `take_batch` may be called."""
         return self._in_flight_position == 0 and self._hold_count == 0 and not self.broken
 
+    def writes_snapshot(self) -> bool:
+        """Return whether the batch in flight replaces the snapshot."""
+        batch = None if self._in_flight_batch is None else self._in_flight_batch.batch
+        return batch is not None and batch.snapshot is not None
+
     def is_disk_full(self) -> bool:
         """Return whether pending data is waiting for free disk space."""
         return self._mode != WRITE_ALL

@@ -22,6 +22,9 @@ NO_SPACE_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 # Interval between checks that the open file has not been deleted. A check takes 3 µs, which is
 # noticeable with many small batches.
 LINK_CHECK_INTERVAL_S: Final = 1.0
+# Files are opened for reading too, so that one that is deleted while in use can be copied.
+CREATE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL
+COPY_BYTES: Final = 1024 * 1024
 # Errors from file systems that lack F_FULLFSYNC, such as network shares.
 NOT_SUPPORTED_ERRNOS: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
 
@@ -80,7 +83,16 @@ class OsErrors:
 class OpenFile:
     """A file that is open for appending. With `overwrites`, every write starts at offset 0."""
 
-    def __init__(self, descriptor: int, path: Path, *, overwrites: bool = False) -> None:
+    def __init__(
+        self,
+        descriptor: int,
+        path: Path,
+        *,
+        overwrites: bool = False,
+        restored_names: list[str] | None = None,
+    ) -> None:
+        """If `restored_names` is given, `sync` restores a deleted file and appends its name."""
+        self._restored_names = restored_names
         self._descriptor = descriptor
         self._path = path
         self._overwrites = overwrites
@@ -129,7 +141,30 @@ class OpenFile:
                 return
         # Some file systems do not maintain link counts, so check the path as well.
         if not os.path.lexists(self._path):
-            raise DiskError(f"{self._path} was deleted while in use")
+            if self._restored_names is None:
+                raise DiskError(f"{self._path} was deleted while in use")
+            with OsErrors(self._path, "restore the deleted file"):
+                self._restore()
+            self._restored_names.append(self._path.name)
+
+    def _restore(self) -> None:
+        """Copy the deleted file durably to its path, and continue with the copy."""
+        deleted = self._descriptor
+        self._descriptor = os.open(self._path, CREATE_FLAGS | os.O_CLOEXEC, 0o600)
+        try:
+            offset = 0
+            while data := os.pread(deleted, COPY_BYTES, offset):
+                _write_all(self._descriptor, [data])
+                offset += len(data)
+            os.lseek(self._descriptor, os.lseek(deleted, 0, os.SEEK_CUR), os.SEEK_SET)
+        finally:
+            os.close(deleted)
+        sync_all(self._descriptor)
+        directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            sync_all(directory)
+        finally:
+            os.close(directory)
 
     def close(self) -> None:
         if self._descriptor >= 0:

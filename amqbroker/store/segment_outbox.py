@@ -60,6 +60,8 @@ class SegmentOutbox:
         self.keyring = keyring
         self.size_max: i64 = SEGMENT_SIZE_MAX
         self.messages_max: i64 = SEGMENT_MESSAGES_MAX
+        # The segments of all queues, by name, except those that are being removed.
+        self.in_use: dict[str, Segment] = {}
         self.writes: list[SegmentWrite] = []
         # The pending writes that can still be extended, by segment name.
         self._open_writes: dict[str, SegmentWrite] = {}
@@ -91,6 +93,7 @@ class SegmentOutbox:
         write = self._open_writes.get(segment.name)
         if write is None:
             write = SegmentWrite(segment, offset)
+            self.in_use[segment.name] = segment
             self._open_writes[segment.name] = write
             self.writes.append(write)
         write.chunks.extend(chunks)
@@ -129,6 +132,8 @@ class SegmentOutbox:
 
     def _invalidate(self, segment: Segment) -> None:
         """Record the segment as invalid, so that recovery does not look for its file."""
+        if self.in_use.get(segment.name) is segment:
+            del self.in_use[segment.name]
         if segment.count > 0:
             segment.invalidate()
             self.records.append(segment.to_record(segment.last + 1))

@@ -17,7 +17,7 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.errors import DiskError
-from amqbroker.queues.memory import EAGER_SPILL_BYTES, ReadRequest
+from amqbroker.queues.memory import EAGER_SPILL_BYTES, FileRead
 from amqbroker.store.compaction_policy import SPARSE_DIVISOR
 from amqbroker.store.directory import JournalFiles, open_directory
 from amqbroker.store.journal import Batch, Journal
@@ -84,6 +84,7 @@ class CutHouse(House):
     def _start(self) -> None:
         self._disk = self.folder  # type: ignore[assignment]
         super()._start()
+        self.node.start_verification()
         core(self.node).journal.compaction_policy.sparse_divisor = self._draws.choice(
             [1, SPARSE_DIVISOR]
         )
@@ -95,7 +96,7 @@ class CutHouse(House):
         memory.head_eviction_min_bytes = 1
         memory.segment_messages_min = self._draws.choice([1, 2, 4])
 
-    def _read(self, request: ReadRequest) -> None:
+    def _read(self, request: FileRead) -> None:
         """The power fails with the disk: nobody hears of the error."""
         data = self.folder.read_at(request.name, request.offset, request.length)
         self.node.messages_read(request, data, "", self.now)

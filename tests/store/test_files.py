@@ -217,10 +217,9 @@ def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_what_is_written_to_a_removed_file_is_not_on_disk(
+def test_a_journal_file_that_is_deleted_while_in_use_is_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The system takes it all the same, and forgets it with the process."""
     folder = open_data_directory(tmp_path)
     publish(folder, b"a")
     file = tmp_path / journal_name(1)
@@ -228,8 +227,16 @@ def test_what_is_written_to_a_removed_file_is_not_on_disk(
     later = time.monotonic() + LINK_CHECK_INTERVAL_S
     monkeypatch.setattr(time, "monotonic", lambda: later)
     folder.journal.define(b"key", b"value")
-    with pytest.raises(DiskError, match=f"^{file} was deleted while in use$"):
-        anyio.run(write, folder.writer, take(folder.journal))
+    batch = take(folder.journal)
+    anyio.run(write, folder.writer, batch)
+    folder.journal.synced(batch.position)
+    assert folder.restored_names == [file.name]
+    publish(folder, b"b")
+    folder.close()
+    folder = open_data_directory(tmp_path)
+    assert folder.recovered.problems == []
+    assert bodies(folder.recovered) == {1: [b"a", b"b"]}
+    assert folder.recovered.definitions == {b"key": b"value"}
     folder.close()
 
 

@@ -30,11 +30,17 @@ def node_id(directory: Path, recovered: Recovered) -> str:
     if content is not None:
         description = "damaged, and has been written again"
         recovered.repaired.append(Problem(ID_FILE_NAME, 0, description, affects_journal=False))
+    store_node_id(directory, own_id)
+    return own_id
+
+
+def store_node_id(directory: Path, own_id: str) -> None:
+    """Replace the node id's file. Raises DiskError."""
+    path = directory / ID_FILE_NAME
     try:
         _write_atomically(path, f"{own_id}\n")
     except OSError as error:
         raise DiskError(f"cannot write {path}: {error.strerror}") from error
-    return own_id
 
 
 def _read(path: Path) -> bytes | None:
