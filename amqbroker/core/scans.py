@@ -15,7 +15,7 @@ from amqbroker.store.file_checks import BlockFileCheck, FileCheck, MarkCheck, Te
 from amqbroker.store.records import (
     JOURNAL_MAGIC,
     SNAPSHOT_MAGIC,
-    SNAPSHOT_NAME,
+    SNAPSHOT_NAMES,
     journal_name,
     journal_number,
 )
@@ -65,7 +65,7 @@ class Scan:
 
 @final
 class JournalScan(Scan):
-    """Checks the journal files, the snapshot, the mark and, if it is named, the node id's file."""
+    """Checks the journal files, the snapshots, the mark and, if it is named, the node id's file."""
 
     def __init__(self, broker: Broker, id_file_name: str) -> None:
         super().__init__(broker)
@@ -84,8 +84,11 @@ class JournalScan(Scan):
             checks.append(BlockFileCheck(name, JOURNAL_MAGIC, number, size, is_closed))
         self._snapshot_sequence = sequence = journal.health.snapshot_sequence
         size = journal.health.snapshot_size
-        if size > 0:
-            checks.append(BlockFileCheck(SNAPSHOT_NAME, SNAPSHOT_MAGIC, sequence, size, True))
+        if size > 0 and journal.health.has_both_snapshots:
+            checks += [
+                BlockFileCheck(each, SNAPSHOT_MAGIC, sequence, size, True)
+                for each in SNAPSHOT_NAMES
+            ]
         # After a start on a full disk, neither the newest file nor the mark may exist yet.
         if numbers and numbers[-1] == max(journal.files_by_number):
             checks.append(MarkCheck())

@@ -159,7 +159,7 @@ class Verifier(TimerTarget):
                     VerificationRead(scan, check.name, check.offset, length)
                 )
                 return
-        if any([scan.is_in_pass for scan in self._scans]):
+        if any(scan.is_in_pass for scan in self._scans):
             self._wake_at(now + SKIP_PAUSE_S)
         else:
             self._wake_at(min([scan.began_at for scan in self._scans]) + self.pass_interval_s)

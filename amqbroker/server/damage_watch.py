@@ -9,8 +9,9 @@ from anyio import to_thread
 
 from amqbroker.errors import DiskError
 from amqbroker.queues.damage import report_damaged_file, report_repaired_file
-from amqbroker.server.cluster.identity import ID_FILE_NAME, store_node_id
+from amqbroker.server.cluster.identity import store_node_id
 from amqbroker.server.runner import Runner
+from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.files import DataDirectory
 
 logger = logging.getLogger("amqbroker")

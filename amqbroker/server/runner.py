@@ -335,11 +335,10 @@ class Runner:
         if self.after_turn_callback is not None:
             self.after_turn_callback()
         for index, request in enumerate(node.take_reads()):
-            assert self._tasks is not None
             if isinstance(request, VerificationRead):
-                start(self._tasks, self._read_for_verification, request)
+                self.start(self._read_for_verification, request)
             elif index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
-                start(self._tasks, self._read, request)
+                self.start(self._read, request)
         for check in node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
             assert self._tasks is not None
             if check.request is None:

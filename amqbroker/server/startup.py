@@ -52,7 +52,6 @@ from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
-from amqbroker.server.cluster.identity import ID_FILE_NAME
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
@@ -66,6 +65,7 @@ from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
 from amqbroker.server.stalled import StallDetector
 from amqbroker.server.tasks import start
+from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.files import DataDirectory, open_data_directory
 
 __all__ = ["StartConfigError", "StartError", "run", "serve"]

@@ -48,6 +48,10 @@ class Batch:
         self.features = 0
         self.starts_file = starts_file
         self.snapshot = snapshot
+        # Set by the I/O layer if the disk had no space for the second copy of `snapshot`.
+        self.lacks_snapshot_copy = False
+        # Whether the deletions must be durable, because a crash could bring a damaged file back.
+        self.syncs_deletions = False
         self.deletable_files = deletable
         self.segments: list[SegmentWrite] = []
         self.unlinks: list[str] = []

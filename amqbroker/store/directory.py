@@ -241,11 +241,12 @@ class JournalFiles:
         if batch.deletable_files:
             try:
                 self._delete_journal_files(batch)
-                if uncopied is not None:
-                    self._copy_snapshot(uncopied)
+                if uncopied is not None and self._copy_snapshot(uncopied):
+                    uncopied = None
             except DiskFullError as error:
                 # The snapshot already includes this batch, so it is too late to undo the batch.
                 raise DiskError(str(error)) from error
+        batch.lacks_snapshot_copy = uncopied is not None
         # Ignore errors below: the files are unreferenced, and the next startup removes them.
         for name in batch.quarantined:
             with suppress(DiskError):
@@ -306,6 +307,8 @@ class JournalFiles:
                 if name in disk.list_names():
                     raise
             self._has_unsynced_delete = True
+        if batch.syncs_deletions:
+            self._sync_directory()
 
     def _write_segments(self, writes: list[SegmentWrite]) -> None:
         """Write the segment data, which must be durable before the journal references it."""
@@ -516,7 +519,7 @@ def _open_directory(
         _set_unusable_files_aside(disk, recovered, snapshots)
         # Do not reuse the numbers of lost blocks, which may become readable again.
         recovered.sequence = max(recovered.sequence, recovered.marked_sequence)
-    snapshots.restore(disk)
+    has_both_snapshots = snapshots.restore(disk)
     file_format = FileFormat(seed, recovered.features, keyring)
     header = file_format.header(JOURNAL_MAGIC, number)
     numbers = [found.number for found in recovered.files if found.blocks]
@@ -540,6 +543,7 @@ def _open_directory(
                 file.close()
                 raise
     journal = Journal(recovered, number, seed, file_bytes_max, keyring=keyring)
+    journal.health.has_both_snapshots = has_both_snapshots
     if not is_full:
         journal.files_by_number[number].size = len(header)
     # Replace the old files soon, so that the next start finds no damage and needs no old key.

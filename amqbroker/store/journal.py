@@ -107,8 +107,7 @@ class Journal:
         self.next_queue_id: i64 = recovered.next_queue_id
         self.format = FileFormat(seed, recovered.features, keyring)
         self.file_bytes_max: i64 = file_bytes_max
-        # Delay before settled ranges are written, unless another batch includes them sooner.
-        self.settle_delay_s = settle_delay_s
+        self.settle_delay_s = settle_delay_s  # the longest wait of a settled range for its write
         self.appended: list[Entry] = []  # entries waiting for the next batch
         # Number of entries in `appended` that have since moved to segments.
         self._moved_entries: i64 = 0
@@ -528,6 +527,7 @@ class Journal:
             self.position += 1
         batch.position = self._in_flight_position
         batch.sequence = self._writer.sequence
+        batch.syncs_deletions = self.health.is_repairing()
         batch.is_last = in_flight.is_last
         batch.features = self.format.features
         # The blocks that a snapshot covers must be durable before the snapshot is. Likewise, the

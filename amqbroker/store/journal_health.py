@@ -21,6 +21,8 @@ class JournalHealth:
         # The last block that the snapshot covers, and the snapshot's size, or 0 if there is none.
         self.snapshot_sequence: i64 = snapshot_sequence
         self.snapshot_size: i64 = snapshot_size
+        # False if a full disk has left one of the snapshot's two files missing or out of date.
+        self.has_both_snapshots = True
         # The last journal file that a repair must delete, or 0 if no repair is in progress.
         self.last_suspect_file: i64 = 0
         # Whether a repair has yet to write its snapshot.
@@ -39,6 +41,7 @@ class JournalHealth:
         if batch.snapshot is not None:
             self.snapshot_sequence = batch.sequence
             self.snapshot_size = len(batch.snapshot)
+            self.has_both_snapshots = not batch.lacks_snapshot_copy
             if batch.file_number > self.last_suspect_file:
                 self.needs_snapshot = False
         if self.last_suspect_file in batch.deletable_files:

@@ -85,11 +85,17 @@ class SnapshotCopies:
         loaded = self._contents[self.loaded_name]
         return [name for name in SNAPSHOT_NAMES if self._contents.get(name) != loaded]
 
-    def restore(self, disk: Disk) -> None:
-        """Write the loaded snapshot to both files. On a full disk, the next snapshot does so."""
+    def restore(self, disk: Disk) -> bool:
+        """Write the loaded snapshot to both files. Return False if the disk is too full, in which
+        case the next snapshot does so.
+        """
+        is_complete = True
         for name in self.outdated_names():
             if try_write_snapshot(disk, name, self._contents[self.loaded_name]):
                 disk.sync_directory()
+            else:
+                is_complete = False
+        return is_complete
 
     def _is_behind(self) -> bool:
         """Return whether the copy was never written, or holds an earlier snapshot."""

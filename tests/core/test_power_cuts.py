@@ -103,6 +103,7 @@ class CutHouse(House):
 
     def cut_power(self) -> None:
         """Lose what the disk may lose, and start again."""
+        assert core(self.node).turn.damage.found_count == 0
         draws = self._draws
         self.folder.disk.crash(
             kept_bytes=draws.choice([0, 7, 100, 1 << 20]),

@@ -8,13 +8,13 @@ import pytest
 from amqbroker.core.verification import PASS_INTERVAL_S
 from amqbroker.errors import DiskError
 from amqbroker.store.mark import MARK_NAME
-from amqbroker.store.records import SNAPSHOT_NAME, journal_number
+from amqbroker.store.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, journal_number
 from tests.core.house import PERSISTENT, core
 from tests.core.test_power_cuts import CutHouse
 
 BODIES = [b"%03d" % number * 20 for number in range(40)]
 FOUND_S = PASS_INTERVAL_S + 1
-JOURNAL_KINDS = ["oldest", "current", "snapshot", "mark"]
+JOURNAL_KINDS = ["oldest", "current", "snapshot", "copy", "mark"]
 FAULTS = {
     "flipped bit": lambda data: data[:40] + bytes([data[40] ^ 4]) + data[41:],
     "zeroed block": lambda data: data[:33] + bytes(30) + data[63:],
@@ -61,7 +61,12 @@ class VerifiedHouse(CutHouse):
         journals = [name for name in names if journal_number(name) is not None]
         assert kind != "oldest" or len(journals) > 1
         by_kind = {"oldest": journals[0], "current": journals[-1]}
-        return {**by_kind, "snapshot": SNAPSHOT_NAME, "mark": MARK_NAME}[kind]
+        return {
+            **by_kind,
+            "snapshot": SNAPSHOT_NAME,
+            "copy": SNAPSHOT_COPY_NAME,
+            "mark": MARK_NAME,
+        }[kind]
 
     def spoil(self, name, fault):
         data = FAULTS[fault](self.disk.content(name))

@@ -231,12 +231,13 @@ def test_a_journal_file_that_is_deleted_while_in_use_is_restored(
     anyio.run(write, folder.writer, batch)
     folder.journal.synced(batch.position)
     assert folder.restored_names == [file.name]
-    publish(folder, b"b")
+    folder.journal.define(b"later", b"value")
+    anyio.run(write, folder.writer, take(folder.journal))
     folder.close()
     folder = open_data_directory(tmp_path)
     assert folder.recovered.problems == []
-    assert bodies(folder.recovered) == {1: [b"a", b"b"]}
-    assert folder.recovered.definitions == {b"key": b"value"}
+    assert bodies(folder.recovered) == {1: [b"a"]}
+    assert folder.recovered.definitions == {b"key": b"value", b"later": b"value"}
     folder.close()
 
 
