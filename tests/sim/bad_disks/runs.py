@@ -308,9 +308,7 @@ class Run(runs.Run):
             self.rest(0.25)
             if sum(reader.read() for reader in readers):
                 quiet_since = self.cluster.now
-                for reader in readers:
-                    reader.ask_for_count()
-        if any(reader.withheld for reader in readers) and not self.why_unhealed():
+        if any(reader.is_waiting() for reader in readers) and not self.why_unhealed():
             self.await_withheld(readers)
         for reader in readers:
             reader.close()
