@@ -326,6 +326,9 @@ class Run(runs.Run):
             self.violations.setdefault("availability", f"{late} stall for over {LATE_S:.0f} s")
 
     def check(self, readers, when):
+        if "deliveries" in self.violations:
+            # The history ends at the wrong delivery.
+            return
         for name, check in self.workload.checks(readers).items():
             if name not in self.violations:
                 with self.promise(name):
