@@ -32,6 +32,7 @@ from amqbroker.core.compaction import compact_file, compact_sparse_file
 from amqbroker.core.memory_usage import MemoryUsage, measure_usage
 from amqbroker.core.page_out import page_out_unacked, reduce_memory
 from amqbroker.core.recovery import restore
+from amqbroker.core.startup_damage import record_startup_damage
 from amqbroker.core.verification import VerificationRead, Verifier
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
@@ -141,6 +142,8 @@ class Node:
             apply_config(self._broker)
         else:
             self.cluster, self._gateway = join(self._broker, identity, recovered or Recovered())
+        if recovered is not None:
+            record_startup_damage(self._broker, recovered)
         self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
         self._link_definitions_version: i64 = -1
         self.verifier: Verifier | None = None

@@ -18,6 +18,46 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal and is rejecting all publishes"
           description: "Check its log for the error. Repair the disk, then restart the node."
+      # The counters of disk damage may be above 0 from the start, which increase() would miss.
+      - alert: DiskDamaged
+        expr: rabbitmq_disk_damage_found_total > 0 unless rabbitmq_disk_damage_found_total == rabbitmq_disk_damage_found_total offset 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found {{ $value }} damaged files"
+          description: "The node repairs what it can, and its log names the files. Check the disk, and replace it if the damage recurs."
+      - alert: RepairStalled
+        expr: rabbitmq_disk_replicas_awaiting_repair + rabbitmq_disk_files_awaiting_repair > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} damaged replicas or files on {{ $labels.instance }} have not been repaired"
+          description: "A replica needs a running node with an intact copy, and a file needs free disk space."
+      - alert: QueueDamaged
+        expr: rabbitmq_disk_unrepairable_segments > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} damaged segments on {{ $labels.instance }} have no other replica"
+          description: "The log and the web UI name the queues. Their unreadable messages are lost unless a backup has them."
+      - alert: MessagesLost
+        expr: >-
+          (rabbitmq_disk_messages_lost_total > 0 unless rabbitmq_disk_messages_lost_total == rabbitmq_disk_messages_lost_total offset 1d)
+          or (rabbitmq_disk_journal_records_lost == 1 and rabbitmq_erlang_uptime_seconds < 86400)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has lost data to disk damage"
+          description: "No other replica could supply the data. The log names the files, which are kept with the suffix .damaged."
+      - alert: DataSetAside
+        expr: rabbitmq_disk_set_aside_directories > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has set aside confirmed data that its cluster lacks"
+          description: "`amqbroker status` shows the directory. Recover the messages that you need, then remove it."
+      - alert: VerificationBehind
+        expr: rabbitmq_disk_verification_age_seconds > 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
+          description: "Damage may stay unnoticed. Raise store.verify_bytes_per_second."
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m

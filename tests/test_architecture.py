@@ -183,6 +183,7 @@ TESTED_BY = {
     "queues/streams/stamps.py": "semantics/test_streams.py",
     "queues/streams/storage.py": "queues/streams/test_reader.py",
     "queues/streams/subscription.py": "semantics/test_streams.py",
+    "core/startup_damage.py": "management/test_disk_health.py",
     "core/scans.py": "core/test_verification.py",
     "core/streams.py": "semantics/test_streams.py",
     "sessions/login.py": "sessions/test_renewal.py",

@@ -5,29 +5,30 @@ from __future__ import annotations
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response
 from amqbroker.api.links import link_findings
-from amqbroker.management.findings import LISTED_QUEUES_MAX, rank, severity
+from amqbroker.management.findings import BEHIND, LISTED_QUEUES_MAX, rank, severity
 from amqbroker.management.idle import PAUSED
 
 
 async def attention(api: Api, request: Request) -> Response:
     """List the problems detected in the user's virtual hosts, with a count for each kind."""
-    rows = await api.pacer.collect(await api.iter_visible_rows("list_findings", request))
+    rows = await api.pacer.collect(await api.iter_visible_rows("list_findings", request, disk=True))
     rows += await link_findings(api, request)
     counts: dict[str, int] = {}
-    behind: dict[str, Item] = {}
+    nodes: dict[tuple[str, str, str], Item] = {}
     queues: list[Item] = []
     for row in rows:
         if row["vhost"]:
             queues.append(row)
         elif row["name"]:
-            # This row reports a lagging node. Several queue leaders may report the same node, so
-            # add up the counts.
-            known = behind.setdefault(row["name"], {**row, "count": 0})
-            known["count"] += row["count"]
+            # This row is about a node, and may be repeated for each virtual host. Several queue
+            # leaders may report the same lagging node, so add up their counts.
+            known = nodes.setdefault((row["kind"], row["name"], row["reason"]), row)
+            if known is not row and row["kind"] == BEHIND:
+                known["count"] += row["count"]
         else:
             counts[row["kind"]] = counts.get(row["kind"], 0) + row["count"]
     queues.sort(key=_finding_sort_key)
-    found = list(behind.values())
+    found = list(nodes.values())
     for kind in counts:
         found += [row for row in queues if row["kind"] == kind][:LISTED_QUEUES_MAX]
     for row in found:

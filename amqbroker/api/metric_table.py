@@ -368,6 +368,59 @@ EXCHANGE_METRIC_SPECS: Final = (
         _column_source("bindings"),
     ),
 )
+
+
+def _disk_metric(name: str, kind: str, help_text: str, field: str) -> MetricSpec:
+    """Return the metric for a field of the node's `disk_health`. A list is counted."""
+
+    def read(facts: Item) -> float:
+        value = facts["disk_health"][field]
+        return float(len(value) if isinstance(value, list) else value)
+
+    return MetricSpec(None, f"disk_{name}", kind, help_text, Source(read))
+
+
+_DISK_METRIC_SPECS: Final = (
+    _disk_metric("damage_found", COUNTER, "Files found damaged or missing", "damage_found"),
+    _disk_metric("repairs", COUNTER, "Files and replicas repaired", "repairs"),
+    _disk_metric(
+        "files_awaiting_repair", GAUGE, "Damaged files being replaced", "files_awaiting_repair"
+    ),
+    _disk_metric(
+        "replicas_awaiting_repair",
+        GAUGE,
+        "Replicas that must copy data from another node",
+        "replicas_awaiting_repair",
+    ),
+    _disk_metric(
+        "unrepairable_segments",
+        GAUGE,
+        "Damaged segments without another replica",
+        "unrepairable_segments",
+    ),
+    _disk_metric(
+        "messages_lost", COUNTER, "Unreadable messages that were skipped", "messages_lost"
+    ),
+    _disk_metric(
+        "journal_records_lost",
+        GAUGE,
+        "1 if a node with unreplicated data started on a damaged journal",
+        "journal_records_lost",
+    ),
+    _disk_metric(
+        "set_aside_directories", GAUGE, "Copies of data that the cluster lacks", "set_aside"
+    ),
+    _disk_metric("verified_bytes", COUNTER, "Bytes read by verification", "verified_bytes"),
+    _disk_metric(
+        "verification_passes", COUNTER, "Complete passes of verification", "verification_passes"
+    ),
+    _disk_metric(
+        "verification_age_seconds",
+        GAUGE,
+        "Time since the last complete pass of verification began",
+        "verification_age_s",
+    ),
+)
 # Node metrics, computed from the result of `list_nodes`.
 NODE_METRIC_SPECS: Final = (
     MetricSpec(
@@ -451,6 +504,7 @@ NODE_METRIC_SPECS: Final = (
         "1 if the node needs a restart",
         Source(lambda facts: bool(facts["fault"])),
     ),
+    *_DISK_METRIC_SPECS,
     MetricSpec(
         None,
         "unreachable_cluster_peers_count",

@@ -154,6 +154,8 @@ def status_rows(result: Response) -> list[tuple[str, str]]:
         rows.append(("encryption", ", ".join(usage)))
     if result.get("fault"):
         rows.append(("fault", str(result["fault"])))
+    if isinstance(health := result.get("disk_health"), dict):
+        rows += _disk_rows(health)
     if result.get("alarm"):
         rows.append(("alarm", f"{result['alarm']}: publishers are blocked"))
     if result.get("alarm_advice"):
@@ -165,6 +167,27 @@ def status_rows(result: Response) -> list[tuple[str, str]]:
     if result.get("backup_running"):
         rows.append(("backup", "in progress"))
     return rows
+
+
+def _disk_rows(health: Response) -> list[tuple[str, str]]:
+    """Describe disk damage and data that was set aside. A healthy disk has no rows."""
+    parts = [
+        f"{format_count(count, noun)} {state}"
+        for field, noun, state in (
+            ("damage_found", "file", "found damaged"),
+            ("repairs", "repair", "done"),
+            ("files_awaiting_repair", "file", "awaiting repair"),
+            ("replicas_awaiting_repair", "replica", "awaiting repair"),
+            ("unrepairable_segments", "segment", "without another replica"),
+            ("messages_lost", "message", "lost"),
+        )
+        if (count := _int_field(health, field))
+    ]
+    if health.get("journal_records_lost"):
+        parts.append("messages in the damaged journal may be lost")
+    rows = [("disk damage", ", ".join(parts))] if parts else []
+    paths = health.get("set_aside")
+    return rows + [("set aside", str(path)) for path in (paths if isinstance(paths, list) else [])]
 
 
 def _format_message_counts(result: Response) -> str:

@@ -31,6 +31,14 @@ UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirr
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
 LINK_BLOCKED: Final = "link_blocked"  # The destination of a link does not accept messages.
+# Findings about disks (see disk_health.py). For the first two, `reason` is the node's name.
+DAMAGED_QUEUE: Final = "damaged_queue"  # `count` segments are damaged, and have no other replica.
+AWAITING_REPAIR: Final = "awaiting_repair"  # A replica lacks data that another replica has.
+DISK_DAMAGE: Final = "disk_damage"  # A node has found `count` damaged files since its start.
+MESSAGES_LOST: Final = "messages_lost"  # A node has skipped `count` unreadable messages.
+RECORDS_LOST: Final = "records_lost"  # A node with unreplicated data started on a damaged journal.
+SET_ASIDE: Final = "set_aside"  # A node's directory `reason` holds data that its cluster lacks.
+CRITICAL_KINDS: Final = (LINK_FAILED, DAMAGED_QUEUE, MESSAGES_LOST, RECORDS_LOST, SET_ASIDE)
 # The minor release that added BLOCKED findings. An older node's web UI fails on unknown kinds.
 BLOCKED_FINDING_RELEASE: Final = 4
 
@@ -74,7 +82,7 @@ def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding: one of SEVERITIES."""
     if kind in (RECENT_DEAD_LETTERS, UNREPLICATED) or reason == HOLDS_DEAD_LETTERS_REASON:
         return INFO
-    return CRITICAL if kind == LINK_FAILED or (kind == IDLE and reason != PAUSED) else WARNING
+    return CRITICAL if kind in CRITICAL_KINDS or (kind == IDLE and reason != PAUSED) else WARNING
 
 
 def rank(kind: str, reason: str, count: int) -> tuple[int, int]:

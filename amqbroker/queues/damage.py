@@ -31,6 +31,9 @@ class DiskDamage:
         self.repair_count = 0
         # The number of messages that were unreadable and that no other replica could supply.
         self.lost_message_count = 0
+        # Whether startup found the journal damaged, and some of its queues had no other replica.
+        # An unknown number of messages may then be lost.
+        self.has_lost_records = False
         # The queues whose local replica lacks data, by id. The cluster removes those it repairs.
         self.damaged_replicas: dict[int, Queue] = {}
         # The recovered entries that wait for their queue's definition, by log id (core/orphans.py).
@@ -44,6 +47,8 @@ class DiskDamage:
         # Why the data directory must be copied before the node may continue to join its cluster,
         # or "". The I/O layer makes the copy, and then clears this attribute.
         self.set_aside_reason = ""
+        # The copies that exist in the data directory, also those of earlier runs.
+        self.set_aside_paths: list[str] = []
 
     def count_segment(self, segment: Segment) -> bool:
         """Mark a segment as damaged, and return whether that is news."""
@@ -82,7 +87,7 @@ def report_damaged_file(turn: Turn, name: str, problem: str) -> None:
 def report_repaired_file(turn: Turn, name: str) -> None:
     """Log and count a file that has been written again or is no longer needed."""
     turn.damage.repair_count += 1
-    turn.log(log.WARNING, f"the damaged file {name} has been repaired")
+    turn.log(log.WARNING, f"the damaged file {name} has been replaced")
 
 
 def report_repaired_journal(turn: Turn) -> None:

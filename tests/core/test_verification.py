@@ -97,7 +97,7 @@ def test_damage_to_the_journal_is_repaired_without_loss(kind, fault, is_encrypte
     house.advance(PASS_INTERVAL_S + 3)
     assert (house.damage.found_count, house.damage.repair_count) == (1, 1)
     assert any(line.startswith(f"{name}, offset ") for line in house.log_lines)
-    assert f"the damaged file {name} has been repaired" in house.log_lines
+    assert f"the damaged file {name} has been replaced" in house.log_lines
     house.advance(3 * FOUND_S)
     assert house.damage.found_count == 1
     assert house.bodies_after_power_cut() == BODIES

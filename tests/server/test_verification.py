@@ -29,7 +29,7 @@ def test_the_current_journal_file_is_repaired_and_survives_a_kill(tmp_path, faul
             with file.open("r+b") as opened:
                 opened.seek(file.read_bytes().index(b"first"))
                 opened.write(b"g")
-        process.expect_log(f"the damaged file {file.name} has been repaired")
+        process.expect_log(f"the damaged file {file.name} has been replaced")
         publish(process.channel(), [b"third"])
         process.stop(signal.SIGKILL)
     with broker_process(tmp_path) as process:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Final, final
+from typing import Annotated, Final, final
 
 import anyio.lowlevel
 
 from amqbroker.admin.commands.queues import checked_count
-from amqbroker.admin.registry import Commands, On, Rows
+from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
 from amqbroker.management import findings
 from amqbroker.management.actions import find_queue
+from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.findings import Findings
 from amqbroker.management.listing import channel_name
 from amqbroker.management.lookup import find_vhost
@@ -41,8 +42,11 @@ class DiagnosticCommands:
         commands.add(On.LEADER, self.list_unacknowledged)
         commands.add(On.LEADER, self.list_blocked_groups, since=4)
 
-    async def list_findings(self, vhost: str = "") -> Rows:
-        """List the queues of this node that need attention."""
+    async def list_findings(self, vhost: str = "", disk: Annotated[bool, Since(5)] = False) -> Rows:
+        """List the queues of this node that need attention.
+
+        `disk` adds the findings about disk damage, which an older node's API would misread.
+        """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         queues = [queue for each in vhosts for queue in each.queues.values()]
@@ -53,7 +57,8 @@ class DiagnosticCommands:
             found.inspect(queue)
             if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
-        return Rows(list(findings.COLUMNS), iter(found.rows()))
+        disk_rows = DiskHealth(broker).finding_rows(queues) if disk else []
+        return Rows(list(findings.COLUMNS), iter(found.rows() + disk_rows))
 
     async def _should_report_unreplicated(self) -> bool:
         """Return whether to report unreplicated queues.

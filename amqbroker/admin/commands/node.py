@@ -30,6 +30,7 @@ from amqbroker.admin.registry import (
 from amqbroker.config.display import redacted_settings
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.errors import DiskError
+from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
 from amqbroker.server.monitor import resident_bytes
@@ -140,6 +141,7 @@ class NodeCommands:
             "alarm": counts.alarm,
             "alarm_advice": alarms.advice().removeprefix(". "),
             "fault": self.failure(),
+            "disk_health": DiskHealth(self._node.broker).figures(self._node.verifier),
             "under_maintenance": self.under_maintenance,
             "backup_running": self._backup_scope is not None,
         }

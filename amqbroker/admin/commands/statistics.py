@@ -93,6 +93,7 @@ class Statistics:
             "disk_free_bytes": status["disk_free_bytes"],
             "disk_free_limit_bytes": status["disk_free_limit_bytes"],
             "disk_alarm": bool(broker.alarms.is_disk_low_or_full()),
+            "disk_health": status["disk_health"],
             "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],

@@ -82,6 +82,44 @@ const KINDS = {
   },
   link_failed: linkProblem("has failed"),
   link_blocked: linkProblem("is blocked"),
+  damaged_queue: {
+    describe: (finding) => [
+      [queueLink(finding), ` has ${plural(finding.count, "damaged segment")} on node ${finding.reason}.`],
+      "No other replica can supply the unreadable messages. The log names the files.",
+    ],
+    more: "with damaged segments",
+  },
+  awaiting_repair: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "replicas" }), ` has a damaged replica on node ${finding.reason}.`],
+      "It is repaired automatically while a node with an intact replica is running.",
+    ],
+    more: "with damaged replicas",
+  },
+  disk_damage: {
+    describe: ({ name, count }) => [
+      `Node ${name} has found ${plural(count, "damaged file")} since it started.`,
+      "Its log lists the damage and the repairs. Check the disk.",
+    ],
+  },
+  messages_lost: {
+    describe: ({ name, count }) => [
+      `Node ${name} has lost ${plural(count, "message")} to disk damage.`,
+      "Its log names the queues.",
+    ],
+  },
+  records_lost: {
+    describe: ({ name }) => [
+      `Node ${name} started with a damaged journal.`,
+      "Data without another replica may be lost. The log names the files.",
+    ],
+  },
+  set_aside: {
+    describe: ({ name, reason }) => [
+      `Node ${name} has set aside confirmed data that the cluster lacks.`,
+      `Recover what you need from ${reason} in its data directory, then remove that directory.`,
+    ],
+  },
   behind: {
     describe: ({ name, count }) => [
       `Node ${name} has out-of-sync replicas of ${plural(count, "queue")}.`,
@@ -91,11 +129,11 @@ const KINDS = {
 };
 
 function item(finding) {
-  const { kind, vhost, name, severity } = finding;
+  const { kind, vhost, name, reason, severity } = finding;
   const [headline, detail] = (finding.paused ? paused : KINDS[kind].describe)(finding);
   return h(
     "li",
-    { key: `${kind} ${vhost} ${name}` },
+    { key: `${kind} ${vhost} ${name} ${reason}` },
     h("span", { class: `badge ${severity}` }, icon(severity), capitalize(severity)),
     h("p", {}, headline, " ", muted(detail)),
   );

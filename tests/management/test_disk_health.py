@@ -1,0 +1,117 @@
+"""Disk damage appears in the status, the findings, the metrics and the alerts of real nodes."""
+
+import pika
+import pytest
+from click.testing import CliRunner
+
+from amqbroker import cli, testing
+from tests.api.client import Api
+from tests.api.test_metric_table import assert_firing, needs_promtool, scrape
+from tests.server.process import wait_until
+
+pytestmark = needs_promtool
+
+LISTENERS = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
+PAGING = {"queue_bytes_max": "1MiB"}
+PERSISTENT = pika.BasicProperties(delivery_mode=2)
+
+
+def fill(url, count, arguments=None):
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("orders", durable=True, arguments=arguments)
+        for _ in range(count):
+            channel.basic_publish("", "orders", b"m" * 20_000, PERSISTENT)
+
+
+def flip_a_bit(file):
+    with file.open("r+b") as opened:
+        opened.seek(file.read_bytes().index(b"m" * 100))
+        opened.write(b"l")
+
+
+def samples_of(api):
+    listeners = api.get("overview")["listeners"]
+    (port,) = (each["port"] for each in listeners if each["protocol"] == "http/prometheus")
+    return {**scrape(f"http://127.0.0.1:{port}"), "rabbitmq_queue_messages_without_consumer": 0}
+
+
+def findings_of(api):
+    found = api.get("attention")["findings"]
+    return {row["kind"]: row for row in found if row["kind"] != "unconsumed"}
+
+
+def status_of(data_dir):
+    return CliRunner().invoke(cli.main, ["status", "--data-dir", str(data_dir)]).output
+
+
+@pytest.fixture
+def broker(tmp_path):
+    with testing.broker(data_dir=tmp_path / "data", management=LISTENERS, memory=PAGING) as found:
+        yield found
+
+
+def test_an_unreplicated_queue_is_named_before_its_messages_are_lost(broker, tmp_path):
+    api = Api(broker)
+    fill(broker.url, 100)
+    assert findings_of(api) == {}
+    assert "disk damage" not in status_of(tmp_path / "data")
+    flip_a_bit(max((tmp_path / "data" / "queues").iterdir()))
+    wait_until(lambda: broker.pass_time(1) or findings_of(api), "the damage is found")
+    found = findings_of(api)
+    assert {kind: row["severity"] for kind, row in found.items()} == {
+        "damaged_queue": "critical",
+        "disk_damage": "warning",
+    }
+    assert (found["damaged_queue"]["name"], found["damaged_queue"]["count"]) == ("orders", 1)
+    assert "1 file found damaged, 1 segment without another replica" in status_of(tmp_path / "data")
+    assert_firing(tmp_path, samples_of(api), "DiskDamaged", "QueueDamaged")
+
+    received = 0
+    with api.connect() as connection:
+        channel = connection.channel()
+        while channel.basic_get("orders", auto_ack=True)[0]:
+            received += 1
+    wait_until(lambda: "damaged_queue" not in findings_of(api), "the segment is removed")
+    assert findings_of(api)["messages_lost"]["count"] == 100 - received > 0
+    assert findings_of(api)["disk_damage"]["count"] == 1
+    assert_firing(tmp_path, samples_of(api), "DiskDamaged", "MessagesLost")
+
+
+def test_a_repaired_file_is_counted(broker, tmp_path):
+    api = Api(broker)
+    (tmp_path / "data" / "journal.last").unlink()
+    wait_until(
+        lambda: broker.pass_time(1) or samples_of(api)["rabbitmq_disk_repairs_total"] == "1.0",
+        "the mark is replaced",
+    )
+    samples = samples_of(api)
+    assert float(samples["rabbitmq_disk_verified_bytes_total"]) > 0
+    assert list(findings_of(api)) == ["disk_damage"]
+    assert_firing(tmp_path, samples, "DiskDamaged")
+    samples["rabbitmq_disk_files_awaiting_repair"] = 1
+    samples["rabbitmq_disk_verification_age_seconds"] = 8 * 86400
+    assert_firing(tmp_path, samples, "DiskDamaged", "RepairStalled", "VerificationBehind")
+
+
+def test_damage_found_at_startup_is_reported_once(tmp_path):
+    data_dir = tmp_path / "data"
+    with testing.broker(data_dir=data_dir) as broker:
+        fill(broker.url, 3)
+    flip_a_bit(max(data_dir.glob("journal-*")))
+    with testing.broker(data_dir=data_dir, management=LISTENERS) as broker:
+        api = Api(broker)
+        wait_until(
+            lambda: (
+                broker.pass_time(1)
+                or float(samples_of(api)["rabbitmq_disk_verification_passes_total"]) >= 2
+            ),
+            "the directory is verified",
+        )
+        assert set(findings_of(api)) == {"disk_damage", "records_lost"}
+        assert "1 file found damaged, 1 repair done, messages in the" in status_of(data_dir)
+        assert_firing(tmp_path, samples_of(api), "DiskDamaged", "MessagesLost")
+    assert len(list(data_dir.glob("journal-*.damaged"))) == 1
+    with testing.broker(data_dir=data_dir, management=LISTENERS) as broker:
+        assert findings_of(Api(broker)) == {}
