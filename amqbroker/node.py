@@ -277,11 +277,12 @@ class Node:
         broker.memory.batch_finished(False)
         broker.alarms.disk_full = True
         broker.alarms_changed()
+        remedy = " and restart the broker" if self.cluster is None else " if the error recurs"
         broker.log(
             log.ERROR,
             f"the journal cannot be written: {reason}. Publishers are blocked, and the broker "
-            "confirms no more messages; all confirmed ones are on disk. Repair the disk and "
-            "restart the broker",
+            "confirms no more messages; all confirmed ones are on disk. Repair the disk"
+            f"{remedy}",
         )
         for channel in broker.channels_with_pending_confirms:
             channel.confirms_await_journal = False

@@ -54,6 +54,7 @@ def convert(config_file: str | None, data_dir: str | None, destination: str, pla
     original is not changed. Start the broker on the copy, and then delete the original.
     """
     from amqbroker.errors import DiskError
+    from amqbroker.store.directory import SET_ASIDE_PREFIX
     from amqbroker.store.files import DirectoryLock
 
     source, target = find_data_dir(config_file, data_dir), Path(destination).absolute()
@@ -77,6 +78,9 @@ def convert(config_file: str | None, data_dir: str | None, destination: str, pla
     click.echo(printable(f"{target}: {format_size(size)}, {form}"))
     if omitted:
         click.echo(printable(f"Not copied: {', '.join(omitted)}"))
+    for name in omitted:
+        if name.startswith(SET_ASIDE_PREFIX):
+            click.echo(printable(f"{source / name} may hold the only copy of messages: keep it."))
     click.echo(printable(f"Start the broker on the copy, and then delete {source}."))
 
 
@@ -127,7 +131,7 @@ def _copy_other_files(source: Disk, target: Disk) -> list[str]:
     """
     from amqbroker.cli.rabbitmq.plugins import FILE_NAME as PLUGINS_FILE_NAME
     from amqbroker.store.conversion import write_file
-    from amqbroker.store.directory import DAMAGED_SUFFIX, ID_FILE_NAME, LOCK_NAME
+    from amqbroker.store.directory import DAMAGED_SUFFIX, ID_FILE_NAME, LOCK_NAME, REASON_NAME
     from amqbroker.store.inspect import KNOWN_NAMES
     from amqbroker.store.mark import MARK_NEW_NAME
     from amqbroker.store.records import SNAPSHOT_NEW_NAME, journal_number
@@ -137,7 +141,7 @@ def _copy_other_files(source: Disk, target: Disk) -> list[str]:
     known = (*KNOWN_NAMES, LOCK_NAME, MARK_NEW_NAME, SNAPSHOT_NEW_NAME)
     omitted = []
     for name in source.list_names():
-        if name in (ID_FILE_NAME, NEEDS_REPAIR_NAME, PLUGINS_FILE_NAME):
+        if name in (ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, PLUGINS_FILE_NAME):
             write_file(target, name, [source.read(name)])
         elif name not in known and journal_number(name) is None:
             omitted.append(name)

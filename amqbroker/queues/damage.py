@@ -62,7 +62,10 @@ class DiskDamage:
 def has_other_source(queue: Queue) -> bool:
     """Return whether another node has all confirmed messages of the queue, even if it is down."""
     placement, own_id = queue.placement, queue.turn.damage.node_id
-    return placement is not None and any(node != own_id for node in placement.sources())
+    # A single broker that runs on the data of a cluster node still has that node's placements.
+    if placement is None or not own_id:
+        return False
+    return any(node != own_id for node in placement.sources())
 
 
 def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem: str) -> None:

@@ -1,16 +1,21 @@
-"""Stops and restarts the broker within its process, for `stop_app` and `start_app`.
+"""Stops and restarts the broker within its process: for `stop_app`, and after a disk error.
 
 The whole broker shuts down as on SIGTERM: client connections, listeners, the HTTP API and its links
 to the cluster. The process keeps running, holds the lock on the data directory, and serves the
 control socket.
+
+A cluster node restarts in the same way after its journal has failed, so that it needs no operator.
+It waits longer before each attempt while the disk keeps failing.
 """
 
 from __future__ import annotations
 
 import gc
 import logging
+import time
+from contextlib import suppress
 from pathlib import Path
-from typing import final
+from typing import Final, final
 
 import anyio
 
@@ -18,10 +23,19 @@ from amqbroker.admin.commands.application import commands_while_stopped
 from amqbroker.admin.control import ControlServer
 from amqbroker.config import Config, with_data_dir
 from amqbroker.errors import DiskError
+from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.listeners import StartError
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.store.files import DirectoryLock
+
+# The interval at which a cluster node checks whether its journal has failed.
+JOURNAL_POLL_S: Final = 0.1
+# The delay before a node reopens its data directory. It doubles with each failure, and is reset
+# once the node has run for `STABLE_S`.
+REOPEN_MIN_S: Final = 0.5
+REOPEN_MAX_S: Final = 30.0
+STABLE_S: Final = 60.0
 
 logger = logging.getLogger("amqbroker")
 
@@ -44,6 +58,10 @@ class Application:
         self._start_requested = False
         # The error from the last start_app, or "" if it has not failed.
         self.start_error = ""
+        # The disk error after which the node is reopening its data directory, or "".
+        self.disk_error = ""
+        self._must_reopen = False
+        self._reopen_delay_s = REOPEN_MIN_S
 
     def set_reloader(self, reloader: ConfigReloader) -> None:
         """Set the reloader that handles SIGHUP for the broker that is starting."""
@@ -52,6 +70,27 @@ class Application:
     def mark_serving(self) -> None:
         """Record that the broker has started accepting clients."""
         self._has_served = True
+        if self.disk_error and not self._must_reopen:
+            logger.info("this node has recovered from its disk error")
+            self.disk_error = ""
+
+    async def reopen_after_disk_error(self, node: Node) -> None:
+        """Wait until the journal of a cluster node fails, and then restart the node."""
+        started_at = time.monotonic()
+        failure = ""
+        while not failure:
+            # Polling costs less than a task switch after every turn.
+            await anyio.sleep(JOURNAL_POLL_S)
+            failure = node.journal_failure()
+        if self.stop_event.is_set():
+            return
+        if time.monotonic() - started_at >= STABLE_S:
+            self._reopen_delay_s = REOPEN_MIN_S
+        logger.error("this node closes its connections, and will reopen its data directory")
+        # Keep the settings that were reloaded since the start.
+        self.config = with_data_dir(node.broker.config, self.config.data_dir)
+        self.disk_error, self._must_reopen = failure, True
+        self.stop_event.set()
 
     def handle_sighup(self) -> None:
         """Reload the configuration. A stopped broker ignores SIGHUP: start_app rereads the file."""
@@ -72,21 +111,30 @@ class Application:
         if self._is_first_start:
             self._is_first_start = False
             return True
+        if self._must_reopen and not self._is_asked_to_stop():
+            await self._wait_to_reopen()
+            if not self._is_asked_to_stop():
+                return True
+        self.disk_error, self._must_reopen = "", False
         if self._must_exit or not self._pause_requested:
             return False
         await self._wait_for_start()
         return self._start_requested and not self._must_exit
 
     def handle_start_error(self, error: BaseException) -> bool:
-        """Return whether the error means that start_app failed, and if so store it in
-        `start_error`.
+        """Return whether the process survives an error that has ended the broker or its start.
 
-        The process survives such an error and waits for another start_app.
+        After a failed start_app, the error is stored in `start_error`, and the process waits for
+        another start_app. A node that is reopening its data directory tries again.
         """
-        if self._has_served or not self._start_requested:
-            return False
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
             error = error.exceptions[0]
+        if self.disk_error and isinstance(error, DiskError):
+            logger.error("this node cannot reopen its data directory: %s", error)
+            self.disk_error, self._must_reopen = str(error), True
+            return True
+        if self._has_served or not self._start_requested:
+            return False
         if not isinstance(error, StartError | DiskError):
             return False
         self.start_error = str(error)
@@ -94,28 +142,55 @@ class Application:
         self._pause_requested = True
         return True
 
-    async def _wait_for_start(self) -> None:
+    def _is_asked_to_stop(self) -> bool:
+        return self._must_exit or self._pause_requested
+
+    def _forget_broker(self) -> None:
         self._reloader = None
         self._pause_requested = self._start_requested = self._has_served = False
         self.stop_event = anyio.Event()
         # Free the stopped broker's objects, which gc.freeze() had excluded from collection.
         gc.unfreeze()
         gc.collect()
-        directory = Path(self.config.data_dir)
-        lock = DirectoryLock(directory)
-        control = ControlServer(directory, commands_while_stopped(self))
+
+    async def _wait_for_start(self) -> None:
+        self._forget_broker()
+        lock = DirectoryLock(Path(self.config.data_dir))
+        notice = "the broker is stopped; run `amqbroker ctl start_app` to serve clients again"
+        await self._serve_control_socket(lock, notice, None)
+        if self._start_requested:
+            self.stop_event = anyio.Event()
+
+    async def _wait_to_reopen(self) -> None:
+        """Wait for the backoff delay, or until a command ends the wait."""
+        self._forget_broker()
+        self._must_reopen = False
+        delay_s = self._reopen_delay_s
+        self._reopen_delay_s = min(2 * delay_s, REOPEN_MAX_S)
+        lock = None
+        with suppress(DiskError):
+            lock = DirectoryLock(Path(self.config.data_dir))
+        notice = f"this node reopens its data directory in {delay_s:g} s"
+        await self._serve_control_socket(lock, notice, delay_s)
+        self.stop_event = anyio.Event()
+
+    async def _serve_control_socket(
+        self, lock: DirectoryLock | None, notice: str, timeout_s: float | None
+    ) -> None:
+        """Answer commands until `stop_event` is set or the time is up, and then release `lock`."""
+        control = ControlServer(Path(self.config.data_dir), commands_while_stopped(self))
         try:
-            await control.open()
-            logger.warning(
-                "the broker is stopped; run `amqbroker ctl start_app` to serve clients again"
-            )
-            await self.stop_event.wait()
+            # Without the lock, the socket may belong to another process.
+            if lock is not None:
+                await control.open()
+            logger.warning("%s", notice)
+            with anyio.move_on_after(timeout_s):
+                await self.stop_event.wait()
         finally:
             with anyio.CancelScope(shield=True):
                 await control.close()
-            lock.release()
-        if self._start_requested:
-            self.stop_event = anyio.Event()
+            if lock is not None:
+                lock.release()
 
     def pause(self) -> None:
         """Stop the broker and keep the process running."""

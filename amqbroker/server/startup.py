@@ -27,6 +27,7 @@ from typing import Final
 
 import anyio
 import anyio.lowlevel
+from anyio.abc import TaskGroup
 
 from amqbroker import __version__, build, not_compiled_warning
 from amqbroker.admin.commands.access import AccessCommands
@@ -53,6 +54,7 @@ from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
+from amqbroker.server.cluster.set_aside import SetAside, pause_links_of_a_copy
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
 from amqbroker.server.key_rotation import KeyRotation
@@ -187,8 +189,7 @@ async def serve(
 
     Raises StartError or DiskError if the broker cannot start.
     """
-    started_at = time.monotonic()
-    data_dir = Path(config.data_dir)
+    started_at, data_dir = time.monotonic(), Path(config.data_dir)
     directory = _open_directory(config, data_dir)
     try:
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
@@ -217,6 +218,7 @@ async def serve(
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
+                    _watch_disk(tasks, SetAside(runner, directory, data_dir), node, application)
                     await control.open()
                     await cluster_service.join(stop)
                 if not stop.is_set():
@@ -240,6 +242,15 @@ async def serve(
     finally:
         directory.close()
     logger.info("amqbroker stopped")
+
+
+def _watch_disk(
+    tasks: TaskGroup, set_aside: SetAside, node: Node, application: Application | None
+) -> None:
+    """Start the tasks with which a cluster node reacts to trouble with its disk."""
+    tasks.start_soon(set_aside.run)
+    if application is not None:
+        tasks.start_soon(application.reopen_after_disk_error, node)
 
 
 def _open_directory(config: Config, data_dir: Path) -> DataDirectory:
@@ -352,6 +363,7 @@ def make_node(
     set_limits(node, config)
     if identity is None:
         import_definitions(node, config)
+        pause_links_of_a_copy(node.broker, Path(config.data_dir))
     return node
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, final
 
 from amqbroker.errors import DiskError
-from amqbroker.store.directory import DAMAGED_SUFFIX
+from amqbroker.store.directory import DAMAGED_SUFFIX, REASON_NAME
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.open_file import sync_all
 from amqbroker.store.records import SNAPSHOT_NAMES, journal_number
@@ -57,7 +57,8 @@ class Backup:
     `discard`.
     """
 
-    def __init__(self, source: Path, destination: Path) -> None:
+    def __init__(self, source: Path, destination: Path, set_aside_reason: str = "") -> None:
+        """With `set_aside_reason`, the destination may be inside the data directory."""
         self.destination = destination
         self.files = 0
         self.linked_files = 0
@@ -69,6 +70,8 @@ class Backup:
         self._can_link = True
         # Contents of the snapshot and `journal.last`, read early because they may be replaced.
         self._small_files: dict[str, bytes] = {}
+        if set_aside_reason:
+            self._small_files[REASON_NAME] = f"{set_aside_reason}\n".encode()
         self._planned_files: list[_PlannedFile] = []
         # Number of bytes copied so far from the current file.
         self._copied_bytes = 0
@@ -81,7 +84,7 @@ class Backup:
         source = self._source.resolve()
         # realpath tolerates symlink loops, which a later system call reports as an error.
         resolved = Path(os.path.realpath(destination))
-        if source in (resolved, *resolved.parents):
+        if source in (resolved, *resolved.parents) and REASON_NAME not in self._small_files:
             raise DiskError(f"the backup path {destination} is inside the data directory {source}")
         for path in (destination, partial):
             if os.path.lexists(path):

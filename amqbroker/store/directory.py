@@ -74,6 +74,10 @@ LOCK_NAME: Final = "lock"
 # Name of the file with the id of a cluster node.
 ID_FILE_NAME: Final = "node.id"
 DAMAGED_SUFFIX: Final = ".damaged"
+# The start of the name of a copy that a cluster node sets aside inside its data directory, and the
+# file in such a copy that gives the reason.
+SET_ASIDE_PREFIX: Final = "set-aside-"
+REASON_NAME: Final = "set-aside.txt"
 
 
 @final

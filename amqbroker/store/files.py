@@ -407,10 +407,15 @@ class DataDirectory:
         batch is being written, and lists the segment files that may still grow. On a DiskError or
         cancellation, the partial copy is removed.
         """
+        backup = Backup(self.path, destination)
+        await self.copy(backup, growing)
+        return backup
+
+    async def copy(self, backup: Backup, growing: Callable[[], GrowingFiles]) -> None:
+        """Carry out all steps of a backup that has not begun."""
         if self._backup_is_running:
             raise DiskError("another backup is under way")
         self._backup_is_running = True
-        backup = Backup(self.path, destination)
         try:
             await to_thread.run_sync(backup.begin)
             try:
@@ -422,7 +427,6 @@ class DataDirectory:
                 raise
         finally:
             self._backup_is_running = False
-        return backup
 
     async def _copy_with_deletions_deferred(
         self, backup: Backup, growing: Callable[[], GrowingFiles]

@@ -27,7 +27,7 @@ from mypy_extensions import i64
 from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.blocks import INCOMPLETE_BLOCK, BlockReader, guess_header_crc
-from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
+from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME, REASON_NAME, SET_ASIDE_PREFIX
 from amqbroker.store.disk import SOCKET_NAME, Disk
 from amqbroker.store.features import ENCRYPTION
 from amqbroker.store.key_usage import stored_features
@@ -262,11 +262,13 @@ class _Inspection:
                 self._add_note(name, 0, "incomplete end-of-journal mark: the next start removes it")
             elif name == NEEDS_REPAIR_NAME:
                 self._add_note(name, 0, "a start found damage, which the cluster will repair")
+            elif name.startswith(SET_ASIDE_PREFIX):
+                self._add_note(name, 0, "data that the node has set aside, which is not checked")
             elif name == LOCK_NAME:
                 self._check_lock_file()
             elif name.endswith(DAMAGED_SUFFIX):
                 self._add_note(name, 0, "damaged file, kept for inspection")
-            elif name not in KNOWN_NAMES and name not in known:
+            elif name not in (*KNOWN_NAMES, REASON_NAME) and name not in known:
                 self.report.unknown_files.append(name)
         self._recover(self._finish_recovery)
         self._check_segments(bool(self.report.problems or self.report.refusal))

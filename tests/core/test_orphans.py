@@ -3,10 +3,13 @@
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.core.definitions import queue_key
 from amqbroker.core.orphans import LOST_VHOST, has_orphans
 from amqbroker.management.policies import set_policy
 from amqbroker.store.records import SNAPSHOT_NAMES
+from tests.cluster.test_deduplication import ONCE, confirmed
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.queues.streams.clients import Reader, publish
 from tests.sim.bad_disks.network import Cluster
 
 
@@ -75,6 +78,55 @@ def test_orphans_survive_restarts_before_the_snapshot_arrives(is_clean):
     cluster.advance(6.0)
     assert_repaired(cluster, "b")
     assert channel(cluster, "a").get_bodies("q") == [b"1", b"2"]
+
+
+def test_orphans_in_segments_survive_a_new_snapshot_and_a_restart():
+    cluster = make_cluster()
+    ch = channel(cluster, "b")
+    node = cluster.nodes["b"]
+    memory = node.node.broker.memory
+    memory.bytes_max, memory.segment_messages_min, memory.eager_spill_bytes = 2000, 2, 500
+    ch.declare_queue("q", durable=True)
+    bodies = [b"%100d" % number for number in range(20)]
+    ch.fill("q", *bodies, properties=PERSISTENT)
+    cluster.advance(1.0)
+    node.shut_down()
+    for name in node.disk.names():
+        data = node.disk.content(name)
+        node.disk.change(name, data.replace(queue_key("/", "q"), queue_key("/", "?")))
+    for _ in range(2):
+        node.start()
+        assert any(state.segments for state in node.node.broker.journal.queue_states.values())
+        node.shut_down()
+    node.start()
+    cluster.advance(6.0)
+    assert_repaired(cluster, "b")
+    assert channel(cluster, "a").get_bodies("q") == bodies
+
+
+def test_an_unreplicated_queue_adopts_its_deduplication_ids():
+    cluster = make_cluster()
+    ch = declare(cluster, "b", ONCE | {"x-queue-type": "classic"})
+    confirmed(cluster, "b", 1)
+    assert ch.get_bodies("q") == [b"1"]
+    lose_definitions(cluster, "b")
+    cluster.advance(6.0)
+    confirmed(cluster, "b", 1, 2)
+    assert channel(cluster, "b").get_bodies("q") == [b"2"]
+
+
+def test_a_replicated_stream_adopts_its_messages_without_skipping_offsets():
+    cluster = make_cluster()
+    publish(declare(cluster, "b", {"x-queue-type": "stream"}), range(3), name="q")
+    lose_definitions(cluster, "b")
+    cluster.advance(8.0)
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), cluster.nodes["b"].id)
+    cluster.advance(2.0)
+    assert queue(cluster, "a").leader == cluster.nodes["b"].id
+    publish(channel(cluster, "b"), [3], name="q")
+    reader = Reader(channel(cluster, "b"), name="q")
+    cluster.advance(1.0)
+    assert (reader.numbers(), reader.offsets()) == ([0, 1, 2, 3], [0, 1, 2, 3])
 
 
 def test_a_replica_adopts_its_messages_and_can_lead_with_them():

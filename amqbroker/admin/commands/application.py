@@ -32,11 +32,21 @@ def add_application_commands(commands: Commands, application: Application) -> No
 
 
 def commands_while_stopped(application: Application) -> Commands:
-    """Return the commands that are available between `stop_app` and `start_app`."""
-    commands = Commands(CommandError(STOPPED, STOPPED_TEXT))
+    """Return the commands that are available between `stop_app` and `start_app`, and while a node
+    waits to reopen its data directory.
+    """
+    error = application.disk_error
+    text = f"the node is restarting after a disk error: {error}" if error else STOPPED_TEXT
+    commands = Commands(CommandError(STOPPED, text))
+
+    async def stop_app() -> Result:
+        if error:
+            application.pause()
+        return {}
 
     async def ping() -> Result:
-        return {**server_info(commands), "running": False, "failure": application.start_error}
+        failure = error or application.start_error
+        return {**server_info(commands), "running": False, "failure": failure}
 
     async def environment() -> Result:
         return redacted_settings(application.config)
@@ -56,7 +66,7 @@ def commands_while_stopped(application: Application) -> Commands:
     commands.add(On.NAMED_NODE, ping)
     commands.add(On.NAMED_NODE, environment)
     commands.add(On.LOCAL_NODE, start_app)
-    commands.add(On.LOCAL_NODE, _do_nothing, name="stop_app")
+    commands.add(On.LOCAL_NODE, stop_app)
     commands.add(On.LOCAL_NODE, shutdown)
     return commands
 

@@ -1,0 +1,121 @@
+"""Copies the data directory before a node discards confirmed data that its cluster lacks.
+
+The copy is a backup in a subdirectory of the data directory, where files can be hard-linked. An
+operator starts a single broker on it to retrieve the messages, and then deletes it.
+"""
+
+from __future__ import annotations
+
+import logging
+import shutil
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, final
+
+import anyio
+from anyio import to_thread
+
+from amqbroker.core.broker import Broker
+from amqbroker.errors import DiskError
+from amqbroker.management.parameters import set_paused
+from amqbroker.server.runner import Runner
+from amqbroker.store.backup import PARTIAL_SUFFIX, Backup, GrowingFiles
+from amqbroker.store.directory import REASON_NAME, SET_ASIDE_PREFIX
+from amqbroker.store.files import DataDirectory
+
+POLL_S: Final = 0.1
+# The interval at which the node notices that an operator has deleted a copy.
+LIST_INTERVAL_S: Final = 5.0
+RETRY_MIN_S: Final = 1.0
+RETRY_MAX_S: Final = 60.0
+
+logger = logging.getLogger("amqbroker.cluster")
+
+
+@final
+class SetAside:
+    """Makes a copy whenever the node asks for one, and keeps the list of copies up to date."""
+
+    def __init__(self, runner: Runner, directory: DataDirectory, data_dir: Path) -> None:
+        self._runner = runner
+        self._directory = directory
+        self._data_dir = data_dir.absolute()
+        self._damage = runner.node.broker.turn.damage
+
+    async def run(self) -> None:
+        """Serve requests until cancelled."""
+        await to_thread.run_sync(self._remove_partial_copies)
+        list_at = 0.0
+        while True:
+            if self._damage.set_aside_reason:
+                await self._copy_until_it_succeeds()
+                list_at = 0.0
+            if anyio.current_time() >= list_at:
+                self._damage.set_aside_paths = await to_thread.run_sync(self._list_copies)
+                list_at = anyio.current_time() + LIST_INTERVAL_S
+            await anyio.sleep(POLL_S)
+
+    async def _copy_until_it_succeeds(self) -> None:
+        reason, delay_s = self._damage.set_aside_reason, RETRY_MIN_S
+        while True:
+            path = self._data_dir / time.strftime(
+                f"{SET_ASIDE_PREFIX}%Y%m%dT%H%M%SZ", time.gmtime()
+            )
+            try:
+                await self._directory.copy(
+                    Backup(self._data_dir, path, reason), self._growing_files
+                )
+                break
+            except DiskError as error:
+                logger.error(
+                    "%s. This node cannot continue until it has set its data aside, which failed: "
+                    "%s. It tries again in %g s",
+                    reason,
+                    error,
+                    delay_s,
+                )
+            await anyio.sleep(delay_s)
+            delay_s = min(2 * delay_s, RETRY_MAX_S)
+        logger.error(
+            "%s. This node has set its data aside in %s, and now adopts the cluster's data. To "
+            "retrieve messages or definitions, start a single broker on that directory (see "
+            "CLUSTER.md). Then delete the directory",
+            reason,
+            path,
+        )
+        self._damage.set_aside_reason = ""
+        self._runner.end_turn()
+
+    def _growing_files(self) -> GrowingFiles:
+        node = self._runner.node
+        return GrowingFiles(set(node.growing_segments()), set(node.transient_line_ids()))
+
+    def _find(self, pattern: str) -> list[Path]:
+        with suppress(OSError):
+            return sorted(self._data_dir.glob(pattern))
+        return []
+
+    def _list_copies(self) -> list[str]:
+        paths = self._find(f"{SET_ASIDE_PREFIX}*")
+        return [str(path) for path in paths if path.suffix != PARTIAL_SUFFIX]
+
+    def _remove_partial_copies(self) -> None:
+        for path in self._find(f"{SET_ASIDE_PREFIX}*{PARTIAL_SUFFIX}"):
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def pause_links_of_a_copy(broker: Broker, data_dir: Path) -> None:
+    """Pause all links if a single broker starts on data that was set aside.
+
+    The links belong to the cluster. Here they would take messages from their remote sources.
+    """
+    if not (data_dir / REASON_NAME).is_file():
+        return
+    for vhost in broker.vhosts.values():
+        for component, name in list(vhost.parameters):
+            set_paused(broker, vhost.name, component, name, True)
+    logger.warning(
+        "a cluster node set this data aside (see %s), so all shovels and upstreams are paused",
+        data_dir / REASON_NAME,
+    )

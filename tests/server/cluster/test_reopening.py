@@ -1,0 +1,86 @@
+"""A cluster node reopens its data directory after a failed write, without an operator."""
+
+import pytest
+
+from amqbroker.cli.client import ControlClient, try_ping
+from amqbroker.store.mark import MARK_NEW_NAME
+from tests.cluster.real_zookeeper import is_installed
+from tests.cluster.test_sessions import PERSISTENT
+from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401
+from tests.server.process import wait_until
+
+FILE_BYTES_MAX = 2 * 1024 * 1024
+
+pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
+
+
+@pytest.fixture
+def node(cluster):  # noqa: F811
+    """A node with one confirmed message. The kernel refuses to let its files grow beyond 2 MiB."""
+    node = cluster.start("a", sections={"file_size_bytes_max": FILE_BYTES_MAX})
+    ch = node.channel()
+    ch.declare_queue("q", durable=True)
+    ch.confirm()
+    ch.publish(b"confirmed", key="q", properties=PERSISTENT)
+    ch.expect_confirms(1)
+    return node
+
+
+def break_journal(node):
+    node.channel().publish(bytes(FILE_BYTES_MAX), key="q", properties=PERSISTENT)
+    node.expect_log("ERROR .* will reopen its data directory")
+    node.drop_clients()
+    node.lines[:] = [line for line in node.lines if " ready on " not in line]
+
+
+def assert_serves_again(node):
+    node.await_ready()
+    node.expect_log("has recovered from its disk error")
+    ch = node.channel()
+    ch.confirm()
+    ch.publish(b"new", key="q", properties=PERSISTENT)
+    ch.expect_confirms(1)
+    assert ch.get_bodies("q") == [b"confirmed", b"new"]
+
+
+def keep_failing(node):
+    """Break the journal, and make every start fail until the returned directory is removed."""
+    obstacle = node.data_dir / MARK_NEW_NAME
+    obstacle.mkdir()
+    break_journal(node)
+    node.expect_log("cannot reopen its data directory: cannot delete")
+    node.expect_log("reopens its data directory in 1 s")
+    return obstacle
+
+
+def test_a_node_serves_again_after_a_failed_write(node):
+    own_id = (node.data_dir / "node.id").read_text()
+    break_journal(node)
+    assert_serves_again(node)
+    assert (node.data_dir / "node.id").read_text() == own_id
+    assert node.stop() == 0
+
+
+def test_a_node_retries_with_backoff_while_its_disk_keeps_failing(node):
+    obstacle = keep_failing(node)
+    wait_until(lambda: MARK_NEW_NAME in try_ping(node.data_dir).get("failure", ""), "it says why")
+    obstacle.rmdir()
+    assert_serves_again(node)
+
+
+def test_a_node_that_waits_to_reopen_exits_on_sigterm(node):
+    keep_failing(node)
+    assert node.stop() == 0
+
+
+def test_stop_app_ends_the_retries_until_start_app(node):
+    obstacle = keep_failing(node)
+    node.expect_log("reopens its data directory in 2 s")
+    with ControlClient(node.data_dir, 10) as client:
+        client.ask("stop_app", {})
+    node.expect_log("the broker is stopped; run")
+    obstacle.rmdir()
+    with ControlClient(node.data_dir, 10) as client:
+        client.ask("start_app", {})
+    node.await_ready()
+    assert node.channel().get_bodies("q") == [b"confirmed"]
