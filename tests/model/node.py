@@ -36,6 +36,7 @@ class Node:
     def __init__(self, *, pages):
         """Start a node. With `pages`, it pages out every message as soon as it can."""
         self.house = LateHouse() if pages else House()
+        self._verify()
         self._loop = asyncio.new_event_loop()
         self._tick_at = self.house.now
         self._turns = 0
@@ -56,6 +57,12 @@ class Node:
         """Close the event loop."""
         self._loop.close()
 
+    def _verify(self):
+        """Verify the files in every tick, and in pieces that split their blocks."""
+        self.node.start_verification()
+        self.node.verifier.pass_interval_s = TICK_MS / 1000
+        self.node.verifier.read_bytes_max = 4096
+
     # Time.
 
     def run(self):
@@ -68,6 +75,7 @@ class Node:
             house.now = max(house.now, due)
             house.pass_deadline()
             house.run()
+        assert self.node.broker.turn.damage.found_count == 0, house.log_lines
 
     def tick(self):
         """Advance the clock by one tick at once, so that all timers due in it fire in the same
@@ -81,6 +89,7 @@ class Node:
             self.node.stop(self.now)
             self.house.run()
         self.house.restart(clean=False)
+        self._verify()
         self._tick_at += 1.0
 
     # Queries and commands.

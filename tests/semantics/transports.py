@@ -16,9 +16,10 @@ from amqbroker.config import Config, Permission, Vhost
 from amqbroker.config import User as ConfiguredUser
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
-from amqbroker.queues.memory import ReadRequest
+from amqbroker.queues.memory import FileRead
 from amqbroker.store.journal import Batch, Journal
-from amqbroker.store.records import JOURNAL_MAGIC, journal_name
+from amqbroker.store.mark import MARK_NAME, Mark
+from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAMES, journal_name, journal_number
 from amqbroker.store.recovery import Recovered, recover_from_bytes
 from tests.store.keys import DiskKeys
 
@@ -207,10 +208,15 @@ class MemoryDisk:
             self.segments[name + ".damaged"] = self.segments.pop(name)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """Read a byte range from a segment."""
-        if name not in self.segments:
+        """Read a byte range from a file."""
+        data = self.segments.get(name, self.files.get(journal_number(name)))
+        if name in SNAPSHOT_NAMES:
+            data = self.snapshot
+        elif name == MARK_NAME:
+            data = Mark(max(self.files), 0, min(self.files)).encode()
+        if data is None:
             raise DiskError(f"cannot read {name}: No such file or directory")
-        return bytes(self.segments[name][offset : offset + length])
+        return bytes(data[offset : offset + length])
 
     def contains(self, text: bytes) -> bool:
         """Return whether the records in any journal file or segment contain `text`."""
@@ -325,7 +331,7 @@ class NodeBroker(Broker):
         self.log_lines.extend(line.text for line in node.take_log_lines())
         return busy or node.has_work()
 
-    def _read(self, request: ReadRequest) -> None:
+    def _read(self, request: FileRead) -> None:
         try:
             data = self._disk.read_at(request.name, request.offset, request.length)
         except DiskError as error:

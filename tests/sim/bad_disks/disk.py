@@ -44,7 +44,9 @@ class BadDisk(FakeDisk):
 
     def sync_inode(self, name, inode):
         if self._clock() - self._deleted_at.get(inode, self._clock()) >= LINK_CHECK_INTERVAL_S:
-            raise DiskError(f"{name} was deleted while in use")
+            # Restore the file, as store/open_file.py does.
+            del self._deleted_at[inode]
+            self._names[name] = self._synced_names[name] = inode
         if self.error is not None and self.error.strikes(SYNC, name):
             self.fail_at_sync = self.syncs + 1
         elif self.lies:

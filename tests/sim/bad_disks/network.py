@@ -50,9 +50,11 @@ class Connection(NamedTuple):
 class Cluster(runs.Cluster):
     """A cluster with a service manager for each node, and one log for all nodes."""
 
-    def __init__(self, seed, names, *, is_encrypted, log):
+    def __init__(self, seed, names, *, is_encrypted, verifies, log):
         """Call `log` with the time, the source and the text of each log line."""
         self.log = log
+        # Whether the nodes verify their files in the background.
+        self.verifies = verifies
         self.zookeeper = ZooKeeper(self)
         self.connections = {}
         # The time of a node's next attempt to connect, by (node name, life, peer id).

@@ -67,6 +67,7 @@ class DiskNode(ClusterNode):
         self.writes_directly = cluster.random.random() < 0.6
         # The time at which the service manager starts the process again, and why it has exited.
         self.restart_at, self.exited_with = None, ""
+        self.has_found_damage = False
         super().__init__(cluster, name)
 
     @property
@@ -96,6 +97,8 @@ class DiskNode(ClusterNode):
         for problem in recovered.problems:
             self.say(str(problem))
         self.node = Node(self._config(), journal, recovered, random, self.now, self._wall, identity)
+        if self.cluster.verifies:
+            self.node.start_verification(ID_FILE_NAME)
         self._writer = JournalWriter(self._files)
         cluster = self.node.cluster
         self.coordination = Coordination(
@@ -200,6 +203,7 @@ class DiskNode(ClusterNode):
         if self._mark_at is not None and self.now >= self._mark_at:
             self._mark_at = None
             self._files.mark()
+        self._watch_damage()
         for line in self.log_lines:
             self.say(line)
         self.log_lines.clear()
@@ -207,6 +211,14 @@ class DiskNode(ClusterNode):
             self._exit(reason)
         elif not self._is_stopping:
             self._admit_clients()
+
+    def _watch_damage(self):
+        """Note any damage, and repair the id's file as server/damage_watch.py does."""
+        damage = self.node.broker.turn.damage
+        self.has_found_damage = self.has_found_damage or damage.found_count > 0
+        if damage.is_id_file_damaged:
+            self.disk.put(ID_FILE_NAME, f"{damage.node_id}\n".encode())
+            damage.is_id_file_damaged = False
 
     def _write_batch(self, *, update_mark):
         batch, self._batch = self._batch, None

@@ -58,14 +58,17 @@ KINDS = {
 
 
 class Run(runs.Run):
-    """One seed of one kind. Every third seed uses streams, and every fourth is encrypted."""
+    """One seed of one kind. Every third seed uses streams, and every fourth is encrypted.
+
+    Two seeds in five have no background verification, so that other readers find the damage.
+    """
 
     def __init__(self, name, seed, log=lambda *_: None):
         """Call `log` with the time, the source and the text of each log line."""
         self.kind, self.seed = KINDS[name], seed
         names = "abcde"[: self.kind.sizes[seed % len(self.kind.sizes)]]
         self.cluster = cluster = Cluster(
-            f"{name} {seed}", names, is_encrypted=seed % 4 == 3, log=log
+            f"{name} {seed}", names, is_encrypted=seed % 4 == 3, verifies=seed % 5 >= 2, log=log
         )
         self.random = cluster.random
         cluster.has_little_memory = self.random.random() < 0.85
@@ -231,6 +234,10 @@ class Run(runs.Run):
             with self.promise("equal replicas"):
                 at_rest.check_copies(self.cluster)
                 at_rest.check_accounts(self.cluster)
+        with self.promise("no false alarms"):
+            good = self.faults.others if any(self.kind.faults) else []
+            good = self.cluster.nodes.values() if self.kind is KINDS["good-disks"] else good
+            assert not [node.name for node in good if node.has_found_damage], "on a good disk"
         is_due = not self.violations and len(self.cluster.nodes) == REPLICAS
         if is_due and not self.faults.may_hide_damage() and self.random.random() < 0.5:
             self.prove_disk()
