@@ -123,17 +123,6 @@ class OutgoingLetter:
         self.may_be_duplicate = False
 
 
-def _needs_replicas(letter: OutgoingLetter) -> bool:
-    """Return whether the dead letter must wait while its target is below `min-in-sync`.
-
-    A delayed message waits only if the target has an eligible replica, which must have every
-    message in case the last in-sync disk fails. Otherwise it is delivered on time.
-    """
-    placement = letter.target.placement
-    has_eligible = placement is not None and len(placement.eligible) > 0
-    return letter.may_wait and (has_eligible or not letter.pending.queue.is_delay_queue)
-
-
 @final
 class DeadLettering(TimerTarget):
     """The component that routes a node's dead letters and tracks them until they are stored."""
@@ -428,7 +417,7 @@ class DeadLettering(TimerTarget):
         letter = OutgoingLetter(pending, message, target, may_wait)
         under_replicated = self._is_under_replicated(target)
         needs_grant = self._needs_grant(target)
-        if under_replicated and _needs_replicas(letter):
+        if under_replicated and letter.may_wait:
             pending.copies_pending += 1
             self._warn_and_block(letter)
             return 0
@@ -537,7 +526,7 @@ class DeadLettering(TimerTarget):
             self._sent_letters.pop(key, None)
 
     def on_rejected(self, message: Message, target: Queue) -> None:
-        """Hold a dead letter that a remote target has unexpectedly rejected, for a later retry."""
+        """Hold a dead letter for a retry. Its target has rejected it, or lost a needed replica."""
         letter = self._sent_letters.pop((id(message), int(target.id)), None)
         if letter is not None and letter.may_wait:
             letter.pending.copies_pending += 1
@@ -603,8 +592,7 @@ class DeadLettering(TimerTarget):
             done = 0
             for letter in letters:
                 if not target.deleted and (
-                    (under_replicated and _needs_replicas(letter))
-                    or self._refuses(target, letter.message)
+                    (under_replicated and letter.may_wait) or self._refuses(target, letter.message)
                 ):
                     break
                 if delivered == count_max or done == allowed or self.must_wait_for_disk():

@@ -451,8 +451,10 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
     log = line.log
     backlog = log.backlog if log is not None else None
     last = last_held
-    if backlog is not None and backlog.unread > 0:
+    if backlog is not None and backlog.segments:
+        # Even if clients hold all its messages, a rejected one must be read from it.
         line.backlog = backlog
+    if backlog is not None and backlog.unread > 0:
         line.ready.recover(backlog.unread, backlog.next_index)
         last = max(last, backlog.segments[-1].last)
         for segment in backlog.segments:

@@ -104,7 +104,10 @@ class Confirms:
         The publish is then confirmed individually. This may be called before `add` for that
         publish.
         """
-        self._held_publishes[seq] = self._held_publishes.get(seq, 0) + 1
+        count = self._held_publishes.get(seq, 0)
+        # After a disk failure, the publish may already have been nacked.
+        if count > 0 or seq > self._last_confirmed_seq:
+            self._held_publishes[seq] = count + 1
 
     def release(self, seq: i64) -> None:
         """Record that one queue has accepted publish `seq`, whose confirm is being withheld."""

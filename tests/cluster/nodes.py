@@ -30,6 +30,8 @@ class ClusterNode(NodeBroker):
         # Whether the disk rejects all writes.
         self.disk_is_full = False
         self.is_draining = cluster.front_name == name
+        # The reason for each copy of the data directory that the node has asked for.
+        self.set_aside_reasons = []
         super().__init__()
 
     def _start(self):
@@ -93,6 +95,10 @@ class ClusterNode(NodeBroker):
         assert self.cluster.turn_count <= TURNS_MAX, (
             f"livelock: no end after {TURNS_MAX} turns, at simulated time {self.cluster.now:.3f}"
         )
+        damage = self.node.broker.turn.damage
+        if damage.set_aside_reason:
+            self.set_aside_reasons.append(damage.set_aside_reason)
+            damage.set_aside_reason = ""
         return self._turn()
 
     def stop(self):

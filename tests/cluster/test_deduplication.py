@@ -4,9 +4,11 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.cluster.links import protocol
+from amqbroker.cluster.membership import witnesses
 from amqbroker.cluster.replication.catch_up import CatchUp, DeduplicationIdTransfer
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.replication.placement import Placements
+from amqbroker.cluster.replication.succession import Succession
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replica import attach
 from amqbroker.store.journal import RELIEF_POSITION
@@ -227,6 +229,9 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
     cluster.nodes["a"].stop()
     ids_are_late.undo()
     if trouble in ("crash", "full disk"):
+        # Let the restarted mirror lead without waiting for a witness.
+        ids_are_late.setattr(witnesses, "_is_protected", lambda _: False)
+        ids_are_late.setattr(Succession, "is_protected", lambda *_: False)
         mirror.stop()
         mirror.start()
     lead_again(cluster, "c")

@@ -39,7 +39,9 @@ def test_delayed_messages_outlive_every_node_but_one(cluster):
     cluster.advance(0.2)
     cluster.nodes["b"].stop()
     cluster.nodes["a"].stop()
-    cluster.advance(6.0)
+    cluster.advance(4.0)
+    cluster.nodes["a"].start()
+    cluster.advance(2.0)
     left = channel(cluster, "c")
     assert left.get_bodies("q") == [b"0"]
     cluster.advance(1.5)
@@ -50,6 +52,24 @@ def test_delayed_messages_outlive_every_node_but_one(cluster):
     message = left.must_get("q")
     assert message.body == b"2"
     assert message.properties.headers == {"x-delay": -41_000}
+
+
+def test_a_due_message_waits_until_its_target_has_enough_replicas(cluster):
+    declared(cluster, "a")
+    ch = channel(cluster, "c")
+    arguments = {"x-delayed-type": "direct"}
+    ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
+    ch.bind("q", "later", "q")
+    ch.confirm()
+    delayed(ch, b"1", 7_000)
+    ch.expect_confirms(1)
+    cluster.nodes["b"].stop()
+    cluster.nodes["a"].stop()
+    cluster.advance(10.0)
+    assert ch.get("q") is None
+    cluster.nodes["a"].start()
+    cluster.advance(4.0)
+    assert ch.get_bodies("q") == [b"1"]
 
 
 def test_the_queues_in_which_they_wait_go_with_their_exchange(cluster):
@@ -97,5 +117,6 @@ def test_an_exchange_that_was_there_before_the_cluster_gets_those_queues(cluster
     cluster.nodes["c"].stop()
     cluster.advance(6.0)  # the controller looks at everything when a node goes
     cluster.nodes["a"].stop()
+    cluster.nodes["c"].start()
     cluster.advance(15.0)
     assert channel(cluster, "b").get_bodies("q") == [b"1"]

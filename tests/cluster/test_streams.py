@@ -260,6 +260,7 @@ def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
     cluster.cuts = {frozenset("ab")}
     cluster.run()
     # The leader can never send message 98, because its segment is not written.
+    cluster.late = {("b", "c")} if restarts else set()
     cluster.slow_disks = {"b"}
     publish(publisher, [98])
     stream(cluster, "b").storage.replica().move_to_segments(0)
@@ -272,9 +273,9 @@ def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
         replica.move_to_segments(0)
         cluster.advance(0.1)
     cluster.nodes["b"].stop()
-    if restarts:
-        cluster.nodes["a"].stop()
-        cluster.nodes["a"].start()
+    for node in "ac" if restarts else "":
+        cluster.nodes[node].stop()
+        cluster.nodes[node].start()
     cluster.advance(2 * FAILOVER_S)
     assert queue(cluster, "a", "s").leader == "a"
     publish(channel(cluster, "a"), [2])
@@ -373,55 +374,39 @@ def test_readers_that_are_inside_a_segment_skip_its_reissued_messages(cluster):
     )
 
 
-def confirm_after_a_damaged_segment(cluster, committed):
-    """Make the catch-up of the in-sync mirror `a` skip message 97, and confirm 98 and 99.
-
-    The leader has not had time to save a checkpoint with these messages.
-    """
-    publisher = channel(cluster, "b")
-    publish(publisher, committed)
-    cluster.advance(int(cluster.now) + 1.01 - cluster.now)
+def damage_message_97(cluster):
+    """Publish 97 and 98 on the leader `b`, and damage the segment that holds only 97."""
+    publisher, storage = channel(cluster, "b"), stream(cluster, "b").storage
     publisher.confirm()
-    leader = stream(cluster, "b")
-    leader.storage.replica().move_to_segments(0)
-    cluster.cuts = {frozenset("ab")}
+    storage.replica().move_to_segments(0)
     publish(publisher, [97])
-    leader.storage.replica().move_to_segments(0)
+    storage.replica().move_to_segments(0)
     publish(publisher, [98])
-    cluster.nodes["b"]._disk.segments[leader.storage.segments()[-1].name][-1] ^= 1
-    assert items(publisher) == []
+    cluster.nodes["b"]._disk.segments[storage.segments()[-1].name][-1] ^= 1
+    return publisher
+
+
+def test_damage_that_a_catch_up_finds_moves_the_stream_to_a_mirror(cluster):
+    publish(channel(cluster, "b"), [0])
+    cluster.cuts = {frozenset("ab")}
+    publisher = damage_message_97(cluster)
     cluster.cuts = set()
-    cluster.until(lambda: leader.watermark().count == 0)
-    publish(publisher, [99])
-    publisher.expect_confirms(3)
-    assert leader.checkpoint.committed_offset == len(committed)
-    assert stream(cluster, "a").storage.count() == len(committed) + 2
+    cluster.advance(FAILOVER_S)
+    publisher.expect_confirms(2)
+    assert queue(cluster, "a", "s").leader != "b"
+    assert contents(cluster, "a") == numbered([0, 97, 98])
+    hand_over(cluster, "b")
+    assert contents(cluster, "a") == numbered([0, 97, 98])
+
+
+def test_a_mirror_that_copies_the_gap_of_the_only_replica_keeps_the_messages_after_it(cluster):
+    set_policy(cluster.administered, "/", "p", "^s$", {"min-in-sync": 1}, 0, "streams")
+    publish(channel(cluster, "b"), [0])
+    kill(cluster, "a", "c")
+    damage_message_97(cluster).expect_confirms(2)
+    cluster.nodes["a"].start()
+    cluster.advance(FAILOVER_S)
     assert any("has unreadable messages" in line for line in cluster.nodes["b"].log_lines)
-
-
-@pytest.mark.parametrize(("committed", "restarts"), [([0], False), ([0], True), ([], True)])
-def test_a_new_leader_keeps_the_confirmed_messages_after_a_damaged_segment(
-    cluster, committed, restarts
-):
-    confirm_after_a_damaged_segment(cluster, committed)
-    cluster.nodes["b"].stop()
-    if restarts:
-        cluster.nodes["a"].stop()
-        cluster.nodes["a"].start()
-    cluster.advance(2 * FAILOVER_S)
-    assert queue(cluster, "a", "s").leader == "a"
+    kill(cluster, "b")
     publish(channel(cluster, "a"), [2])
-    assert contents(cluster, "a") == numbered(committed) + numbered([98, 99, 2], len(committed) + 1)
-
-
-def test_a_mirror_that_copies_the_gap_of_a_damaged_segment_keeps_the_messages_after_it(cluster):
-    confirm_after_a_damaged_segment(cluster, [0])
-    cluster.nodes["b"].stop()
-    cluster.until(lambda: stream(cluster, "c").storage.count() < 4)
-    cluster.run()
-    assert stream(cluster, "c").checkpoint.committed_offset == 1
-    cluster.nodes["a"].stop()
-    cluster.nodes["b"].start()
-    cluster.advance(3 * FAILOVER_S)
-    assert queue(cluster, "c", "s").leader == "c"
-    assert contents(cluster, "c") == [(0, 0), (2, 98), (3, 99)]
+    assert contents(cluster, "a") == [(0, 0), (2, 98), (3, 2)]

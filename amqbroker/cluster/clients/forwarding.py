@@ -373,7 +373,7 @@ class Forwarding(ReplicaCountListener):
             queue.enable_expiry_checks()
         if flags & HEADERS != 0 and may_have_hidden_headers(message.header):
             queue.enable_header_hiding()
-        source, number = incoming.source_id, publish.number
+        source, number, leaders = incoming.source_id, publish.number, self._queue_leaders
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER)
         if result == REFUSED:
             incoming.started_queues[publish.queue_id] = False
@@ -381,8 +381,8 @@ class Forwarding(ReplicaCountListener):
         elif result == DEFERRED:
             del incoming.started_queues[publish.queue_id]
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
-        elif publish.flags & RESENT != 0 and self._queue_leaders.has_too_few_replicas(queue):
-            # This is a resend, so the sender may have missed the report of too few replicas.
+        elif publish.flags & (RESENT | IGNORE_LIMITS) != 0 and leaders.has_too_few_replicas(queue):
+            # The sender may have received the report of too few replicas before it sent this.
             self._send_integers(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
 
     def _admit(

@@ -195,7 +195,7 @@ class PublishBuffer:
         """Record whether a queue has too few replicas to confirm the publishes already sent to it.
 
         Return the publishes that must be refused because their confirms cannot be delayed
-        individually, such as publishes in a transaction.
+        individually, such as dead letters and publishes in a transaction.
         """
         refused: list[PendingPublish] = []
         for publish in self.publishes:
@@ -208,8 +208,7 @@ class PublishBuffer:
             if has_few:
                 self._detach(publish)
             publish.has_too_few_replicas = has_few and publish.is_detached
-            # A dead letter has no publisher, and is accepted even with too few replicas.
-            if has_few and not publish.is_detached and publish.publisher is not None:
+            if has_few and not publish.is_detached:
                 publish.is_refused = True
                 refused.append(publish)
         return refused

@@ -281,9 +281,11 @@ class Placements:
 
     def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
         """Remove an older node that has lost its replica from the queue's in-sync set."""
-        if not self._nodes.is_controller:
-            return
-        queue = self._broker.queues_by_id.get(unpacker.number())
+        if self._nodes.is_controller:
+            self._handle_lost_replica(node, unpacker.number())
+
+    def _handle_lost_replica(self, node: str, queue_id: i64) -> None:
+        queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self.latest_placement(queue)
         if queue is None or placement is None or node not in placement.in_sync:
             return

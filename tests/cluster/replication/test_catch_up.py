@@ -143,6 +143,11 @@ def test_a_mirror_gets_no_messages_that_are_acknowledged_while_they_are_read(lea
     assert fed(leader, (1, COUNT - 1)) == []
 
 
+def has_no_other_source(cluster):
+    """Make the leader skip unreadable messages, as if its mirrors were not in sync."""
+    queue(cluster, "b").placement.in_sync = ["b"]
+
+
 def lose(node, segment):
     """A segment is gone from the disk, and nobody waits until it can be read."""
     del node._disk.segments[segment.name]
@@ -157,6 +162,7 @@ def lose(node, segment):
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 def test_a_mirror_gets_all_but_the_messages_that_cannot_be_read(leader, is_damaged):
+    has_no_other_source(leader)
     lost = queue(leader, "b").line.log.backlog.segments[0]
     if is_damaged:
         leader.nodes["b"]._disk.segments[lost.name][-1] ^= 1
@@ -172,8 +178,22 @@ def test_a_mirror_gets_all_but_the_messages_that_cannot_be_read(leader, is_damag
     assert found == sorted(found)
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_catch_up_stops_at_damage_while_another_replica_has_the_messages(leader, is_damaged):
+    segment = queue(leader, "b").line.log.backlog.segments[0]
+    if is_damaged:
+        leader.nodes["b"]._disk.segments[segment.name][-1] ^= 1
+    else:
+        lose(leader.nodes["b"], segment)
+    found = fed(leader, (1, COUNT - 1))
+    assert found == list(range(1, len(found) + 1))
+    assert len(found) < segment.last - leader.first
+    assert segment.is_damaged
+
+
 @pytest.mark.parametrize("size", [0, 40, -1])
 def test_a_catch_up_continues_after_a_truncated_segment(leader, size):
+    has_no_other_source(leader)
     truncated = queue(leader, "b").line.log.backlog.segments[0]
     del leader.nodes["b"]._disk.segments[truncated.name][size:]
     following = list(range(truncated.last - leader.first + 1, COUNT))
@@ -191,6 +211,7 @@ def test_a_message_that_came_again_is_between_those_of_its_segment(leader, is_re
     leader.nodes["b"].turn()
     leader.nodes["b"].node.cluster.take_outputs(leader.now)
     if not is_readable:
+        has_no_other_source(leader)
         lose(leader.nodes["b"], queue(leader, "b").line.log.backlog.segments[0])
     assert fed(leader, (3, 8)) == ([3, 4, 5, 6, 7, 8] if is_readable else [5])
 
@@ -211,7 +232,7 @@ def test_a_mirror_gets_messages_that_are_larger_than_one_read():
     def read_the_second_time(request):
         if unreadable:
             unreadable.pop()
-            node.node.messages_read(request, None, "too many open files", node.now)
+            node.node.messages_read(request, None, "Too many open files", node.now)
         else:
             read(request)
 

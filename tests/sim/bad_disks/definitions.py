@@ -16,8 +16,8 @@ RATE, HURRIED_RATE = 0.02, 0.3
 class Changes:
     """The changes of one kind of definition. Each name is added once, and deleted at most once."""
 
-    def __init__(self, kind, random):
-        self.kind, self.random = kind, random
+    def __init__(self, kind, cluster):
+        self.kind, self.cluster, self.random = kind, cluster, cluster.random
         self.count = 0
         # Whether a name must exist, after an acknowledged change. Other names may or may not.
         self.exists = {}
@@ -31,6 +31,11 @@ class Changes:
             return doomed[0], False
         self.count += 1
         return f"{self.kind}-{self.count}{'-old' * (self.count % 2)}", True
+
+    def acknowledged(self, name, exists):
+        """Record a change. One that a lone member has made is on one disk, and has no guarantee."""
+        if len(self.cluster.register.members) > 1:
+            self.exists[name] = exists
 
     def check(self, node, is_there):
         for name, exists in self.exists.items():
@@ -47,8 +52,8 @@ class Declarer(Caller):
 
     def hear(self, item):
         if isinstance(item, (Queue.DeclareOk, Queue.DeleteOk)):
-            name, adds = self.change
-            self.part.queues.exists[name], self.change = adds, None
+            self.part.queues.acknowledged(*self.change)
+            self.change = None
 
     def act(self, channel):
         if self.change is None and self.random.random() < self.part.rate:
@@ -62,7 +67,7 @@ class Definitions:
 
     def __init__(self, cluster):
         self.cluster, self.random = cluster, cluster.random
-        self.users, self.queues = Changes("user", self.random), Changes("queue", self.random)
+        self.users, self.queues = Changes("user", cluster), Changes("queue", cluster)
         self.declarer = Declarer(self)
         self.rate = RATE
         self._hand = self._command = self._change = None
@@ -98,8 +103,8 @@ class Definitions:
         try:
             self._command.send(None)
         except StopIteration:
-            name, adds = self._change
-            self.users.exists[name], self._command = adds, None
+            self.users.acknowledged(*self._change)
+            self._command = None
         except CommandError:
             self._command = None
 
