@@ -91,6 +91,7 @@ class JournalFiles:
         numbers: list[int],
         first_header: bytes = b"",
         damaged: frozenset[str] = frozenset(),
+        needs_repair: bool = False,
     ) -> None:
         """`numbers` lists all non-empty journal files, followed by the current one.
 
@@ -123,7 +124,7 @@ class JournalFiles:
         # Files that reserve disk space, in the order in which they are deleted on a full disk.
         self._reserves: list[Reserve] = []
         # Whether the file `needs-repair` exists (see salvage.py).
-        self._needs_repair = NEEDS_REPAIR_NAME in disk.list_names()
+        self._needs_repair = needs_repair
 
     def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
@@ -556,7 +557,8 @@ def _open_directory(
     if needs_repair:
         journal.replace_files()
     damaged = frozenset(problem.file for problem in recovered.problems)
-    return recovered, journal, JournalFiles(disk, file, [*numbers, number], header, damaged)
+    files = JournalFiles(disk, file, [*numbers, number], header, damaged, needs_repair)
+    return recovered, journal, files
 
 
 def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:

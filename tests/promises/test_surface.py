@@ -16,6 +16,9 @@ RELEASED = sorted(Path(__file__).parent.glob("surface-*.txt"))
 
 # Released lines that were removed because they were wrong, each with the reason why that is safe.
 CORRECTED = {
+    'config encryption.on_damage default "stop"': (
+        "it kept a cluster node down that the others can repair; a single broker still stops"
+    ),
     'config dead_letters.published_history default "ignored"': (
         "clients that publish a message again rely on its x-death header, to count attempts"
     ),

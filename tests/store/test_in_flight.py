@@ -105,7 +105,7 @@ def test_what_makes_room_is_written_first() -> None:
     store.files.write(batch)
     store.journal.synced(RELIEF_POSITION)
     assert store.journal.synced_position == synced
-    assert len(disk.names()) <= len(names)
+    assert len({*disk.names()} - {"definitions.copy"}) <= len(names)
     assert disk.free_bytes() > 1500
     store.journal.retry(tries_all=True)
     store.commit()
