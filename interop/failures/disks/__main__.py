@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import shutil
 import statistics
 import sys
@@ -128,8 +129,6 @@ def print_result(result: Result, where: str) -> None:
     lost = ["-" if each is None else each for each in (result.lost, result.lost_unreplicated)]
     healed = "-" if result.healed_s is None else f"{result.healed_s:.1f} s"
     verdict = f"FAILED on {where}" if result.problems else "ok"
-    if result.is_skipped:
-        verdict = "skipped: the node has no such file"
     row = ROW.format(*result.case.words, result.confirmed, *lost, healed, verdict)
     print("\n    ".join([row, *result.problems[:5]]), flush=True)
 
@@ -137,8 +136,7 @@ def print_result(result: Result, where: str) -> None:
 def print_summary(results: list[Result], seconds: float) -> None:
     print(
         f"\n{len(results)} cases in {seconds:.0f} s, "
-        f"{sum(bool(each.problems) for each in results)} failed, "
-        f"{sum(each.is_skipped for each in results)} skipped; "
+        f"{sum(bool(each.problems) for each in results)} failed; "
         f"{sum(each.confirmed for each in results):,} messages confirmed, "
         f"{sum(each.lost or 0 for each in results):,} lost from replicated queues"
     )
@@ -161,6 +159,8 @@ def main() -> int:
     if not is_installed():
         print("ZooKeeper is not installed: apt-get install zookeeper")
         return 1
+    # Without cached bytecode, compiling the broker would count as time to heal.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     enter_own_namespaces("interop.failures.disks")
     folder = Path(tempfile.mkdtemp(prefix="amqbroker-disks-"))
     started_at = time.monotonic()

@@ -18,15 +18,13 @@ _JOURNAL_FILES: Final = "journal-" + "[0-9]" * 12
 _FIXED_NAMES: Final = {
     cases.MARK: "journal.last",
     cases.SNAPSHOT: "definitions",
+    cases.SNAPSHOT_COPY: "definitions.copy",
     cases.NODE_ID: "node.id",
 }
 
 
 def find_file(directory: Path, kind: str) -> Path | None:
     """Return the file of a kind other than a segment, or None if there is none."""
-    if kind == cases.SNAPSHOT_COPY:
-        copies = sorted(directory.glob(f"{_FIXED_NAMES[cases.SNAPSHOT]}.*"))
-        return next((path for path in copies if path.suffix not in (".new", ".damaged")), None)
     if kind in _FIXED_NAMES:
         path = directory / _FIXED_NAMES[kind]
         return path if path.exists() else None
@@ -77,7 +75,7 @@ def contents(path: Path) -> bytes | None:
 
 def is_permanent(kind: str) -> bool:
     """Return whether a repair must restore this kind of file under the same name."""
-    return kind not in (*cases.JOURNALS, *cases.SEGMENTS)
+    return kind in _FIXED_NAMES
 
 
 def problems(directory: Path, keyring: Keyring | None) -> list[str]:

@@ -38,7 +38,6 @@ class Result:
     """The outcome of a case. A figure is None if the case failed before it was measured."""
 
     case: Case
-    is_skipped: bool = False
     confirmed: int = 0
     lost: int | None = None
     lost_unreplicated: int | None = None
@@ -70,10 +69,6 @@ class Trial:
         try:
             members = self._cluster.member_ids(self._other)
             self._fill()
-            file = self._case.file
-            if file == cases.SNAPSHOT_COPY and not files.find_file(self._directory, file):
-                self._workload.delete_queues(self._node)
-                return Result(self._case, is_skipped=True)
             started_at = self._inject()
             self._wait_healed()
             result.healed_s = time.monotonic() - started_at
@@ -212,7 +207,9 @@ class Trial:
     def _replica_defect(self) -> str:
         cluster = self._cluster
         cluster.check_running()
-        if all(map(cluster.is_ready, cluster.brokers)) and cluster.is_whole():
+        if starting := [node for node in cluster.brokers if not cluster.is_ready(node)]:
+            return f"the nodes {starting} are not ready"
+        if cluster.is_whole():
             return ""
         return f"members {list(cluster.members())}, queues {cluster.short(cluster.queues())}"
 
