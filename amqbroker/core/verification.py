@@ -27,7 +27,7 @@ READ_BYTES_MAX: Final = 512 * 1024
 # Each read and each block counts as at least this many bytes, so that the rate also limits the CPU
 # time that small files and small blocks take.
 READ_COST_BYTES: Final = 64 * 1024
-BLOCK_COST_BYTES: Final = 512
+BLOCK_COST_BYTES: Final = 2048
 # Reads may be this far ahead of the rate, so that several share one wake-up.
 BURST_S: Final = 0.5
 ATTEMPTS_MAX: Final = 3

@@ -18,8 +18,9 @@ from amqbroker.store.open_file import OsErrors
 
 # O_DIRECT needs the offset, the length and the buffer to be aligned to the device's sectors.
 ALIGNMENT_BYTES: Final = 4096
-# A direct read locks the file, so a write to the journal may wait for one piece of this size.
-PIECE_BYTES: Final = 256 * 1024
+# The size of the buffer, which fits an unaligned read of background verification. A direct read
+# locks the file, so a write to the journal may have to wait for one piece.
+PIECE_BYTES: Final = 512 * 1024 + ALIGNMENT_BYTES
 # Errors that say nothing about the file.
 SHORTAGE_ERRNOS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN)
 

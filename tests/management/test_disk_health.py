@@ -1,5 +1,8 @@
 """Disk damage appears in the status, the findings, the metrics and the alerts of real nodes."""
 
+from pathlib import Path
+from types import SimpleNamespace
+
 import pika
 import pytest
 from click.testing import CliRunner
@@ -32,8 +35,9 @@ def flip_a_bit(file):
 
 
 def samples_of(api):
-    listeners = api.get("overview")["listeners"]
-    (port,) = (each["port"] for each in listeners if each["protocol"] == "http/prometheus")
+    overview = api.get("overview")
+    own = [each for each in overview["listeners"] if each["node"] == overview["node"]]
+    (port,) = (each["port"] for each in own if each["protocol"] == "http/prometheus")
     return {**scrape(f"http://127.0.0.1:{port}"), "rabbitmq_queue_messages_without_consumer": 0}
 
 
@@ -44,6 +48,13 @@ def findings_of(api):
 
 def status_of(data_dir):
     return CliRunner().invoke(cli.main, ["status", "--data-dir", str(data_dir)]).output
+
+
+def api_and_directory(nodes, number):
+    listeners = nodes._nodes[number].wait().http_listeners
+    (port,) = (each["port"] for each in listeners if each["protocol"] == "http")
+    api = Api(SimpleNamespace(management_url=f"http://127.0.0.1:{port}"))
+    return api, Path(nodes._settings[number]["data_dir"])
 
 
 @pytest.fixture
@@ -115,3 +126,36 @@ def test_damage_found_at_startup_is_reported_once(tmp_path):
     assert len(list(data_dir.glob("journal-*.damaged"))) == 1
     with testing.broker(data_dir=data_dir, management=LISTENERS) as broker:
         assert findings_of(Api(broker)) == {}
+
+
+def test_a_cluster_node_repairs_its_replica_and_its_id_file():
+    with testing.cluster(management=LISTENERS, memory=PAGING) as nodes:
+        api, data_dir = api_and_directory(nodes, 0)
+        fill(nodes.urls[0], 100, {"x-queue-type": "quorum"})
+        id_file = data_dir / "node.id"
+        own_id = id_file.read_text()
+        id_file.write_text("damaged")
+        flip_a_bit(min((data_dir / "queues").iterdir()))
+        wait_until(
+            lambda: samples_of(api)["rabbitmq_disk_repairs_total"] == "2.0", "both are repaired", 15
+        )
+        assert id_file.read_text() == own_id
+        other_api, _ = api_and_directory(nodes, 1)
+        assert findings_of(other_api)["disk_damage"]["count"] == 2
+        assert samples_of(api)["rabbitmq_disk_messages_lost_total"] == "0.0"
+
+
+def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):
+    with testing.cluster(nodes=1, management=LISTENERS) as nodes:
+        _, data_dir = api_and_directory(nodes, 0)
+        nodes.stop(0)
+        (data_dir / "set-aside-1").mkdir()
+        nodes.start(0)
+        api, _ = api_and_directory(nodes, 0)
+        wait_until(lambda: "set_aside" in findings_of(api), "the directory is listed")
+        found = findings_of(api)["set_aside"]
+        assert (found["severity"], found["reason"]) == ("critical", "set-aside-1")
+        assert f"set aside      {data_dir}/set-aside-1" in status_of(data_dir)
+        assert_firing(tmp_path, samples_of(api), "DataSetAside")
+        (data_dir / "set-aside-1").rmdir()
+        wait_until(lambda: "set_aside" not in findings_of(api), "the finding ends", 15)
