@@ -37,6 +37,9 @@ class Damage:
     # The life of the node in which, or after which, the fault struck.
     life: int = 0
 
+    def loses_id(self):
+        return self.fault == "erasure" or (self.fault, self.name) == ("deletion", ID_FILE_NAME)
+
     def __str__(self):
         where = f" ({', '.join(each for each in (self.name, self.detail) if each)})"
         return f"{self.fault} in {self.file_kind}" + (where if where != " ()" else "")

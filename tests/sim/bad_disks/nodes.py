@@ -51,8 +51,10 @@ def start_process(name, disk, random):
 def exit_reason(node):
     """Return why the process exits after this turn, or "". See `ClusterService._on_turn_end`.
 
-    A process whose journal has failed keeps running.
+    The real process reopens its directory after a journal failure, which is like a restart.
     """
+    if failure := node.node.journal_failure():
+        return failure
     if node.has_joined:
         return ""
     return node.node.cluster.refusal_reason or node.coordination.join_error

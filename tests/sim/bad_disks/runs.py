@@ -118,7 +118,9 @@ class Run(runs.Run):
             is_member = node.id in register.members and not node.node.broker.cluster.is_cut_off()
             if not node.is_serving or not is_member:
                 return f"{node.name} has not joined"
-        if ghosts := [each for each in register.known_nodes() if not cluster.node_with(each.id)]:
+        ghosts = [each for each in register.known_nodes() if not cluster.node_with(each.id)]
+        # A directory that has lost its id is a new node. Only an operator removes the former one.
+        if len(ghosts) > sum(damage.loses_id() for damage in self.faults.damages):
             return f"the register lists the ghost members {describe(ghosts)}"
         return next(filter(None, map(self._why_replicas_lack, cluster.nodes.values())), "")
 
