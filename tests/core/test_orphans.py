@@ -14,7 +14,7 @@ from tests.sim.bad_disks.network import Cluster
 
 
 def make_cluster(names="abc"):
-    cluster = Cluster(1, names, is_encrypted=False, log=lambda *_: None)
+    cluster = Cluster(1, names, is_encrypted=False, verifies=False, log=lambda *_: None)
     cluster.is_busy, cluster.is_well = False, True
     cluster.advance(1.0)
     return cluster
