@@ -425,7 +425,7 @@ class Node:
         broker = self._broker
         channels = broker.channels_to_confirm
         broker.channels_to_confirm = []
-        durable = broker.durable_position()
+        durable = broker.confirmable_position()
         for channel in channels:
             channel.confirms_due = False
             confirms = channel.confirms

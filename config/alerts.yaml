@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "{{ $value }} replicas of queues led by {{ $labels.instance }} are missing or out of sync"
           description: "Another failure could make these queues unavailable. `amqbroker ctl cluster_status` shows which node is down."
+      - alert: DiskSlow
+        expr: rabbitmq_disk_slow == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Journal writes on {{ $labels.instance }} take more than a second"
+          description: "Its mirrors are out of sync, and the queues that it leads are slow. Drain the node and check its disk."
       - alert: NodeUnreachable
         expr: rabbitmq_unreachable_cluster_peers_count > 0
         for: 10m

@@ -209,6 +209,7 @@ TESTED_BY = {
     "testing/broker_thread.py": "test_testing.py",
     "cluster/broker.py": "cluster/test_sessions.py",
     "cluster/claims.py": "cluster/test_mirrored.py",
+    "cluster/clients/definition_waits.py": "cluster/clients/test_queue_acks.py",
     "cluster/clients/forwarding.py": "cluster/clients/test_outgoing.py",
     "cluster/clients/remote_sessions.py": "cluster/test_sessions.py",
     "cluster/definitions/commit.py": "cluster/definitions/test_log.py",

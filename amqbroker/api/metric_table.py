@@ -521,6 +521,13 @@ NODE_METRIC_SPECS: Final = (
     ),
     MetricSpec(
         None,
+        "disk_slow",
+        GAUGE,
+        "1 if the node is in a cluster and its journal writes take more than a second",
+        _column_source("disk_is_slow"),
+    ),
+    MetricSpec(
+        None,
         "global_publishers",
         GAUGE,
         "Channels that have published",

@@ -10,6 +10,7 @@ from mypy_extensions import i64
 from amqbroker.cluster.claims import Claims
 from amqbroker.cluster.clients.capacity_checks import CapacityChecks
 from amqbroker.cluster.clients.commit_checks import CommitChecks
+from amqbroker.cluster.clients.definition_waits import confirmable_up_to
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
@@ -19,6 +20,7 @@ from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.handover import Handovers
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.cluster.membership.slow_disks import SlowDisks
 from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
 from amqbroker.cluster.replication.leader import QueueLeaders
@@ -71,6 +73,7 @@ class ClusterGateway(ClusterApi):
         self.nodes = nodes
         self.incarnation = nodes.election.incarnation
         self.statuses = StatusExchange(broker, nodes)
+        self.slow_disks = SlowDisks(broker, nodes)
         self.leader_counts = LeaderCounts(broker)
         self.deletions = Deletions(broker, nodes)
         self.replica_states = ReplicaStates(nodes)
@@ -157,6 +160,8 @@ class ClusterGateway(ClusterApi):
             protocol.PUBLISH_REFUSED: self.forwarding.on_publish_refused,
             protocol.RESEND_REQUIRED: self.forwarding.on_resend_required,
             protocol.TOO_FEW_REPLICAS: self.forwarding.on_too_few_replicas,
+            protocol.PUBLISHES_STORED: self.forwarding.on_publishes_stored,
+            protocol.DISK_SPEED: self._on_disk_speed,
             protocol.CLAIM: self.new_leader.on_claim,
             protocol.SETTLE: self.new_leader.on_settle,
             protocol.CLAIMS_COMPLETE: self.new_leader.on_claims_complete,
@@ -218,6 +223,17 @@ class ClusterGateway(ClusterApi):
         """
         link = self.nodes.links.get(node)
         return link is not None and link.is_full()
+
+    def has_slow_disk(self, node: str) -> bool:
+        return node in self.slow_disks.slow_nodes
+
+    def _on_disk_speed(self, node: str, unpacker: Unpacker) -> None:
+        self.slow_disks.update(node, unpacker.number())
+        self._adapt_to_slow_disks()
+
+    def _adapt_to_slow_disks(self) -> None:
+        self.forwarding.separate_queues(self.slow_disks.may_delay_confirms())
+        self.queue_leaders.set_slow_nodes(self.slow_disks.slow_nodes)
 
     def is_change_abandoned(self, position: i64) -> bool:
         """Return whether the change at `position` may be lost because this node is no longer the
@@ -330,6 +346,9 @@ class ClusterGateway(ClusterApi):
         publishers are paused.
         """
         return self.forwarding.is_buffer_full()
+
+    def is_publisher_paused(self, client_id: int) -> bool:
+        return client_id in self.forwarding.paused_clients
 
     def on_delivery_settled(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
@@ -457,6 +476,8 @@ class ClusterGateway(ClusterApi):
             self.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             self._position_advanced = True
+        self.slow_disks.tick(now)
+        self._adapt_to_slow_disks()
         self.mirrored_queues.tick()
         self.queue_leaders.tick(now)
         self.forwarding.tick(now)
@@ -483,6 +504,7 @@ class ClusterGateway(ClusterApi):
         # Lower `acked_position` now. Otherwise the local disk could store this turn, and release
         # its confirms, before the peers' acknowledgements are next checked.
         self.acked_position = min(self.acked_position, self._acked_up_to())
+        self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
 
     def progress(self) -> bool:
         """Process acknowledgements from peers, and return whether waiting work can continue."""
@@ -491,8 +513,23 @@ class ClusterGateway(ClusterApi):
         self.acked_position = self._acked_up_to()
         if self.acked_position > before:
             remote_sessions.retry_bounced_commands(self._broker)
+        confirmable_before = self.confirmable_position
+        self.confirmable_position = self._confirmable_up_to()
+        if self.forwarding.queue_acks is not None and not self._broker.journal.broken:
+            self.forwarding.acknowledge_queues(self._broker.confirmable_position())
         position_advanced, self._position_advanced = self._position_advanced, False
-        return position_advanced or self.acked_position > before
+        return (
+            position_advanced
+            or self.acked_position > before
+            or self.confirmable_position > confirmable_before
+        )
+
+    def _confirmable_up_to(self) -> i64:
+        if self.forwarding.queue_acks is None:
+            return self.acked_position
+        # Each publish that involves another node is held until its own queue has stored it.
+        applied = self.cluster.commits.applied_up_to()
+        return confirmable_up_to(self._broker, applied)
 
     def _acked_up_to(self) -> i64:
         """Return the journal position up to which all required acknowledgements from peers have
@@ -520,6 +557,7 @@ class ClusterGateway(ClusterApi):
         link = self.nodes.links[node]
         self.statuses.send_to(link)
         self.replica_states.send_to(link)
+        self.slow_disks.send_to(link)
         self.new_leader.link_changed(node)
         self.failover.link_established(node)
         self.claims.link_established(node)
@@ -540,6 +578,7 @@ class ClusterGateway(ClusterApi):
         self.new_leader.link_changed(node)
         self.sessions.link_lost(node)
         self.statuses.update(node, None)
+        self.slow_disks.link_lost(node)
         self._control_messages.append(ControlMessage(node, protocol.LINK_LOST, b""))
         # Retry waiting commands, because another node may have become the controller.
         self.retry_waiting()

@@ -238,6 +238,11 @@ class Broker:
         synced = self.journal.synced_position
         return synced if self.cluster is None else min(synced, self.cluster.acked_position)
 
+    def confirmable_position(self) -> i64:
+        """Return the journal position up to which channels may send publisher confirms."""
+        synced = self.journal.synced_position
+        return synced if self.cluster is None else min(synced, self.cluster.confirmable_position)
+
     def unwritten_bytes(self) -> i64:
         """Estimate the bytes that are waiting to be written or are being written."""
         return self.journal.pending_bytes + self.memory.writing_bytes

@@ -96,6 +96,9 @@ class ClusterApi(Forwarder):
         # The journal position up to which other nodes have acknowledged all of this node's
         # requests.
         self.acked_position: i64 = POSITION_MAX
+        # The journal position up to which other nodes allow publisher confirms. It is ahead of
+        # `acked_position` while the publishes that involve them are confirmed individually.
+        self.confirmable_position: i64 = POSITION_MAX
 
     def is_controller(self) -> bool:
         """Return whether this node is the controller, which decides on definition changes."""
@@ -243,6 +246,14 @@ class ClusterApi(Forwarder):
 
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester on the given node (sessions/reply_to.py)."""
+        raise NotImplementedError
+
+    def is_publisher_paused(self, client_id: int) -> bool:
+        """Return whether a client has too many publishes that are waiting for a slow disk."""
+        raise NotImplementedError
+
+    def has_slow_disk(self, node: str) -> bool:
+        """Return whether a node's disk writes take seconds."""
         raise NotImplementedError
 
     def is_behind(self) -> bool:

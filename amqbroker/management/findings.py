@@ -45,6 +45,8 @@ BLOCKED_FINDING_RELEASE: Final = 4
 # The `reason` of an UNCONSUMED finding if the queue is a dead-letter queue, for which having no
 # consumers is normal.
 HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"
+# The `reason` of a BEHIND finding if the mirrors have left because of the node's disk.
+SLOW_DISK_REASON: Final = "the node's disk is slow"
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"
@@ -178,7 +180,8 @@ class Findings:
         cluster = self._broker.cluster
         if cluster is not None:
             for node, count in self._lagging_mirror_counts.items():
-                found.append([BEHIND, "", cluster.name_of(node), count, *NO_DETAILS])
+                reason = SLOW_DISK_REASON if cluster.has_slow_disk(node) else ""
+                found.append([BEHIND, "", cluster.name_of(node), count, 0.0, 0.0, reason, "", ""])
         return found
 
 

@@ -253,10 +253,11 @@ class Client(TimerTarget):
             return True
         if self.login.pending is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
-        if self.last_publish_node and not self.broker.alarm_reason:
-            cluster = self.broker.cluster
-            assert cluster is not None, self.last_publish_node
-            if cluster.is_link_full(self.last_publish_node):
+        cluster = self.broker.cluster
+        if cluster is not None and not self.broker.alarm_reason:
+            if cluster.is_publisher_paused(self.id):
+                return True
+            if self.last_publish_node and cluster.is_link_full(self.last_publish_node):
                 return True
         return self.has_published and self.broker.must_publishers_wait()
 

@@ -14,6 +14,8 @@ The main kinds of run:
     stream-failures, stream-failovers, stream-recoveries
                   streams under overlapping failures, under one failure at a time, and with
                   forced recoveries (streams/); `streams` is the same workload as a part
+    slow-disks, one-slow-disk
+                  writes that take seconds, with and without other faults (slow_disks/)
     shovels, failing-destinations, federation, homes
                   two clusters that are joined by links, with faults in and between them (sites/)
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
@@ -47,6 +49,7 @@ from tests.sim import (
 from tests.sim.bad_disks import runs as disk_runs
 from tests.sim.features import runs
 from tests.sim.sites import runs as site_runs
+from tests.sim.slow_disks import runs as slow_disk_runs
 from tests.sim.streams import runs as stream_runs
 
 RUNS = {
@@ -61,6 +64,7 @@ RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
+RUNS |= slow_disk_runs.KINDS
 RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
 
 

@@ -19,6 +19,7 @@ from amqbroker.sessions import transactions
 from tests.sim import local_clients, members, messages, mixed
 from tests.sim.scripted import SCRIPTED
 from tests.sim.sites import breaks as link_breaks
+from tests.sim.slow_disks import breaks as slow_disk_breaks
 from tests.sim.streams import breaks as stream_breaks
 
 
@@ -358,6 +359,7 @@ BREAKS = {
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
     "omit-unsettled": _omit_unsettled,
+    **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
 }
@@ -408,6 +410,8 @@ def find(name, seeds):
         play = SCRIPTED[name]
     elif name in PARTS:
         play = partial(mixed.play, PARTS[name])
+    elif name in slow_disk_breaks.BREAKS:
+        play = slow_disk_breaks.RUNS[name]
     elif name in stream_breaks.BREAKS:
         play = stream_breaks.RUNS[name]
     elif name in link_breaks.BREAKS:

@@ -46,9 +46,12 @@ class Caller:
                 return False
         return True
 
+    def choose_node(self):
+        """Return a random running node, or None."""
+        return self.random.choice(self.cluster.up() or [None])
+
     def connect(self):
-        """Connect to a random node."""
-        node = self.random.choice(self.cluster.up() or [None])
+        node = self.choose_node()
         if node is None:
             return
         self.peer = log_in(node, {"consumer_cancel_notify": True})

@@ -81,6 +81,7 @@ class Statistics:
         await anyio.lowlevel.checkpoint()
         files = _count_open_files()
         sampled = set(vhosts)
+        cluster = broker.cluster
         facts: Result = {
             "version": __version__,
             "os_pid": str(os.getpid()),
@@ -94,6 +95,7 @@ class Statistics:
             "disk_free_limit_bytes": status["disk_free_limit_bytes"],
             "disk_alarm": bool(broker.alarms.is_disk_low_or_full()),
             "disk_health": status["disk_health"],
+            "disk_is_slow": cluster is not None and cluster.has_slow_disk(cluster.node_id),
             "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],

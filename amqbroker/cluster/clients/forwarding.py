@@ -13,11 +13,13 @@ from mypy_extensions import i64
 from amqbroker.cluster.clients.outgoing import (
     BUFFERED_BYTES_MAX,
     OLDEST,
+    UNSENT,
     ForwardedPublish,
     PendingPublish,
     PublishBuffer,
     read_publish,
 )
+from amqbroker.cluster.clients.queue_acks import QueueAcks
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packing import Packer, Unpacker
@@ -26,6 +28,7 @@ from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders, Repl
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
+from amqbroker.core.delay_queues import is_shared
 from amqbroker.message import Message
 from amqbroker.queues.admission import CAPACITY_CHECKED, IGNORE_LIMITS, RESENT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
@@ -77,6 +80,13 @@ class Forwarding(ReplicaCountListener):
         # Whether any publish has to be resent at the next tick.
         self._needs_resend = False
         self._incoming_by_node: dict[str, IncomingPublishes] = {}
+        self._highest_deleted_id: i64 = 0
+        # Set only while publishes are acknowledged and confirmed queue by queue.
+        self.queue_acks: QueueAcks | None = None
+        # The ids of the local clients that are paused until their stalled publishes are stored.
+        self.paused_clients: dict[int, bool] = {}
+        # The number of the last publish before the previous tick.
+        self._last_number_at_tick: i64 = 0
 
     # Outgoing publishes.
 
@@ -109,6 +119,11 @@ class Forwarding(ReplicaCountListener):
                 # the current position may stay unwritten for a long time.
                 return self._broker.journal.barrier_position()
             buffer.add(None, pending, position)
+        if self.queue_acks is not None:
+            buffer.detach(pending)
+            if pending.is_detached:
+                # The leader's acknowledgement is enough, even if this node's own disk is slow.
+                return 0
         return position
 
     def _admit_local(self, pending: PendingPublish, position: i64) -> i64:
@@ -122,6 +137,8 @@ class Forwarding(ReplicaCountListener):
             self._needs_resend = True
         else:
             pending.sent_position = position
+            if self.queue_acks is not None and result != REFUSED:
+                self.queue_acks.record(self._nodes.own_id, pending.queue, pending.number)
         return result
 
     def _buffer_for(self, node: str) -> PublishBuffer:
@@ -147,6 +164,8 @@ class Forwarding(ReplicaCountListener):
 
     def forget(self, queue: Queue) -> None:
         """Discard the forwarding state of a deleted queue, and stop holding back its confirms."""
+        if is_shared(queue.name):
+            self._highest_deleted_id = max(self._highest_deleted_id, queue.id)
         for node, buffer in self._buffers.items():
             self.set_too_few_replicas(node, queue.id, has_few=False)
             buffer.forget(queue.id)
@@ -184,6 +203,7 @@ class Forwarding(ReplicaCountListener):
         """
         for buffer in self._buffers.values():
             buffer.check_progress(now)
+        self._pause_stalled_publishers()
         if not self._needs_resend:
             return
         self._needs_resend = False
@@ -251,10 +271,17 @@ class Forwarding(ReplicaCountListener):
         """Mark a queue's publishes for resending, because `node` replied that it cannot accept them
         now.
         """
-        buffer = self._buffers.get(node)
-        if buffer is not None:
-            buffer.mark_for_resend(unpacker.number())
+        queue_id, buffer = unpacker.number(), self._buffers.get(node)
+        if buffer is None:
+            return
+        if queue_id in self._broker.queues_by_id:
+            buffer.mark_for_resend(queue_id)
             self._needs_resend = True
+        else:
+            # The queue was deleted, and its leader may never learn that it existed.
+            deleted = [each.queue for each in buffer.publishes if each.queue.id == queue_id]
+            if deleted:
+                self.leaders_changed({int(queue_id): deleted[0]})
 
     def on_too_few_replicas(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's report on whether a queue has too few in-sync replicas to confirm
@@ -278,6 +305,67 @@ class Forwarding(ReplicaCountListener):
             self._broker.dead_letters.on_rejected(pending.message, pending.queue)
         else:
             pending.publisher.on_refused(pending.sequence)
+
+    # Slow disks.
+
+    def separate_queues(self, is_needed: bool) -> None:
+        """Start or stop acknowledging and confirming publishes queue by queue (queue_acks.py)."""
+        if not is_needed:
+            self.queue_acks = None
+        elif self.queue_acks is None:
+            self.queue_acks = QueueAcks(self._broker.journal, self._queue_leaders)
+            self._separate_publishes_in_flight(self.queue_acks)
+
+    def _separate_publishes_in_flight(self, acks: QueueAcks) -> None:
+        for node, buffer in self._buffers.items():
+            for pending in buffer.publishes:
+                buffer.detach(pending)
+                is_admitted = pending.sent_position != UNSENT and not pending.is_refused
+                if node == self._nodes.own_id and is_admitted:
+                    acks.record(node, pending.queue, pending.number)
+        for node, incoming in self._incoming_by_node.items():
+            for queue_id, is_started in incoming.started_queues.items():
+                queue = self._broker.queues_by_id.get(queue_id)
+                if queue is not None and is_started:
+                    numbers = self._publish_numbers.last_numbers_of(queue_id)
+                    acks.record(node, queue, numbers.get(incoming.source_id, 0))
+
+    def acknowledge_queues(self, limit: i64) -> None:
+        """Acknowledge the publishes at journal positions up to `limit` that all in-sync replicas of
+        their own queue have stored.
+        """
+        if self.queue_acks is None:
+            return
+        for node, numbers in self.queue_acks.take_stored(limit).items():
+            if node == self._nodes.own_id:
+                self._buffer_for(node).acknowledge_queues(numbers)
+                continue
+            packer = Packer()
+            for queue_id, number in numbers.items():
+                packer.number(queue_id)
+                packer.number(number)
+            self._nodes.send(node, protocol.PUBLISHES_STORED, packer)
+
+    def on_publishes_stored(self, node: str, unpacker: Unpacker) -> None:
+        """Handle a leader's acknowledgements for single queues."""
+        numbers: dict[int, int] = {}
+        while unpacker.has_more():
+            queue_id = unpacker.number()
+            numbers[queue_id] = unpacker.number()
+        self._buffer_for(node).acknowledge_queues(numbers)
+
+    def _pause_stalled_publishers(self) -> None:
+        """Pause the clients whose stalled publishes have half filled a buffer. A full buffer would
+        pause all publishers, including those of queues that the slow disk does not hold.
+        """
+        self.paused_clients = {}
+        for buffer in self._buffers.values():
+            if self.queue_acks is not None and buffer.bytes > BUFFERED_BYTES_MAX // 2:
+                for pending in buffer.publishes:
+                    publisher = pending.publisher
+                    if publisher is not None and pending.number <= self._last_number_at_tick:
+                        self.paused_clients[publisher.client_id] = True
+        self._last_number_at_tick = self._last_publish_number
 
     # Leaders.
 
@@ -312,6 +400,8 @@ class Forwarding(ReplicaCountListener):
         `node` for resending.
         """
         self._incoming_by_node.pop(node, None)
+        if self.queue_acks is not None:
+            self.queue_acks.link_lost(node)
         buffer = self._buffers.get(node)
         if buffer is not None:
             buffer.link_lost()
@@ -329,7 +419,9 @@ class Forwarding(ReplicaCountListener):
         incoming.last_message = publish.message
         queue = self._broker.queues_by_id.get(publish.queue_id)
         if queue is None:
-            # The queue was deleted, so publishes in flight to it are dropped.
+            # Publishes in flight to a deleted queue are dropped.
+            if self._may_be_new(publish.queue_id):
+                self._send_integers(node, protocol.RESEND_REQUIRED, publish.queue_id)
             return
         started = incoming.started_queues
         if publish.flags & OLDEST != 0:
@@ -344,6 +436,12 @@ class Forwarding(ReplicaCountListener):
             self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
         else:
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
+
+    def _may_be_new(self, queue_id: i64) -> bool:
+        """Return whether an unknown queue may be one whose declaration the sender has applied
+        before this node. Ids increase, and declarations are applied in order.
+        """
+        return queue_id > self._highest_deleted_id
 
     def replica_count_changed(self, queue: Queue, *, has_few: bool) -> None:
         """Notify all nodes, including the local node, whether a locally led queue has too few
@@ -384,6 +482,8 @@ class Forwarding(ReplicaCountListener):
         elif publish.flags & (RESENT | IGNORE_LIMITS) != 0 and leaders.has_too_few_replicas(queue):
             # The sender may have received the report of too few replicas before it sent this.
             self._send_integers(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
+        elif self.queue_acks is not None:
+            self.queue_acks.record(node, queue, number)
 
     def _admit(
         self, queue: Queue, message: Message, source: i64, number: i64, flags: i64, publisher: int

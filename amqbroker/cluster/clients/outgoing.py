@@ -13,7 +13,8 @@ the refusal. Otherwise the next leader would mistake the refused publish for a d
 
 Acknowledgements are cumulative positions, so one stalled publish delays the confirms of all later
 ones. If its leader is unreachable, is silent for a second or has too few replicas, the publish is
-detached from this ordering and confirmed individually.
+detached from this ordering and confirmed individually. While some node has a slow disk, all
+publishes are detached, and leaders also acknowledge them queue by queue (queue_acks.py).
 
 PUBLISH contains a number, the queue, flags and the message. With SAME_MESSAGE, the message is
 omitted because it is that of the previous PUBLISH.
@@ -158,7 +159,7 @@ class PublishBuffer:
             self._send(link, publish, 0, position)
         elif publish.sent_position == UNSENT:
             self._held_back_queues[publish.queue.id] = True
-            self._detach(publish)
+            self.detach(publish)
         if self._first_attached_position == 0 and not publish.is_detached:
             self._first_attached_position = publish.position
 
@@ -170,7 +171,8 @@ class PublishBuffer:
             assert self.publishes[place].position == publish.position, publish.number
         self.publishes.insert(place, publish)
 
-    def _detach(self, publish: PendingPublish) -> None:
+    def detach(self, publish: PendingPublish) -> None:
+        """Confirm a buffered publish individually, if it expects a confirm."""
         if publish.detach():
             self._detached_count += 1
             self._first_attached_position = -1
@@ -189,7 +191,7 @@ class PublishBuffer:
         publish.sent_position = UNSENT
         publish.has_too_few_replicas = False
         self._held_back_queues[publish.queue.id] = True
-        self._detach(publish)
+        self.detach(publish)
 
     def set_too_few_replicas(self, queue_id: i64, has_few: bool) -> list[PendingPublish]:
         """Record whether a queue has too few replicas to confirm the publishes already sent to it.
@@ -206,7 +208,7 @@ class PublishBuffer:
             ):
                 continue
             if has_few:
-                self._detach(publish)
+                self.detach(publish)
             publish.has_too_few_replicas = has_few and publish.is_detached
             if has_few and not publish.is_detached:
                 publish.is_refused = True
@@ -252,6 +254,20 @@ class PublishBuffer:
         for publish in pending:
             if publish.is_refused or (
                 publish.sent_position <= position and not publish.has_too_few_replicas
+            ):
+                self._complete(publish)
+            else:
+                remaining.append(publish)
+        self.publishes = remaining
+
+    def acknowledge_queues(self, numbers: dict[int, int]) -> None:
+        """Remove each queue's publishes up to the number that its leader has reported as stored."""
+        remaining: deque[PendingPublish] = deque()
+        for publish in self.publishes:
+            if (
+                publish.number <= numbers.get(publish.queue.id, 0)
+                and publish.sent_position != UNSENT
+                and not publish.has_too_few_replicas
             ):
                 self._complete(publish)
             else:
@@ -319,7 +335,7 @@ class PublishBuffer:
             self._last_progress_at = now
         elif acked >= 0 and now - self._last_progress_at >= STALL_TIMEOUT_S:
             for publish in self.publishes:
-                self._detach(publish)
+                self.detach(publish)
 
     def acked_up_to(self) -> i64:
         """Return the journal position up to which the leader has acknowledged all publishes, or -1
@@ -371,7 +387,7 @@ class PublishBuffer:
             if publish.is_detached:
                 self._detached_count += 1
             self._first_attached_position = -1
-            self._detach(publish)
+            self.detach(publish)
         combined = [*self.publishes, *publishes]
         combined.sort(key=publish_sort_key)
         self.publishes = deque(combined)

@@ -50,6 +50,8 @@ DELETE_REQUEST: Final = 8
 
 # Reports the sender's alarms, queue counts and connection counts.
 STATUS: Final = 9
+# Reports the speed of the sender's disk (membership/slow_disks.py). Ignored by older nodes.
+DISK_SPEED: Final = 30
 
 # No fields. Requests an acknowledgement once everything sent so far is stored.
 STORAGE_ACK_REQUEST: Final = 10
@@ -83,6 +85,9 @@ RESEND_REQUIRED: Final = 35
 # Fields: queue id, whether the queue has too few in-sync replicas to confirm publishes. Older nodes
 # ignore this message and confirm the publishes anyway.
 TOO_FEW_REPLICAS: Final = 52
+# Acknowledges publishes ahead of the cumulative position (clients/queue_acks.py). Fields: repeated
+# (queue id, last publish number). Ignored by older nodes.
+PUBLISHES_STORED: Final = 31
 
 # Checks that precede a transaction commit (clients/commit_checks.py), since 0.4.
 

@@ -10,6 +10,10 @@ A mirror joins in four steps:
 
 Confirms wait for a recorded mirror until the controller removes it (membership/in_sync.py), even if
 it is unresponsive, because it could become the leader.
+
+If a mirror's disk is slow (membership/slow_disks.py) and the queue has enough other replicas, the
+leader asks the controller to remove that mirror, and then stops sending to it. The mirror joins
+again when its disk is fast, or as soon as the queue needs it.
 """
 
 from __future__ import annotations
@@ -119,6 +123,7 @@ class QueueLeader(Replicator):
         "_requested_at",
         "_settled_ranges",
         "_source_id",
+        "_spared_nodes",
         "first_missing_position",
         "handover_position",
         "has_lagging_replica",
@@ -172,6 +177,8 @@ class QueueLeader(Replicator):
         # The source id (originating process) and number of the publish that `admit` is adding.
         self._source_id: i64 = 0
         self._publish_number: i64 = 0
+        # The replicas with slow disks that the queue can do without.
+        self._spared_nodes: frozenset[str] = frozenset()
 
     def admit(self, message: Message, publisher: int, flags: i64, source: i64, number: i64) -> i64:
         """Add a publish to the queue, and send it to the mirrors with its source id and number.
@@ -392,11 +399,28 @@ class QueueLeader(Replicator):
             self._catch_up_end_position = self._led_queues.position()
             for link in self._in_sync_links:
                 self._request_storage_ack(link)
+        self._spared_nodes = self._nodes_to_spare()
         if self.is_fully_replicated():
             self._led_queues.under_replicated_queues.pop(self.queue.id, None)
         else:
             self._led_queues.under_replicated_queues[self.queue.id] = self
         self._led_queues.required_nodes_changed = True
+
+    def _nodes_to_spare(self) -> frozenset[str]:
+        """Return the mirrors with slow disks, if confirms would be faster without all of them and
+        enough connected replicas remain in sync.
+        """
+        slow, own_id = self._led_queues.slow_nodes, self._led_queues.own_id
+        if not slow or self.is_async or own_id in slow:
+            return frozenset()
+        fast = [
+            node
+            for node in self.in_sync.recorded_nodes - slow
+            if node == own_id or self._has_all_messages(node)
+        ]
+        if len(fast) < required_in_sync(self.queue):
+            return frozenset()
+        return slow & frozenset(self.placement.replicas)
 
     def has_too_few_replicas(self) -> bool:
         """Return whether too few replicas are in sync to confirm publishes that were already
@@ -450,12 +474,18 @@ class QueueLeader(Replicator):
 
     def has_stored(self, position: i64) -> bool:
         """Return whether all in-sync replicas have stored all messages up to `position`."""
-        if 0 < self.first_missing_position <= position:
-            return False
+        return self.stored_up_to(position) == position
+
+    def stored_up_to(self, limit: i64) -> i64:
+        """Return the position, at most `limit`, up to which all in-sync mirrors have stored all
+        messages.
+        """
+        if 0 < self.first_missing_position <= limit:
+            limit = self.first_missing_position - 1
         for link in self._in_sync_links:
-            if link.peer_stored_position < min(link.required_position, position):
-                return False
-        return True
+            if link.peer_stored_position < min(link.required_position, limit):
+                limit = link.peer_stored_position
+        return limit
 
     def stop(self) -> None:
         """Stop replicating, because this node no longer leads the queue."""
@@ -472,8 +502,10 @@ class QueueLeader(Replicator):
 
     def is_fully_replicated(self) -> bool:
         """Return whether all assigned replicas have been sent all messages and are recorded as in
-        sync.
+        sync, and none is about to leave.
         """
+        if self._spared_nodes:
+            return False
         return len(self.in_sync.recorded_nodes) == len(self.placement.replicas) and all(
             node == self._led_queues.own_id or self._has_all_messages(node)
             for node in self.placement.replicas
@@ -488,11 +520,19 @@ class QueueLeader(Replicator):
             # A node proposed as in sync has left the cluster, but the proposal could still succeed.
             # Request a new placement version to invalidate the proposal.
             self._propose_in_sync(now, self.placement.in_sync)
+        spared = self._spared_nodes
+        if spared & self.in_sync.all_nodes():
+            remaining = [node for node in self.placement.in_sync if node not in spared]
+            self._propose_in_sync(now, remaining)
         for node in self.placement.replicas:
             if node == nodes.own_id:
                 continue
             mirror = self.mirrors.get(node)
-            if mirror is None:
+            if node in spared and node not in self.in_sync.recorded_nodes:
+                # Without backpressure, its unwritten messages could exhaust its memory.
+                if not self.confirms_wait_for(node):
+                    self.remove_mirror(node)
+            elif mirror is None:
                 if now - self._requested_at.get(
                     node, -RETRY_INTERVAL_S
                 ) >= RETRY_INTERVAL_S and self._send_follow(node):
@@ -682,6 +722,15 @@ class QueueLeaders:
         self.queues_with_settlements: dict[int, QueueLeader] = {}
         # Whether the set of nodes that must store a message before its confirm may have changed.
         self.required_nodes_changed = False
+        # The nodes whose disks are slow, which may include this one.
+        self.slow_nodes: frozenset[str] = frozenset()
+
+    def set_slow_nodes(self, nodes: frozenset[str]) -> None:
+        """Record the nodes whose disks are slow, and reconsider each queue's mirrors."""
+        if nodes != self.slow_nodes:
+            self.slow_nodes = nodes
+            for led in self.queues.values():
+                led.refresh()
 
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.

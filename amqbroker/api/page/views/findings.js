@@ -121,9 +121,11 @@ const KINDS = {
     ],
   },
   behind: {
-    describe: ({ name, count }) => [
+    describe: ({ name, count, reason }) => [
       `Node ${name} has out-of-sync replicas of ${plural(count, "queue")}.`,
-      "Replicas resynchronize automatically while the node is running.",
+      reason
+        ? `They stay out of sync while ${reason}.`
+        : "Replicas resynchronize automatically while the node is running.",
     ],
   },
 };

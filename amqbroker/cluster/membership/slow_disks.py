@@ -1,0 +1,167 @@
+"""Detects that the local disk is slow, and tracks which other nodes have reported a slow disk.
+
+Each node times its own journal writes, so a slow network or a busy process is not blamed on a disk.
+
+    FAST --one write of 0.5 s--> SUSPECT --two writes of 1 s--> SLOW
+
+While any member's disk is not FAST, every node confirms publishes queue by queue
+(clients/queue_acks.py). A SLOW node also leaves the in-sync sets that can spare it
+(replication/leader.py).
+
+A disk is FAST again after 10 s without a long write. A SLOW disk may have nothing to write, so it
+is tested with probes. It may also be slow only under load, so each relapse doubles the wait.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker import log
+from amqbroker.cluster.links import protocol
+from amqbroker.cluster.links.link import Link
+from amqbroker.cluster.links.packing import pack_integers
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.core.broker import Broker
+from amqbroker.store.journal import Journal
+from amqbroker.store.local_records import write_local_record
+
+# The speeds of a disk, as sent in DISK_SPEED.
+FAST: Final = 0
+SUSPECT: Final = 1
+SLOW: Final = 2
+
+SUSPECT_WRITE_S: Final = 0.5
+SLOW_WRITE_S: Final = 1.0
+# The number of slow writes that make a disk SLOW. A single pause is not worth losing a replica.
+SLOW_WRITE_COUNT: Final = 2
+# The time without a long write after which a disk is FAST again, and its limit after relapses.
+RECOVERY_S: Final = 10.0
+RECOVERY_MAX_S: Final = 320.0
+# A disk that becomes SLOW within this time of its recovery has relapsed.
+RELAPSE_S: Final = 600.0
+PROBE_INTERVAL_S: Final = 2.0
+# A probe deletes this record, which never exists. That costs a sync and leaves nothing behind.
+PROBE_RECORD: Final = "disk.probe"
+# A longer gap between two ticks is a pause of the process, during which the write may have ended.
+TICK_GAP_MAX_S: Final = 0.25
+
+
+@final
+class DiskTimer:
+    """Classifies the local disk by watching the journal at every tick, at no cost per write."""
+
+    def __init__(self, journal: Journal, now: float) -> None:
+        self.speed = FAST
+        self._journal = journal
+        self._ticked_at = now
+        # The synced position during the write that is being timed, or -1 if there is no write.
+        self._synced_position: i64 = -1
+        self._write_s = 0.0
+        self._slow_write_count = 0
+        self._long_write_at = now
+        self._probed_at = now
+        self._recovery_s = RECOVERY_S
+        self._recovered_at = now - RELAPSE_S
+
+    def tick(self, now: float) -> None:
+        """Update `speed`."""
+        before = self._write_s
+        self._time_write(now)
+        if self._write_s >= SUSPECT_WRITE_S:
+            self._long_write_at = now
+            if before < SLOW_WRITE_S <= self._write_s:
+                self._slow_write_count += 1
+            self._degrade(now)
+        elif self.speed == SUSPECT and now - self._long_write_at >= RECOVERY_S:
+            self._recover()
+        elif self.speed == SLOW and now - self._long_write_at >= self._recovery_s:
+            self._recover()
+            self._recovered_at = now
+        elif self.speed == SLOW and now - max(self._probed_at, self._long_write_at) >= (
+            PROBE_INTERVAL_S
+        ):
+            self._probed_at = now
+            write_local_record(self._journal, PROBE_RECORD, None)
+
+    def _time_write(self, now: float) -> None:
+        journal = self._journal
+        # A full or failed disk is reported in other ways.
+        is_writing = not (journal.is_idle() or journal.is_disk_full() or journal.broken)
+        if is_writing and journal.synced_position == self._synced_position:
+            self._write_s += min(now - self._ticked_at, TICK_GAP_MAX_S)
+        else:
+            self._write_s = 0.0
+        self._synced_position = journal.synced_position if is_writing else -1
+        self._ticked_at = now
+
+    def _degrade(self, now: float) -> None:
+        if self._slow_write_count < SLOW_WRITE_COUNT:
+            self.speed = SUSPECT
+        elif self.speed != SLOW:
+            self.speed = SLOW
+            is_relapse = now - self._recovered_at < RELAPSE_S
+            doubled = min(2 * self._recovery_s, RECOVERY_MAX_S)
+            self._recovery_s = doubled if is_relapse else RECOVERY_S
+
+    def _recover(self) -> None:
+        self.speed = FAST
+        self._slow_write_count = 0
+
+
+@final
+class SlowDisks:
+    """The disk speeds of this node and of the connected peers."""
+
+    def __init__(self, broker: Broker, nodes: Nodes) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        self._timer = DiskTimer(broker.journal, broker.now)
+        # The speed of each node whose disk is not FAST.
+        self._speeds: dict[str, int] = {}
+        # The nodes whose disks are SLOW.
+        self.slow_nodes: frozenset[str] = frozenset()
+
+    def tick(self, now: float) -> None:
+        """Time the local disk, and tell all peers if its speed has changed."""
+        self._timer.tick(now)
+        if self._timer.speed != self._speeds.get(self._nodes.own_id, FAST):
+            self.update(self._nodes.own_id, self._timer.speed)
+            for link in self._nodes.links.values():
+                link.send(protocol.DISK_SPEED, pack_integers(self._timer.speed))
+
+    def send_to(self, link: Link) -> None:
+        """Tell a newly connected peer if the local disk is not fast."""
+        if self._timer.speed != FAST:
+            link.send(protocol.DISK_SPEED, pack_integers(self._timer.speed))
+
+    def may_delay_confirms(self) -> bool:
+        """Return whether the disk of any member has recently been slow."""
+        return any(self._nodes.is_member(node) for node in self._speeds)
+
+    def update(self, node: str, speed: int) -> None:
+        """Record the speed of a node's disk, and log when it becomes slow or recovers."""
+        was_slow = node in self.slow_nodes
+        self._set_speed(node, speed)
+        disk = f"the disk of node {self._nodes.name_of(node)}"
+        if speed == SLOW and not was_slow:
+            self._broker.log(
+                log.WARNING,
+                f"{disk} is slow: its writes take more than {SLOW_WRITE_S:.0f} s. Its mirrors "
+                "leave the in-sync set of each queue that has enough other replicas. The queues "
+                "that it leads, and changes to definitions, are delayed",
+            )
+        elif speed != SLOW and was_slow:
+            self._broker.log(log.INFO, f"{disk} is fast again")
+
+    def link_lost(self, node: str) -> None:
+        """Forget the speed of a disconnected peer's disk."""
+        self._set_speed(node, FAST)
+
+    def _set_speed(self, node: str, speed: int) -> None:
+        if speed == FAST:
+            self._speeds.pop(node, None)
+        else:
+            self._speeds[node] = speed
+        self.slow_nodes = frozenset([each for each in self._speeds if self._speeds[each] == SLOW])

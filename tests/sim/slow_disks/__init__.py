@@ -1,0 +1,1 @@
+"""Simulation of disks whose writes take seconds."""

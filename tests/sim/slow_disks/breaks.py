@@ -1,0 +1,121 @@
+"""Deliberate violations of the rules for slow disks, each of which a run must detect."""
+
+from amqbroker.cluster import gateway
+from amqbroker.cluster.clients import definition_waits, forwarding, queue_acks
+from amqbroker.cluster.membership import slow_disks
+from amqbroker.cluster.replication import leader
+from amqbroker.core.cluster_api import POSITION_MAX
+from tests.cluster.clients import test_queue_acks
+from tests.cluster.membership import test_slow_disks
+from tests.sim.slow_disks import runs
+
+
+def _never_separate(patch):
+    """Confirms stay cumulative while a disk is slow."""
+    patch(slow_disks.SlowDisks, "may_delay_confirms", lambda self: False)
+
+
+def _ignore_mirrors(patch):
+    """A queue's publishes are acknowledged once the leader's own disk has them."""
+    take_stored = queue_acks.AdmittedPublishes.take_stored
+
+    def take(self, limit):
+        led, self.led = self.led, None
+        number = take_stored(self, limit)
+        self.led = led
+        return number
+
+    patch(queue_acks.AdmittedPublishes, "take_stored", take)
+
+
+def _ignore_own_disk(patch):
+    """A queue's publishes are acknowledged before the leader's own disk has them."""
+    acknowledge = forwarding.Forwarding.acknowledge_queues
+    patch(
+        forwarding.Forwarding, "acknowledge_queues", lambda self, _: acknowledge(self, POSITION_MAX)
+    )
+
+
+def _forget_in_flight(patch):
+    """Publishes from before the detection of a slow disk are not held individually."""
+    patch(forwarding.Forwarding, "_separate_publishes_in_flight", lambda self, acks: None)
+
+
+def _keep_slow_mirror(patch):
+    patch(leader.QueueLeader, "_nodes_to_spare", lambda self: frozenset())
+
+
+def _spare_needed_mirror(patch):
+    """A slow mirror leaves even if too few replicas remain."""
+
+    def spare_all(self):
+        slow = self._led_queues.slow_nodes - {self._led_queues.own_id}
+        return slow & frozenset(self.placement.replicas)
+
+    patch(leader.QueueLeader, "_nodes_to_spare", spare_all)
+
+
+def _ignore_definitions(patch):
+    """The controller confirms publishes to a queue whose declaration is uncommitted."""
+    patch(definition_waits, "_affects_confirms", lambda broker, key: False)
+
+
+def _drop_early_publish(patch):
+    """A leader takes every unknown queue for a deleted one."""
+    patch(forwarding.Forwarding, "_may_be_new", lambda self, queue_id: False)
+
+
+def _never_probe(patch):
+    """An idle disk counts as fast."""
+    patch(slow_disks, "write_local_record", lambda *arguments: 0)
+
+
+def _never_back_off(patch):
+    patch(slow_disks, "RELAPSE_S", 0.0)
+
+
+def _pause_all_publishers(patch):
+    patch(gateway.ClusterGateway, "is_publisher_paused", lambda self, client_id: False)
+
+
+def _scripted(test):
+    return lambda _seed: test()
+
+
+# Each violation, and the run that detects it.
+_TABLE = {
+    "slow-delays-all": (_never_separate, runs.one_slow_disk),
+    "slow-ack-ignores-mirrors": (_ignore_mirrors, runs.with_other_faults),
+    "slow-ack-ignores-leader": (_ignore_own_disk, runs.with_other_faults),
+    "slow-forgets-in-flight": (_forget_in_flight, runs.one_slow_disk),
+    "slow-mirror-stays": (_keep_slow_mirror, runs.one_slow_disk),
+    "slow-needed-mirror-leaves": (_spare_needed_mirror, runs.one_slow_disk),
+    "slow-ignores-definitions": (
+        _ignore_definitions,
+        _scripted(test_queue_acks.test_a_publish_waits_for_the_declaration_of_its_queue),
+    ),
+    "slow-pauses-all": (
+        _pause_all_publishers,
+        _scripted(
+            test_queue_acks.test_backpressure_pauses_only_the_publishers_that_wait_for_the_slow_disk
+        ),
+    ),
+    "slow-never-probed": (
+        _never_probe,
+        _scripted(test_slow_disks.test_a_slow_mirror_stays_out_until_its_disk_is_fast),
+    ),
+    "slow-no-backoff": (
+        _never_back_off,
+        _scripted(
+            test_slow_disks.test_a_disk_that_is_slow_only_under_load_rejoins_less_and_less_often
+        ),
+    ),
+    "drop-before-declaration": (
+        _drop_early_publish,
+        _scripted(
+            test_queue_acks.test_a_publish_that_overtakes_the_declaration_of_its_queue_is_not_lost
+        ),
+    ),
+}
+BREAKS = {name: violation for name, (violation, _) in _TABLE.items()}
+RUNS = {name: run for name, (_, run) in _TABLE.items()}
