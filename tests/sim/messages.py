@@ -12,6 +12,7 @@ from collections import Counter, defaultdict, deque
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S, SLOW
 from amqbroker.management.policies import set_policy
 from tests.cluster import at_rest
 from tests.cluster.nodes import ClusterNode, MemoryCluster
@@ -20,6 +21,7 @@ from tests.sim.parts import log_in
 
 QUEUES = ("q0", "q1")
 STEPS = 1500
+WRITE_DELAY_MAX_S = 0.7
 
 
 class SlowCluster(MemoryCluster):
@@ -71,7 +73,12 @@ class SlowCluster(MemoryCluster):
             if not node.is_up:
                 self.begin(node)
         self.is_busy = False
-        self.advance(20.0)
+        end = self.now + RECOVERY_MAX_S + 10.0
+        self.advance(15.0)
+        while self.has_slow_disk():
+            assert self.now < end, "a repaired disk still counts as slow"
+            self.advance(10.0)
+        self.advance(5.0)
 
     def begin(self, node):
         """Start a node unless its disk was replaced. Some runs give it very little memory."""
@@ -99,7 +106,7 @@ class SlowCluster(MemoryCluster):
         return busy
 
     def take_turn(self, node):
-        is_slow = not self.is_well and self.random.random() > self.speed(node.name)
+        is_slow = self.delays_write(node)
         self.disks_are_slow = is_slow or node.name in self.slow_disks
         busy = node.turn()
         self.disks_are_slow = False
@@ -107,6 +114,17 @@ class SlowCluster(MemoryCluster):
         for peer, packet in self.packets_of(node):
             self.wires[node.name, peer].append((self._wire(node, self.nodes[peer]), packet))
         return busy
+
+    def delays_write(self, node):
+        """Return whether a disk makes no progress in this step. Such delays are too short to remove
+        a mirror from an in-sync set.
+        """
+        is_delayed = not self.is_well and self.random.random() > self.speed(node.name)
+        return is_delayed and node.node.broker.cluster.slow_disks.timer.write_s < WRITE_DELAY_MAX_S
+
+    def has_slow_disk(self):
+        """Return whether some node still considers its own disk slow."""
+        return any(node.node.broker.cluster.slow_disks.timer.speed == SLOW for node in self.up())
 
     def deliver(self, wire):
         """Deliver the next packet on this wire, and return whether there was one."""

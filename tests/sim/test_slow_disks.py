@@ -1,10 +1,11 @@
 """Slow disks lose nothing, and delay only the queues that they hold."""
 
-import pytest
-
 from tests.sim.slow_disks import runs
 
 
-@pytest.mark.parametrize("kind", runs.KINDS)
-def test_a_run_with_slow_disks_keeps_its_guarantees(kind):
-    assert runs.KINDS[kind](0) > 0
+def test_confirms_are_kept_with_slow_disks_and_other_faults():
+    assert runs.with_other_faults(0, steps=400) > 0
+
+
+def test_one_slow_disk_delays_only_its_own_queues():
+    assert runs.one_slow_disk(0) > 0

@@ -58,7 +58,8 @@ class DiskTimer:
         self._ticked_at = now
         # The synced position during the write that is being timed, or -1 if there is no write.
         self._synced_position: i64 = -1
-        self._write_s = 0.0
+        # How long the current write has taken so far.
+        self.write_s = 0.0
         self._slow_write_count = 0
         self._long_write_at = now
         self._probed_at = now
@@ -67,11 +68,11 @@ class DiskTimer:
 
     def tick(self, now: float) -> None:
         """Update `speed`."""
-        before = self._write_s
+        before = self.write_s
         self._time_write(now)
-        if self._write_s >= SUSPECT_WRITE_S:
+        if self.write_s >= SUSPECT_WRITE_S:
             self._long_write_at = now
-            if before < SLOW_WRITE_S <= self._write_s:
+            if before < SLOW_WRITE_S <= self.write_s:
                 self._slow_write_count += 1
             self._degrade(now)
         elif self.speed == SUSPECT and now - self._long_write_at >= RECOVERY_S:
@@ -90,9 +91,9 @@ class DiskTimer:
         # A full or failed disk is reported in other ways.
         is_writing = not (journal.is_idle() or journal.is_disk_full() or journal.broken)
         if is_writing and journal.synced_position == self._synced_position:
-            self._write_s += min(now - self._ticked_at, TICK_GAP_MAX_S)
+            self.write_s += min(now - self._ticked_at, TICK_GAP_MAX_S)
         else:
-            self._write_s = 0.0
+            self.write_s = 0.0
         self._synced_position = journal.synced_position if is_writing else -1
         self._ticked_at = now
 
@@ -117,7 +118,7 @@ class SlowDisks:
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
         self._broker = broker
         self._nodes = nodes
-        self._timer = DiskTimer(broker.journal, broker.now)
+        self.timer = DiskTimer(broker.journal, broker.now)
         # The speed of each node whose disk is not FAST.
         self._speeds: dict[str, int] = {}
         # The nodes whose disks are SLOW.
@@ -125,16 +126,16 @@ class SlowDisks:
 
     def tick(self, now: float) -> None:
         """Time the local disk, and tell all peers if its speed has changed."""
-        self._timer.tick(now)
-        if self._timer.speed != self._speeds.get(self._nodes.own_id, FAST):
-            self.update(self._nodes.own_id, self._timer.speed)
+        self.timer.tick(now)
+        if self.timer.speed != self._speeds.get(self._nodes.own_id, FAST):
+            self.update(self._nodes.own_id, self.timer.speed)
             for link in self._nodes.links.values():
-                link.send(protocol.DISK_SPEED, pack_integers(self._timer.speed))
+                link.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
 
     def send_to(self, link: Link) -> None:
         """Tell a newly connected peer if the local disk is not fast."""
-        if self._timer.speed != FAST:
-            link.send(protocol.DISK_SPEED, pack_integers(self._timer.speed))
+        if self.timer.speed != FAST:
+            link.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
 
     def may_delay_confirms(self) -> bool:
         """Return whether the disk of any member has recently been slow."""

@@ -78,7 +78,7 @@ class Cluster(runs.Cluster):
         return next((node for node in self.nodes.values() if node.id == node_id), None)
 
     def take_turn(self, node):
-        is_slow = not self.is_well and self.random.random() > self.speed(node.name)
+        is_slow = self.delays_write(node)
         self.disks_are_slow = is_slow
         busy = node.turn()
         self.disks_are_slow = False

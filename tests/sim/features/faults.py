@@ -1,6 +1,7 @@
 """Failures of nodes and links. Each is a generator that yields while the cluster takes a step."""
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 
 # The seconds that a step may take: usually, while a failure lasts, and just after a failover.
@@ -46,6 +47,7 @@ class Faults:
 
     def recovery(self):
         """Wait until all nodes are members again and all replicas are in sync."""
+        yield from self.wait_for(lambda: not self.cluster.has_slow_disk(), RECOVERY_MAX_S)
         yield from self.wait_for(self.is_whole, RECOVERY_S, LONG_TICKS)
         assert self.is_whole(), f"the cluster has not recovered after {RECOVERY_S} s"
         yield from self.wait(0.5)

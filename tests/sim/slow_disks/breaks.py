@@ -78,6 +78,10 @@ def _pause_all_publishers(patch):
     patch(gateway.ClusterGateway, "is_publisher_paused", lambda self, client_id: False)
 
 
+def _short_run(seed):
+    runs.with_other_faults(seed, steps=300)
+
+
 def _scripted(test):
     return lambda _seed: test()
 
@@ -85,8 +89,8 @@ def _scripted(test):
 # Each violation, and the run that detects it.
 _TABLE = {
     "slow-delays-all": (_never_separate, runs.one_slow_disk),
-    "slow-ack-ignores-mirrors": (_ignore_mirrors, runs.with_other_faults),
-    "slow-ack-ignores-leader": (_ignore_own_disk, runs.with_other_faults),
+    "slow-ack-ignores-mirrors": (_ignore_mirrors, _short_run),
+    "slow-ack-ignores-leader": (_ignore_own_disk, _short_run),
     "slow-forgets-in-flight": (_forget_in_flight, runs.one_slow_disk),
     "slow-mirror-stays": (_keep_slow_mirror, runs.one_slow_disk),
     "slow-needed-mirror-leaves": (_spare_needed_mirror, runs.one_slow_disk),

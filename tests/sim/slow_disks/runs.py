@@ -27,14 +27,14 @@ def _confirm_count(run, part):
     return len(run.confirmed) + sum(len(each.confirmed) for each in part.publishers)
 
 
-def with_other_faults(seed):
+def with_other_faults(seed, steps=messages.STEPS):
     """Run slow disks among the usual faults, which are rarer in some runs."""
     run, part = _create_run(seed)
     run.fault_rate = run.cluster.random.choice((0.005, 0.02, 0.05))
     run.faults += [run.rebalance, run.lead_again, run.stall_link]
     run.weights += [2, 2, 4]
     part.slow_disk(run.cluster, run.cluster.nodes[part.slow])
-    run.play()
+    run.play(steps=steps)
     return _confirm_count(run, part)
 
 
