@@ -196,7 +196,6 @@ TESTED_BY = {
     "admin/commands/topology.py": "api/test_topology.py",
     "server/application.py": "admin/commands/test_application.py",
     "server/definitions_file.py": "admin/commands/test_definitions.py",
-    "server/damage_watch.py": "server/test_verification.py",
     "server/reload.py": "admin/commands/test_reload.py",
     "server/protocol.py": "server/test_connection.py",
     "store/open_file.py": "store/test_files.py",

@@ -8,8 +8,10 @@ import pytest
 from click.testing import CliRunner
 
 from amqbroker import cli, testing
+from amqbroker.management.disk_health import DiskHealth
 from tests.api.client import Api
 from tests.api.test_metric_table import assert_firing, needs_promtool, scrape
+from tests.core.test_verification import FOUND_S, VerifiedHouse
 from tests.server.process import wait_until
 
 pytestmark = needs_promtool
@@ -159,3 +161,16 @@ def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):
         assert_firing(tmp_path, samples_of(api), "DataSetAside")
         (data_dir / "set-aside-1").rmdir()
         wait_until(lambda: "set_aside" not in findings_of(api), "the finding ends", 15)
+
+
+def test_a_replica_that_awaits_its_repair_is_not_reported_as_unrepairable():
+    house = VerifiedHouse(pages=True)
+    house.spoil(house.file_name("segment"), "truncation")
+    house.advance(FOUND_S)
+    broker, queue = house.node.broker, house.queue("q")
+    assert DiskHealth(broker).figures(None)["unrepairable_segments"] == 1
+    house.damage.damaged_replicas[queue.id] = queue
+    figures = DiskHealth(broker).figures(None)
+    assert (figures["unrepairable_segments"], figures["replicas_awaiting_repair"]) == (0, 1)
+    rows = DiskHealth(broker).finding_rows([queue])
+    assert [row[:3] for row in rows if row[1]] == [["awaiting_repair", "/", "q"]]
