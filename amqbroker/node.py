@@ -132,6 +132,8 @@ class Node:
         # Whether clients can connect. False while the node is joining a cluster.
         self.is_serving = False
         self._batch_bytes: i64 = 0
+        # The last journal block of the batch in flight, or 0 if that batch is not synced.
+        self._batch_block: i64 = 0
         self._alarm_notifier = AlarmNotifier(self._broker)
         self._broker.turn.damage.node_id = "" if identity is None else identity.member.id
         if recovered is not None:
@@ -247,6 +249,8 @@ class Node:
         if turn.damage.damaged_journal_files and not self._journal.health.is_repairing():
             report_repaired_journal(turn)
         self._broker.alarms.record_disk_write(self._batch_bytes)
+        if self._gateway is not None and self._batch_block > 0:
+            self._gateway.lost_writes.synced_block = self._batch_block
         if position != RELIEF_POSITION:
             self._after_sync()
 
@@ -704,6 +708,7 @@ class Node:
         if batch.position != RELIEF_POSITION:
             self._broker.memory.batch_taken()
         self._batch_bytes = batch.size()
+        self._batch_block = batch.sequence if batch.sync else 0
         batch.may_block = self._gateway is not None and self._gateway.only_mirrors()
         return batch
 

@@ -25,6 +25,7 @@ from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
+from amqbroker.cluster.replication.lost_writes import LostWrites
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
@@ -41,6 +42,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.settings import Settings
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.commit_checks import COMMIT_CHECKS_RELEASE
+from amqbroker.store.recovery import Recovered
 
 
 @final
@@ -59,13 +61,7 @@ class ControlMessage:
 class ClusterGateway(ClusterApi):
     """Implements the broker's cluster interface by delegating to the cluster's components."""
 
-    def __init__(
-        self, broker: Broker, cluster: Cluster, numbers: dict[int, dict[int, int]]
-    ) -> None:
-        """Create the cluster components.
-
-        `numbers` maps each queue id to the last publish number received from each publishing node.
-        """
+    def __init__(self, broker: Broker, cluster: Cluster, recovered: Recovered) -> None:
         nodes = cluster.nodes
         super().__init__(nodes.own_id)
         self._broker = broker
@@ -76,13 +72,14 @@ class ClusterGateway(ClusterApi):
         self.slow_disks = SlowDisks(broker, nodes)
         self.leader_counts = LeaderCounts(broker)
         self.deletions = Deletions(broker, nodes)
+        self.lost_writes = LostWrites(broker, nodes, recovered.sequence)
         self.replica_states = ReplicaStates(nodes)
         self.repairs = Repairs(broker, nodes, self.replica_states)
         self.placements = Placements(
             broker, nodes, cluster.commits, self.statuses, self.leader_counts, self.replica_states
         )
         self.publish_numbers = PublishNumbers(
-            broker.journal, numbers, source_id(nodes.own_id, self.incarnation)
+            broker.journal, recovered.numbers, source_id(nodes.own_id, self.incarnation)
         )
         self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
         self.mirrored_queues = MirroredQueues(
@@ -169,6 +166,8 @@ class ClusterGateway(ClusterApi):
             protocol.IN_SYNC: self.placements.on_in_sync,
             protocol.REPLICA_LOST: self.placements.on_replica_lost,
             protocol.REPLICA_STATES: self.replica_states.on_replica_states,
+            protocol.SYNCED_BLOCK: self.lost_writes.on_synced_block,
+            protocol.EARLIER_BLOCK: self.lost_writes.on_earlier_block,
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
             protocol.STREAM_CHECKPOINT: self.mirrored_queues.on_stream_checkpoint,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
@@ -484,6 +483,7 @@ class ClusterGateway(ClusterApi):
         self.commit_checks.tick()
         self.capacity_checks.tick(now)
         self.deletions.tick()
+        self.lost_writes.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()
         if self.new_leader.takeovers:
@@ -558,6 +558,7 @@ class ClusterGateway(ClusterApi):
         self.statuses.send_to(link)
         self.replica_states.send_to(link)
         self.slow_disks.send_to(link)
+        self.lost_writes.remind(link)
         self.new_leader.link_changed(node)
         self.failover.link_established(node)
         self.claims.link_established(node)

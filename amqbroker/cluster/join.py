@@ -75,7 +75,7 @@ def join(
         broker_definitions, records, election.own_member, election.saved_register
     )
     cluster = Cluster(Nodes(election), broker_definitions, log, broker.journal, host)
-    gateway = ClusterGateway(broker, cluster, recovered.numbers)
+    gateway = ClusterGateway(broker, cluster, recovered)
     broker_definitions.gateway = host.gateway = gateway
     broker.cluster = gateway
     broker.turn.forwarder = gateway

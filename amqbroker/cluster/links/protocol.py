@@ -53,6 +53,12 @@ STATUS: Final = 9
 # Reports the speed of the sender's disk (membership/slow_disks.py). Ignored by older nodes.
 DISK_SPEED: Final = 30
 
+# Reports the last journal block that the sender has synced (replication/lost_writes.py). Field: its
+# number. Ignored by older nodes.
+SYNCED_BLOCK: Final = 24
+# Reminds a restarted node of its last SYNCED_BLOCK. Field: that number. Ignored by older nodes.
+EARLIER_BLOCK: Final = 25
+
 # No fields. Requests an acknowledgement once everything sent so far is stored.
 STORAGE_ACK_REQUEST: Final = 10
 

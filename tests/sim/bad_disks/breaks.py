@@ -1,0 +1,143 @@
+"""Deliberate violations of the rules that protect against a bad disk (see ../breaks.py)."""
+
+from amqbroker.cluster.clients import forwarding, outgoing
+from amqbroker.cluster.definitions import disk_versions, log
+from amqbroker.cluster.membership import register, witnesses
+from amqbroker.cluster.replication import catch_up, placement, repair, succession
+from amqbroker.cluster.replication.replica_states import UNVERIFIED
+from amqbroker.queues import damage, paging
+from amqbroker.queues.streams import stream
+from amqbroker.store import journal
+from tests.cluster import nodes
+from tests.sim.bad_disks import scripted
+
+
+def _replaced(owner, attribute, value):
+    return lambda patch: patch(owner, attribute, value)
+
+
+def _broken_journal_acks(patch):
+    barrier_position, on_publish = journal.Journal.barrier_position, forwarding.Forwarding.on_publish
+
+    def synced_if_broken(self):
+        return self.synced_position if self.broken else barrier_position(self)
+
+    def drop_if_broken(self, node, body):
+        if not self._broker.journal.broken:
+            on_publish(self, node, body)
+
+    patch(journal.Journal, "barrier_position", synced_if_broken)
+    patch(forwarding.Forwarding, "on_publish", drop_if_broken)
+
+
+def _incarnation_from_disk(patch):
+    patch(nodes.ClusterNode, "incarnation", lambda self: max(self._disk.files))
+
+
+def _skip_damage(patch):
+    for module in (catch_up, damage, paging, repair):
+        patch(module, "has_other_source", lambda queue: False)
+
+
+def _trust_restarted_replica(patch):
+    patch(repair.Repairs, "_doubt_after_restart", lambda self, queue: None)
+
+
+def _trust_damaged_journal(patch):
+    patch(repair.Repairs, "_doubt_after_restart", lambda self, queue: self._doubt(queue, UNVERIFIED))
+
+
+def _forget_last_left(patch):
+    following = register.Register.next
+
+    def without_last_left(*arguments, **named):
+        found = following(*arguments, **named)
+        found.last_left = []
+        return found
+
+    patch(register.Register, "next", without_last_left)
+
+
+def _keep_damaged_definitions(patch):
+    recover = log.DefinitionLog.recover
+    patch(log.DefinitionLog, "recover", staticmethod(lambda known, records, _: recover(known, records)))
+
+
+def _dead_letter_on_one_disk(patch):
+    set_too_few = outgoing.PublishBuffer.set_too_few_replicas
+
+    def accept_dead_letters(self, queue_id, has_few):
+        refused = set_too_few(self, queue_id, has_few)
+        for publish in refused:
+            publish.is_refused = publish.publisher is not None
+        return [publish for publish in refused if publish.is_refused]
+
+    patch(outgoing.PublishBuffer, "set_too_few_replicas", accept_dead_letters)
+
+
+# Each break, with the run that detects it.
+RULES = {
+    "broken-journal-acks": (
+        _broken_journal_acks,
+        scripted.forwarded_publishes_survive_an_io_error_on_the_leader,
+    ),
+    "incarnation-from-disk": (
+        _incarnation_from_disk,
+        scripted.the_publishes_of_a_reverted_node_are_not_taken_for_resent_ones,
+    ),
+    "skip-damage": (_skip_damage, scripted.a_leader_with_a_damaged_segment_is_replaced_and_repaired),
+    "trust-restarted-replica": (
+        _trust_restarted_replica,
+        scripted.a_reverted_replica_does_not_lead_after_a_power_cut,
+    ),
+    "lead-without-witness": (
+        _replaced(succession.Succession, "_has_timed_out", lambda *_: True),
+        scripted.a_reverted_replica_does_not_lead_after_a_power_cut,
+    ),
+    "trust-damaged-journal": (
+        _trust_damaged_journal,
+        scripted.the_last_in_sync_replica_is_not_the_only_authority,
+    ),
+    "control-without-witness": (
+        _replaced(witnesses.Witnesses, "_needs_witness", lambda *_: False),
+        scripted.a_reverted_node_does_not_undo_definitions,
+    ),
+    "keep-damaged-definitions": (
+        _keep_damaged_definitions,
+        scripted.a_node_with_damaged_definitions_does_not_become_the_controller,
+    ),
+    "forget-last-left": (
+        _forget_last_left,
+        scripted.the_node_that_stopped_last_is_not_the_only_authority,
+    ),
+    "forget-eligible": (
+        _replaced(succession.Succession, "eligible", lambda *_: []),
+        scripted.the_last_in_sync_replica_is_not_the_only_authority,
+    ),
+    "replace-eligible": (
+        _replaced(placement, "WITNESS_NODES_MIN", 100),
+        scripted.an_eligible_replica_keeps_its_place_beside_spare_nodes,
+    ),
+    "forget-gap": (
+        _replaced(repair.Repairs, "gap_changed", lambda *_: None),
+        scripted.order_survives_a_restart_during_a_catch_up,
+    ),
+    "dead-letter-on-one-disk": (
+        _dead_letter_on_one_disk,
+        scripted.a_dead_letter_stays_in_its_source_until_two_replicas_have_it,
+    ),
+    "stream-reads-one-disk": (
+        _replaced(stream.Stream, "_visible_end", stream.Stream.end_offset),
+        scripted.a_stream_delivers_no_offset_that_only_one_disk_has,
+    ),
+    "discard-newer-messages": (
+        _replaced(repair.Repairs, "may_discard", lambda *_: True),
+        scripted.messages_that_the_cluster_lacks_are_set_aside,
+    ),
+    "discard-newer-definitions": (
+        _replaced(disk_versions.DiskVersions, "may_store_changes", lambda _: True),
+        scripted.definitions_that_the_cluster_lacks_are_set_aside,
+    ),
+}
+BREAKS = {name: rule[0] for name, rule in RULES.items()}
+RUNS = {name: rule[1] for name, rule in RULES.items()}

@@ -1,0 +1,238 @@
+"""Short scripted runs with one bad disk. Each loses data if one rule of the repair is broken."""
+
+from pamqp.commands import Basic
+
+from amqbroker.cluster.replication.catch_up import IN_FLIGHT_BYTES_MAX
+from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
+from amqbroker.queues.replica import attach
+from tests.cluster.disk_faults import (
+    HEAL_S,
+    LEAVE_S,
+    confirmed,
+    contents,
+    damage_journal,
+    damage_segment,
+    lead,
+    page_out,
+    power_cut,
+    revert,
+    snapshot,
+    start_in_turn,
+    stop_in_turn,
+)
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared, in_sync
+from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+
+LOST = "confirmed and lost"
+
+
+def with_messages(names="abc", **arguments):
+    """Return a cluster whose queue is led by `b` and holds the messages 0 to 2."""
+    cluster = MemoryCluster(names)
+    declared(cluster, "b", **arguments)
+    confirmed(cluster, "b", range(3))
+    return cluster
+
+
+def forwarded_publishes_survive_an_io_error_on_the_leader(_seed=0):
+    cluster = with_messages()
+    ch = channel(cluster, "c")
+    ch.confirm()
+    cluster.nodes["b"].fail_disk()
+    ch.publish(b"message 3", key="q", properties=PERSISTENT)
+    cluster.advance(HEAL_S)
+    ch.expect_confirms(1)
+    assert contents(cluster, "c") == [0, 1, 2, 3], LOST
+
+
+def the_publishes_of_a_reverted_node_are_not_taken_for_resent_ones(_seed=0):
+    cluster = with_messages()
+    stop_in_turn(cluster, "c")
+    files = snapshot(cluster, "c")
+    for number in (3, 4):
+        revert(cluster, "c", files)
+        start_in_turn(cluster, "c")
+        confirmed(cluster, "c", [number])
+        stop_in_turn(cluster, "c")
+    assert contents(cluster, "a") == [0, 1, 2, 3, 4], LOST
+
+
+def a_leader_with_a_damaged_segment_is_replaced_and_repaired(_seed=0):
+    cluster = with_messages()
+    page_out(cluster, "a")
+    lead(cluster, "a")
+    damage_segment(cluster, "a")
+    ch = channel(cluster, "c")
+    ch.send(Basic.Consume(queue="q"))
+    cluster.advance(HEAL_S)
+    ch.peer.transport.close()
+    cluster.advance(1.0)
+    assert in_sync(cluster) == "abc"
+    lead(cluster, "a")
+    assert contents(cluster, "c") == [0, 1, 2], LOST
+
+
+def a_reverted_replica_does_not_lead_after_a_power_cut(_seed=0):
+    """Node `d` has no replica. It is a witness for the definitions, but not for the queue."""
+    cluster = MemoryCluster("abcd")
+    declared(cluster, "b")
+    assert in_sync(cluster) == "abc"
+    files = snapshot(cluster, "a")
+    confirmed(cluster, "b", range(3))
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "adbc")
+    assert contents(cluster, "c") == [0, 1, 2], LOST
+
+
+def a_replica_with_a_damaged_journal_does_not_lead(_seed=0):
+    cluster = with_messages()
+    confirmed(cluster, "b", [3])
+    power_cut(cluster)
+    damage_journal(cluster, "a", b"message 1")
+    start_in_turn(cluster, "acb")
+    assert contents(cluster, "c") == [0, 1, 2, 3], LOST
+
+
+def a_reverted_node_does_not_undo_definitions(_seed=0):
+    cluster = MemoryCluster()
+    files = snapshot(cluster, "a")
+    declared(cluster, "b")
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "abc")
+    assert channel(cluster, "c").queue_exists("q"), "declared and lost"
+
+
+def a_node_with_damaged_definitions_does_not_become_the_controller(_seed=0):
+    cluster = MemoryCluster()
+    channel(cluster, "b").declare_queue("first-queue", durable=True)
+    cluster.advance(0.2)
+    channel(cluster, "b").declare_queue("second-queue", durable=True)
+    stop_in_turn(cluster, "cba")
+    damage_journal(cluster, "a", b"first-queue")
+    start_in_turn(cluster, "abc")
+    assert channel(cluster, "c").queue_exists("first-queue"), "declared and lost"
+
+
+def the_node_that_stopped_last_is_not_the_only_authority(_seed=0):
+    cluster = MemoryCluster()
+    files = snapshot(cluster, "a")
+    declared(cluster, "b")
+    stop_in_turn(cluster, "cba")
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "abc")
+    assert channel(cluster, "c").queue_exists("q"), "declared and lost"
+
+
+def the_last_in_sync_replica_is_not_the_only_authority(_seed=0):
+    cluster = with_messages()
+    confirmed(cluster, "b", [3])
+    stop_in_turn(cluster, "cba")
+    damage_journal(cluster, "a", b"message 1")
+    start_in_turn(cluster, "abc")
+    assert contents(cluster, "c") == [0, 1, 2, 3], LOST
+
+
+def an_eligible_replica_keeps_its_place_beside_spare_nodes(_seed=0):
+    """Two replicas stay away for longer than their places are kept, and the third has damage."""
+    cluster = with_messages("abcde")
+    assert in_sync(cluster) == "abc"
+    page_out(cluster, "a")
+    stop_in_turn(cluster, "cb")
+    damage_segment(cluster, "a")
+    cluster.advance(REPLACE_AFTER_S + HEAL_S)
+    start_in_turn(cluster, "b")
+    assert contents(cluster, "d") == [0, 1, 2], LOST
+
+
+def order_survives_a_restart_during_a_catch_up(_seed=0):
+    """Mirror `a` stores a new message behind a gap. The leader dies, and both mirrors restart."""
+    cluster = MemoryCluster("abcd", front="d")
+    declared(cluster, "b")
+    publisher, count = channel(cluster, "d"), IN_FLIGHT_BYTES_MAX // 100_000 + 20
+    publisher.confirm()
+    cluster.cuts, cluster.late = {frozenset("ab")}, {("b", "c")}
+    for number in range(count):
+        publisher.publish(b"message %d " % number + bytes(100_000), key="q", properties=PERSISTENT)
+    cluster.slow_disks, cluster.cuts = {"a"}, set()
+    replica = attach(queue(cluster, "a").line, None)
+    cluster.until(lambda: replica.missing_until != 0)
+    publisher.publish(b"message %d " % count, key="q", properties=PERSISTENT)
+    cluster.until(lambda: max(replica.entries, default=0) >= replica.missing_until)
+    cluster.nodes["b"].stop()
+    cluster.slow_disks = set()
+    while cluster.nodes["a"].turn():
+        pass
+    for node in "ac":
+        cluster.nodes[node].stop()
+        cluster.nodes[node].start()
+    cluster.advance(2 * HEAL_S)
+    assert queue(cluster, "d").leader == "a"
+    assert contents(cluster, "d") == list(range(count + 1)), "out of order"
+
+
+def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
+    """The target's mirrors die while the dead letter is in flight, and its leader has damage."""
+    cluster = MemoryCluster()
+    declared(cluster, "a")
+    ch = channel(cluster, "a")
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
+    ch.declare_queue("source", durable=True, arguments=arguments)
+    confirmed(cluster, "a", [0], "source")
+    tag = ch.must_get("source").tag
+    cluster.hung = {"b", "c"}
+    ch.nack(tag, requeue=False)
+    for node in "bc":
+        cluster.nodes[node].stop()
+    cluster.hung = set()
+    cluster.advance(2 * LEAVE_S)
+    cluster.nodes["a"].stop()
+    damage_journal(cluster, "a", b"x-first-death-queue")
+    start_in_turn(cluster, "abc")
+    assert contents(cluster, "c") == [0], LOST
+
+
+def a_stream_delivers_no_offset_that_only_one_disk_has(_seed=0):
+    """Both mirrors die while a message is in flight."""
+    cluster = MemoryCluster()
+    declared(cluster, "a", **{"x-queue-type": "stream"})
+    confirmed(cluster, "a", [0])
+    for node in "bc":
+        cluster.nodes[node].stop()
+    channel(cluster, "a").publish(b"message 1", key="q", properties=PERSISTENT)
+    cluster.advance(2 * LEAVE_S)
+    seen = []
+    queue(cluster, "a").stream.peek(0, 10, 1000, seen.extend)
+    cluster.advance(0.2)
+    assert [message.body for message in seen] == [b"message 0"], "offset 1 can be reused"
+
+
+def messages_that_the_cluster_lacks_are_set_aside(_seed=0):
+    """A reverted replica leads once the wait for a witness has timed out."""
+    cluster = MemoryCluster("abcd")
+    declared(cluster, "b")
+    files = snapshot(cluster, "a")
+    confirmed(cluster, "b", range(3))
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "ad")
+    cluster.advance(broker(cluster, "a").config.cluster.witness_timeout_s)
+    assert queue(cluster, "a").leader == "a"
+    start_in_turn(cluster, "b")
+    assert len(cluster.nodes["b"].set_aside_reasons) == 1, "discarded without a copy"
+
+
+def definitions_that_the_cluster_lacks_are_set_aside(_seed=0):
+    """A reverted node becomes the controller once the wait for a witness has timed out."""
+    cluster = MemoryCluster()
+    files = snapshot(cluster, "a")
+    declared(cluster, "b")
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "a")
+    cluster.advance(broker(cluster, "a").config.cluster.witness_timeout_s)
+    start_in_turn(cluster, "b")
+    assert not channel(cluster, "b").queue_exists("q")
+    assert len(cluster.nodes["b"].set_aside_reasons) == 1, "discarded without a copy"
