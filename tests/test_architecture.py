@@ -213,6 +213,8 @@ TESTED_BY = {
     "cluster/clients/remote_sessions.py": "cluster/test_sessions.py",
     "cluster/definitions/commit.py": "cluster/definitions/test_log.py",
     "cluster/definitions/deletions.py": "cluster/test_sessions.py",
+    "cluster/definitions/disk_versions.py": "cluster/membership/test_witnesses.py",
+    "cluster/replication/replica_states.py": "cluster/replication/test_succession.py",
     "cluster/definitions/host.py": "cluster/test_members.py",
     "cluster/failover.py": "cluster/test_mirrored.py",
     "cluster/handover.py": "cluster/test_mirrored.py",

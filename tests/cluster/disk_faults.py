@@ -35,7 +35,9 @@ def damage_journal(cluster, node, text):
 
 def page_out(cluster, node, name="q"):
     """Move the messages of a mirror or a stream to a segment."""
-    attach(queue(cluster, node, name).line, queue(cluster, node, name).replicator).move_to_segments(0)
+    attach(queue(cluster, node, name).line, queue(cluster, node, name).replicator).move_to_segments(
+        0
+    )
     cluster.advance(0.2)
 
 

@@ -49,9 +49,13 @@ class ClusterNode(NodeBroker):
             Random(self._next_id),
             self.now,
             lambda: WALL_AT_ZERO + self.now + self.clock_set_s,
-            Identity(Member(self.name, f"node-{self.name}", self.name, 0), self.life),
+            Identity(Member(self.name, f"node-{self.name}", self.name, 0), self.incarnation()),
         )
         self.node.broker.cluster.is_draining = self.is_draining
+
+    def incarnation(self):
+        """Return a number that this node has never used, whatever its disk contains."""
+        return self.life
 
     def run(self):
         """Run the whole cluster until it is idle."""

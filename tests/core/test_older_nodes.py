@@ -97,3 +97,25 @@ def test_the_federation_exchange_type_needs_all_nodes_to_know_it():
     channel(cluster, "a").call(declare, commands.Exchange.DeclareOk)
     run_version(cluster, "b", "0.3.0")
     assert "exchange 'x'" in cluster.nodes["b"].node.cluster.refusal_reason
+
+
+def test_a_feature_is_refused_while_a_stopped_node_last_ran_an_older_release():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.3.0")
+    cluster.nodes["b"].stop()
+    cluster.advance(4.0)
+    # The register, not the memory of a process, must supply the stopped node's version.
+    for node in "ac":
+        cluster.nodes[node].stop()
+        cluster.nodes[node].start()
+        cluster.advance(4.0)
+    declare = commands.Queue.Declare(queue="s", durable=True, arguments={"x-queue-type": "stream"})
+    refusal = (
+        "PRECONDITION_FAILED - invalid arg 'x-queue-type' for queue 's' in vhost '/': node "
+        "'node-b' is stopped, and last ran the older version 0.3.0: upgrade it, or remove it with "
+        "`amqbroker ctl forget_cluster_node`"
+    )
+    channel(cluster, "c").fails(declare, 406, refusal)
+    cluster.administered.cluster.nodes.forget("b")
+    cluster.advance(2.0)
+    channel(cluster, "c").call(declare, commands.Queue.DeclareOk)

@@ -171,6 +171,7 @@ class MemoryDisk:
         self.files: dict[int, bytearray] = {}
         self.segments: dict[str, bytearray] = {}
         self.snapshot: bytes | None = None
+        self.may_be_damaged = False
 
     def open(self) -> tuple[Journal, Recovered]:
         """Recover the stored state, and return it with a journal that appends to a new file."""
@@ -178,7 +179,9 @@ class MemoryDisk:
         self.keys.rotate()
         keyring = self.keys.keyring()
         recovered = recover_from_bytes(self.snapshot, files, keyring)
-        assert not recovered.problems, [str(problem) for problem in recovered.problems]
+        assert self.may_be_damaged or not recovered.problems, [
+            str(problem) for problem in recovered.problems
+        ]
         named = {segment.name for found in recovered.segments.values() for segment in found}
         self.segments = {name: data for name, data in self.segments.items() if name in named}
         number = max(self.files, default=0) + 1

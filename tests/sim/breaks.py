@@ -17,6 +17,7 @@ from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.sessions import transactions
 from tests.sim import local_clients, members, messages, mixed
+from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.scripted import SCRIPTED
 from tests.sim.sites import breaks as link_breaks
 from tests.sim.slow_disks import breaks as slow_disk_breaks
@@ -362,6 +363,7 @@ BREAKS = {
     **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
+    **disk_breaks.BREAKS,
 }
 # Rules that matter to a part of the simulation (mixed.py).
 PARTS = {
@@ -416,6 +418,8 @@ def find(name, seeds):
         play = stream_breaks.RUNS[name]
     elif name in link_breaks.BREAKS:
         play = link_breaks.RUNS[name]
+    elif name in disk_breaks.BREAKS:
+        play, seeds = disk_breaks.RUNS[name], [0]
     for seed in seeds:
         with broken(name):
             problem = problem_of(play, seed)

@@ -2,13 +2,21 @@
 
 import pytest
 
-from tests.sim.bad_disks import runs
+from tests.sim.bad_disks import breaks, runs, scripted
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("kind", runs.KINDS)
 def test_all_guarantees_hold(kind, seed):
     assert runs.play(kind, seed) > 0
+
+
+@pytest.mark.parametrize(
+    "play",
+    [*dict.fromkeys(breaks.RUNS.values()), scripted.a_replica_with_a_damaged_journal_does_not_lead],
+)
+def test_a_scripted_run_loses_nothing(play):
+    play()
 
 
 def test_a_seed_always_produces_the_same_run():

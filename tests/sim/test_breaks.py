@@ -3,6 +3,7 @@
 import pytest
 
 from tests.interpreted import needs_interpreted
+from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.breaks import BREAKS, find
 
 # Where the search begins. A seed is another run when the code changes: then it takes longer.
@@ -66,6 +67,7 @@ SEEDS = {
     "link-keeps-window": 1,
     "link-drops-ids": 1,
     "link-return-dropped": 8,
+    **dict.fromkeys(disk_breaks.BREAKS, 0),
 }
 RUNS = 1000
 

@@ -17,7 +17,10 @@ def _replaced(owner, attribute, value):
 
 
 def _broken_journal_acks(patch):
-    barrier_position, on_publish = journal.Journal.barrier_position, forwarding.Forwarding.on_publish
+    barrier_position, on_publish = (
+        journal.Journal.barrier_position,
+        forwarding.Forwarding.on_publish,
+    )
 
     def synced_if_broken(self):
         return self.synced_position if self.broken else barrier_position(self)
@@ -44,7 +47,9 @@ def _trust_restarted_replica(patch):
 
 
 def _trust_damaged_journal(patch):
-    patch(repair.Repairs, "_doubt_after_restart", lambda self, queue: self._doubt(queue, UNVERIFIED))
+    patch(
+        repair.Repairs, "_doubt_after_restart", lambda self, queue: self._doubt(queue, UNVERIFIED)
+    )
 
 
 def _forget_last_left(patch):
@@ -60,7 +65,11 @@ def _forget_last_left(patch):
 
 def _keep_damaged_definitions(patch):
     recover = log.DefinitionLog.recover
-    patch(log.DefinitionLog, "recover", staticmethod(lambda known, records, _: recover(known, records)))
+    patch(
+        log.DefinitionLog,
+        "recover",
+        staticmethod(lambda known, records, _: recover(known, records)),
+    )
 
 
 def _dead_letter_on_one_disk(patch):
@@ -85,7 +94,10 @@ RULES = {
         _incarnation_from_disk,
         scripted.the_publishes_of_a_reverted_node_are_not_taken_for_resent_ones,
     ),
-    "skip-damage": (_skip_damage, scripted.a_leader_with_a_damaged_segment_is_replaced_and_repaired),
+    "skip-damage": (
+        _skip_damage,
+        scripted.a_leader_with_a_damaged_segment_is_replaced_and_repaired,
+    ),
     "trust-restarted-replica": (
         _trust_restarted_replica,
         scripted.a_reverted_replica_does_not_lead_after_a_power_cut,

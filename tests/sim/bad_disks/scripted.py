@@ -191,7 +191,7 @@ def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
     cluster.nodes["a"].stop()
     damage_journal(cluster, "a", b"x-first-death-queue")
     start_in_turn(cluster, "abc")
-    assert contents(cluster, "c") == [0], LOST
+    assert contents(cluster, "c", "source") + contents(cluster, "c") == [0], LOST
 
 
 def a_stream_delivers_no_offset_that_only_one_disk_has(_seed=0):

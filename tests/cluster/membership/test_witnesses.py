@@ -1,0 +1,106 @@
+"""After a total outage, a node becomes the controller only once it has compared its definitions."""
+
+import pytest
+
+from amqbroker.cluster.membership.register import Member, Register, decode
+from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, WAIT, Witnesses
+from tests.cluster.disk_faults import (
+    confirmed,
+    damage_journal,
+    has_logged,
+    power_cut,
+    start_in_turn,
+    stop_in_turn,
+)
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_sessions import channel
+
+OLD, NEW = (1, 5), (1, 9)
+
+
+def register(*member_lists, version="0.5.0"):
+    """Return the register after it has listed each of these sets of members in turn."""
+    members = {name: Member(name, name, name, 1, version) for name in member_lists[0]}
+    found = Register(1, "c1", 1, member_lists[-1][0], 1, members, 2)
+    for names in member_lists[1:]:
+        found = found.next({name: members[name] for name in names})
+    return decode(found.encode(), 1)
+
+
+def verdict(register, own, versions, *, waited_s=0.0, replaced=(), **attributes):
+    witnesses = Witnesses(own)
+    witnesses.timeout_s = 60.0
+    witnesses.own_version = versions[own]
+    witnesses.peer_versions = {node: each for node, each in versions.items() if node != own}
+    for name, value in attributes.items():
+        setattr(witnesses, name, value)
+    return witnesses.verdict(register, list(replaced), waited_s, has_restarted=True)
+
+
+@pytest.mark.parametrize(
+    ("member_lists", "own", "versions", "expected"),
+    [
+        (["abc"], "a", {"a": NEW}, WAIT),
+        (["abc"], "a", {"a": NEW, "b": NEW}, ELECT),
+        (["abc"], "a", {"a": OLD, "b": NEW}, WAIT),
+        (["abc"], "b", {"a": OLD, "b": NEW}, ELECT),
+        (["abc", "ab"], "a", {"a": NEW, "c": OLD}, WAIT),
+        (["abc", "ab", "a"], "a", {"a": NEW, "b": OLD}, ELECT),
+        (["abc", "ab", "a"], "a", {"a": NEW, "c": OLD}, WAIT),
+        (["abc", "ab", "a"], "b", {"a": NEW, "b": NEW}, WAIT),
+        (["abc", "ab", "a"], "b", {"a": OLD, "b": NEW}, REPLACE),
+        (["abc", "ab", "a"], "c", {"a": OLD, "c": NEW}, WAIT),
+        (["abc", "a"], "b", {"b": NEW, "c": NEW}, WAIT),
+        (["ab"], "a", {"a": OLD}, ELECT),
+        (["ab", "a"], "b", {"a": OLD, "b": NEW}, WAIT),
+    ],
+)
+def test_the_newer_of_two_witnesses_becomes_the_controller(member_lists, own, versions, expected):
+    assert verdict(register(*member_lists), own, versions) == expected
+
+
+def test_a_node_that_returns_with_an_empty_disk_counts_as_a_witness():
+    assert verdict(register("abc", "ab", "a"), "b", {"b": OLD}, replaced="a") == REPLACE
+
+
+def test_no_witness_is_needed_while_a_member_runs_an_older_release():
+    assert verdict(register("abc", version="0.4.0"), "a", {"a": OLD}) == ELECT
+
+
+@pytest.mark.parametrize(
+    ("attributes", "expected"),
+    [
+        ({}, TAKE_OVER),
+        ({"timeout_s": 0.0}, WAIT),
+        ({"has_journal_damage": True}, WAIT),
+        ({"has_lost_definitions": True}, WAIT),
+    ],
+)
+def test_only_an_undamaged_node_stops_waiting_after_the_timeout(attributes, expected):
+    assert verdict(register("abc"), "a", {"a": NEW}, waited_s=60.0, **attributes) == expected
+
+
+def test_a_lone_node_explains_its_wait_and_continues_after_a_minute():
+    cluster = MemoryCluster()
+    power_cut(cluster)
+    start_in_turn(cluster, "b")
+    nodes = cluster.nodes["b"].node.cluster.nodes
+    assert has_logged(cluster, "b", "waiting for node 'node-a' or 'node-c': after a total outage")
+    cluster.advance(54.0)
+    assert not nodes.is_ready
+    cluster.advance(2.0)
+    assert nodes.is_ready
+    assert has_logged(cluster, "b", "continues without having compared its data")
+
+
+def test_a_change_on_the_last_node_survives_damage_to_its_messages():
+    cluster = MemoryCluster()
+    channel(cluster, "a").declare_queue("q", durable=True)
+    stop_in_turn(cluster, "cb")
+    confirmed(cluster, "a", [0])
+    channel(cluster, "a").declare_queue("declared-alone", durable=True)
+    cluster.nodes["a"].stop()
+    damage_journal(cluster, "a", b"message 0")
+    start_in_turn(cluster, "ba")
+    assert channel(cluster, "b").queue_exists("declared-alone")
+    assert cluster.nodes["a"].set_aside_reasons == []

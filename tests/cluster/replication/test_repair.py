@@ -1,0 +1,140 @@
+"""A damaged replica is repaired by a catch-up that copies only what it lacks."""
+
+import pytest
+
+from amqbroker.cluster.definitions.log import VERSION_RECORD
+from amqbroker.cluster.replication.repair import RECORD_PREFIX
+from amqbroker.management.policies import set_policy
+from amqbroker.queues.damage import report_damaged_segment
+from amqbroker.queues.replica import attach
+from amqbroker.store.local_records import local_key, write_local_record
+from tests.cluster import at_rest
+from tests.cluster.disk_faults import (
+    HEAL_S,
+    confirmed,
+    contents,
+    damage_journal,
+    damage_segment,
+    has_logged,
+    lead,
+    page_out,
+    start_in_turn,
+    stop_in_turn,
+)
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared, in_sync
+from tests.cluster.test_sessions import broker, channel, queue
+
+
+@pytest.fixture
+def cluster():
+    """Node `b` leads a queue of six messages, which mirror `a` has in two segments."""
+    cluster = MemoryCluster()
+    declared(cluster, "b")
+    for numbers in (range(3), range(3, 6)):
+        confirmed(cluster, "b", numbers)
+        page_out(cluster, "a")
+    return cluster
+
+
+def find_damage(cluster, node):
+    """Damage a node's first segment, and report it as a reader would."""
+    report_damaged_segment(queue(cluster, node), damage_segment(cluster, node), 0, "damaged")
+
+
+def records(cluster, node):
+    prefix = RECORD_PREFIX.encode()
+    return [key for key in broker(cluster, node).journal.definitions if prefix in key]
+
+
+def test_a_mirror_copies_only_the_messages_of_its_damaged_segment(cluster):
+    damaged, intact = queue(cluster, "a").line.log.backlog.segments
+    find_damage(cluster, "a")
+    cluster.advance(2.0)
+    assert queue(cluster, "a").line.log.backlog.segments == [intact]
+    assert sorted(attach(queue(cluster, "a").line, None).entries) == [0, 1, 2]
+    assert f"{damaged.name}.damaged" in cluster.nodes["a"]._disk.segments
+    damage = broker(cluster, "a").turn.damage
+    assert (damage.found_count, damage.repair_count, damage.damaged_replicas) == (1, 1, {})
+    assert has_logged(cluster, "a", "repaired 1 replica with data from other nodes")
+    assert (in_sync(cluster), records(cluster, "a")) == ("abc", [])
+    at_rest.check_copies(cluster)
+
+
+def test_a_damaged_mirror_is_not_in_sync_until_it_is_repaired(cluster):
+    cluster.late = {("b", "a")}
+    find_damage(cluster, "a")
+    cluster.advance(0.5)
+    assert queue(cluster, "a").id in broker(cluster, "a").turn.damage.damaged_replicas
+    placements = broker(cluster, "a").cluster.placements
+    assert sorted(placements.latest_placement(queue(cluster, "a")).in_sync) == ["b", "c"]
+
+
+def test_a_restart_during_the_repair_does_not_hide_the_damage(cluster):
+    find_damage(cluster, "a")
+    cluster.until(
+        lambda: any(name.endswith(".damaged") for name in cluster.nodes["a"]._disk.segments)
+    )
+    cluster.nodes["a"].stop()
+    cluster.nodes["a"].start()
+    assert broker(cluster, "a").cluster.repairs.is_damaged(queue(cluster, "a"))
+    cluster.advance(HEAL_S)
+    lead(cluster, "a")
+    assert contents(cluster, "c") == list(range(6))
+
+
+def test_the_last_in_sync_replica_waits_at_its_damage_for_the_eligible_one(cluster):
+    stop_in_turn(cluster, "cb")
+    find_damage(cluster, "a")
+    cluster.advance(HEAL_S)
+    assert broker(cluster, "a").turn.damage.lost_message_count == 0
+    start_in_turn(cluster, "b")
+    assert (in_sync(cluster), contents(cluster, "a")) == ("ab", list(range(6)))
+
+
+def test_an_operator_can_give_up_the_damaged_messages(cluster):
+    stop_in_turn(cluster, "cb")
+    find_damage(cluster, "a")
+    cluster.advance(1.0)
+    assert broker(cluster, "a").cluster.placements.force_lead_leaderless_queues("a") == 1
+    cluster.advance(1.0)
+    assert contents(cluster, "a") == [3, 4, 5]
+    assert broker(cluster, "a").turn.damage.lost_message_count == 3
+    start_in_turn(cluster, "b")
+    assert len(cluster.nodes["b"].set_aside_reasons) == 1
+
+
+def test_a_node_with_a_damaged_journal_keeps_its_undamaged_unreplicated_queue(cluster):
+    channel(cluster, "b").declare_queue("local", durable=True)
+    confirmed(cluster, "b", [7], "local")
+    cluster.nodes["b"].stop()
+    damage_journal(cluster, "b", b"message 4")
+    start_in_turn(cluster, "b")
+    assert (in_sync(cluster), contents(cluster, "c", "local")) == ("abc", [7])
+    lead(cluster, "b")
+    assert contents(cluster, "c") == list(range(6))
+
+
+def test_a_queue_with_one_in_sync_replica_of_two_continues_after_damage():
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", "ha-params": ["b", "c"]})
+    channel(cluster, "b").declare_queue("q", durable=True)
+    for number in range(2):
+        confirmed(cluster, "b", [number])
+    stop_in_turn(cluster, "cb")
+    damage_journal(cluster, "b", b"message 0")
+    start_in_turn(cluster, "bc")
+    assert has_logged(cluster, "b", "queue 'q' continues from a damaged replica")
+    assert len(cluster.nodes["c"].set_aside_reasons) == 1
+    assert contents(cluster, "a") == [1]
+
+
+def test_the_record_of_a_gap_is_discarded_after_an_older_release_has_run(cluster):
+    attach(queue(cluster, "c").line, None).missing_until = 2
+    broker(cluster, "c").cluster.repairs.gap_changed(queue(cluster, "c"))
+    journal = broker(cluster, "c").journal
+    write_local_record(journal, VERSION_RECORD, journal.definitions[local_key(VERSION_RECORD)][:16])
+    cluster.run()
+    cluster.nodes["c"].stop()
+    cluster.nodes["c"].start()
+    assert (records(cluster, "c"), attach(queue(cluster, "c").line, None).missing_until) == ([], 0)

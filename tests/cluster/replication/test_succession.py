@@ -1,0 +1,128 @@
+"""After restarts, the replica that has the most leads, and no queue waits without need."""
+
+import pytest
+
+from amqbroker.management.policies import set_policy
+from amqbroker.queues.placement import REMOTE_LEADER
+from tests.cluster.disk_faults import (
+    HEAL_S,
+    confirmed,
+    contents,
+    has_logged,
+    power_cut,
+    revert,
+    snapshot,
+    start_in_turn,
+    stop_in_turn,
+)
+from tests.cluster.nodes import MemoryCluster
+from tests.cluster.test_mirrored import declared, in_sync
+from tests.cluster.test_sessions import channel, queue
+
+
+def restart_with(cluster, node, files):
+    """Cut the power, and start all nodes, one of them from a snapshot."""
+    power_cut(cluster)
+    revert(cluster, node, files)
+    start_in_turn(cluster, "abc")
+
+
+def test_a_running_replica_is_preferred_to_one_that_has_restarted():
+    cluster = MemoryCluster()
+    declared(cluster, "b")
+    files = snapshot(cluster, "a")
+    confirmed(cluster, "b", range(3))
+    for node in "ab":
+        cluster.nodes[node].stop()
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "a")
+    assert (queue(cluster, "a").leader, in_sync(cluster)) == ("c", "ac")
+    assert contents(cluster, "a") == [0, 1, 2]
+
+
+def test_acknowledged_messages_do_not_return_from_a_reverted_replica():
+    cluster = MemoryCluster()
+    declared(cluster, "b")
+    confirmed(cluster, "b", range(3))
+    files = snapshot(cluster, "a")
+    assert contents(cluster, "b") == [0, 1, 2]
+    cluster.advance(0.5)
+    restart_with(cluster, "a", files)
+    assert contents(cluster, "c") == []
+
+
+def test_replicas_of_a_priority_queue_are_compared_across_all_priorities():
+    """Mirror `a` joins after many urgent messages were consumed, and the leader loses a write."""
+    cluster = MemoryCluster()
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
+    channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 1})
+    stop_in_turn(cluster, "a")
+    confirmed(cluster, "b", range(5), priority=1)
+    assert len(contents(cluster, "b")) == 5
+    start_in_turn(cluster, "a")
+    files = snapshot(cluster, "b")
+    confirmed(cluster, "b", [5])
+    restart_with(cluster, "b", files)
+    assert contents(cluster, "c") == [5]
+
+
+def test_a_reverted_replica_does_not_lose_the_name_of_a_stream_consumer():
+    cluster = MemoryCluster()
+    declared(cluster, "b", **{"x-queue-type": "stream"})
+    confirmed(cluster, "b", range(2))
+    cluster.advance(1.5)
+    files = snapshot(cluster, "a")
+    queue(cluster, "b").stream.set_named_offset("billing", 1)
+    cluster.advance(0.5)
+    restart_with(cluster, "a", files)
+    stream = queue(cluster, queue(cluster, "a").leader).stream
+    assert [(row.name, row.offset) for row in stream.named_offsets()] == [("billing", 1)]
+
+
+def test_a_replica_that_was_once_dropped_does_not_claim_its_old_messages():
+    cluster = MemoryCluster()
+    everywhere = {"ha-mode": "all"}
+    set_policy(cluster.administered, "/", "ha", "^q", everywhere)
+    channel(cluster, "b").declare_queue("q", durable=True)
+    confirmed(cluster, "b", range(3))
+    two = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
+    set_policy(cluster.administered, "/", "ha", "^q", two)
+    cluster.advance(1.0)
+    files = snapshot(cluster, "a")
+    set_policy(cluster.administered, "/", "ha", "^q", everywhere)
+    cluster.advance(1.0)
+    assert in_sync(cluster) == "abc"
+    restart_with(cluster, "a", files)
+    assert contents(cluster, "c") == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("definition", "waits"),
+    [
+        ({"ha-params": ["node-a", "node-b", "node-c"]}, True),
+        ({"ha-params": ["node-a", "node-b"]}, False),
+        ({"ha-params": ["node-a", "node-b", "node-c"], "min-in-sync": 1}, False),
+        ({"ha-params": ["node-a", "node-b", "node-c"], "replication": "async"}, False),
+    ],
+)
+def test_a_queue_waits_for_a_witness_only_if_its_confirms_need_two_disks(definition, waits):
+    cluster = MemoryCluster("abcd", front="d")
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", **definition})
+    channel(cluster, "b").declare_queue("q", durable=True)
+    confirmed(cluster, "b", [0])
+    power_cut(cluster)
+    start_in_turn(cluster, "ad")
+    assert (queue(cluster, "a").role == REMOTE_LEADER) == waits
+    assert has_logged(cluster, "a", "for a second node that was in sync") == waits
+    assert cluster.administered.cluster.placements.force_lead_leaderless_queues("a") == int(waits)
+    cluster.advance(HEAL_S)
+    assert contents(cluster, "d") == [0]
+
+
+def test_the_replica_that_left_last_stays_eligible_until_two_are_in_sync_again():
+    cluster = MemoryCluster()
+    declared(cluster, "a")
+    stop_in_turn(cluster, "cb")
+    assert (in_sync(cluster), queue(cluster, "a").placement.eligible) == ("a", ["b"])
+    start_in_turn(cluster, "c")
+    assert (in_sync(cluster), queue(cluster, "a").placement.eligible) == ("ac", [])
