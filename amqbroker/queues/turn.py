@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 # The work budget of a turn, equivalent to a few milliseconds. Input processing and deliveries each
 # get this budget.
 WORK_PER_TURN: Final = 8_192
+# The work of parsing or executing a method such as queue.declare. A publish or an ack counts as 1.
+METHOD_WORK: Final = 8
 # One connection may use a quarter of a turn's work budget. That is enough for one socket read of
 # small messages that go to a single queue.
 CONNECTION_SHARE_DIVISOR: Final = 4

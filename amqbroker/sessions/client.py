@@ -41,6 +41,7 @@ from amqbroker.errors import (
     reply_text,
 )
 from amqbroker.message import Message
+from amqbroker.queues.turn import METHOD_WORK
 from amqbroker.sessions import connection_methods, events, remote_sessions
 from amqbroker.sessions.authorization import Authorization, authorization_of
 from amqbroker.sessions.blocking import block_publisher
@@ -385,6 +386,8 @@ class Client(TimerTarget):
             if channel is not None:
                 ack(channel, command)
         elif isinstance(command, Method):
+            # `run` has already counted one unit.
+            self.broker.turn.work += METHOD_WORK - 1
             if command.channel == 0:
                 connection_methods.handle(self, command.frame)
             else:

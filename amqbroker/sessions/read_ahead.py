@@ -31,6 +31,7 @@ from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.core.work import Work
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.turn import METHOD_WORK
 from amqbroker.sessions.settling import apply_outcome
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transaction_buffer import FAIL
@@ -55,9 +56,8 @@ COMMANDS_PER_CHUNK_MAX: Final = 256
 PARSE_BYTES: Final = 8192
 # The work that is spent on parsing at the moment when a connection closes.
 INITIAL_PARSE_WORK: Final = 2048
-# The work of parsing a piece, and of parsing a method in it. A publish or an ack counts as 1.
+# The work of parsing a piece, in addition to that of its commands.
 PIECE_PARSE_WORK: Final = 8
-METHOD_PARSE_WORK: Final = 8
 CHECK_INTERVAL_S: Final = 0.05
 # After a pause in reading, new input may have been waiting in the socket. It is dated to the start
 # of the pause until reading has continued for this many seconds.
@@ -311,7 +311,7 @@ class ReadAhead(TimerTarget):
         turn = client.broker.turn
         turn.work += PIECE_PARSE_WORK
         for command in received:
-            turn.work += METHOD_PARSE_WORK if isinstance(command, Method) else 1
+            turn.work += METHOD_WORK if isinstance(command, Method) else 1
         commands = drain.filter_commands(received)
         for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
             self._append(

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from pamqp import frame
 from pamqp.commands import Connection, Queue
 
+from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR, METHOD_WORK, WORK_PER_TURN
 from tests.core.house import PERSISTENT, House, core
 from tests.semantics.peer import Channel
 
@@ -132,3 +134,14 @@ def test_publishers_wait_for_the_disk_in_the_middle_of_a_read(house: House, ch: 
     house.run()
     assert house.queue("durable").ready_count() == 100
     assert not broker.deferred_publishers
+
+
+def test_a_flood_of_methods_is_executed_in_small_steps():
+    house = House()
+    ch = house.channel()
+    queues = house.node.broker.vhosts["/"].queues
+    data = b"".join(frame.marshal(Queue.Declare(queue=f"q{n}"), 1) for n in range(2000))
+    house.node.client_received(house.core_client(ch.peer).id, data, house.now)
+    assert 0 < len(queues) <= WORK_PER_TURN // CONNECTION_SHARE_DIVISOR // METHOD_WORK
+    house.run()
+    assert len(queues) == 2000
