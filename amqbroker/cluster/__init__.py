@@ -7,12 +7,14 @@ Glossary, from the lowest layer up:
                   acknowledge each other by position, and publisher confirms wait for positions
     register      the cluster's single value in ZooKeeper: the member list and the controller
     member        a node listed in the register, identified by the id in its data directory
-    incarnation   one run of a node's process, identified by a number that is never reused
+    incarnation   one run of a node's process, identified by a random number
     controller    the member that decides all definition changes. Each election starts an epoch
     in sync       required to store a change or a message before it is committed, and therefore
                   eligible to become the next controller or leader
     version       identifies a state of the definitions by epoch and number. Members store a
                   version as pending, and apply it once the controller has committed it
+    witness       a second node that was in sync, with which a restarted node compares its data
+    eligible      one of the last replicas to leave the in-sync set, while only one is left in it
     placement     the replica nodes, in-sync set and leader of a replicated queue
     leader        the node that serves a queue and has its consumers. Each leader has a term
     mirror        a replica that is not the leader

@@ -115,7 +115,7 @@ class BrokerDefinitions(Definitions):
         return found
 
     def checksum(self) -> int:
-        return self._broker.journal.definitions_checksum
+        return self._broker.journal.health.definitions_checksum
 
     def write_local_record(self, name: str, value: bytes | None, *, can_wait: bool = False) -> i64:
         """Write or delete a node-local record, which is not replicated."""

@@ -43,7 +43,6 @@ from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.journal_health import JournalHealth
 from amqbroker.store.keyring import Keyring
-from amqbroker.store.local_records import definition_checksum
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
@@ -147,10 +146,6 @@ class Journal:
         self._ranges_to_retry: list[tuple[i64, list[tuple[int, int]]]] = []
         # The current durable definitions, by key.
         self.definitions: dict[bytes, bytes] = dict(recovered.definitions)
-        # Tells a cluster node after damage whether it still has all its definitions.
-        self.definitions_checksum = 0
-        for key, value in self.definitions.items():
-            self.definitions_checksum ^= definition_checksum(key, value)
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
         self._writer = BlockWriter(recovered.sequence)
@@ -663,8 +658,7 @@ class Journal:
             self.record_definition_change(key)
         if self.broken or not durable:
             return self.position
-        self.definitions_checksum ^= definition_checksum(key, self.definitions.get(key))
-        self.definitions_checksum ^= definition_checksum(key, value)
+        self.health.record_definition(key, self.definitions.get(key), value)
         if value is None:
             self.definitions.pop(key, None)
         else:
@@ -676,6 +670,8 @@ class Journal:
         return self.position
 
     def _recover(self, recovered: Recovered) -> None:
+        for key, value in self.definitions.items():
+            self.health.record_definition(key, None, value)
         for found in recovered.files:
             if found.blocks:
                 self._add_file(found.number, None).size = recovered.valid_size(found)

@@ -1,4 +1,4 @@
-"""The expected contents of the snapshot file, and the progress of a repair of the journal.
+"""The expected contents of the snapshot and the definitions, and the progress of a repair.
 
 All live contents of the journal files, the snapshot and the mark are also in memory. A running node
 therefore repairs any of these files by replacing all of them (see `Journal.replace_files`).
@@ -11,6 +11,8 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.store.batch import Batch
+from amqbroker.store.checksum import crc32
+from amqbroker.store.local_records import LOCAL_KIND
 
 
 @final
@@ -27,6 +29,15 @@ class JournalHealth:
         self.last_suspect_file: i64 = 0
         # Whether a repair has yet to write its snapshot.
         self.needs_snapshot = False
+        # The XOR of the checksums of all definitions that are not node-local. It tells a cluster
+        # node after damage whether it still has them all.
+        self.definitions_checksum = 0
+
+    def record_definition(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
+        """Account for a changed definition. None stands for one that does not exist."""
+        for value in (before, after):
+            if value is not None and key[:1] != LOCAL_KIND:
+                self.definitions_checksum ^= crc32(value, crc32(key))
 
     def is_repairing(self) -> bool:
         return self.last_suspect_file != 0

@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.store.checksum import crc32
-
 if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
 
@@ -19,11 +17,6 @@ def local_key(name: str) -> bytes:
     """Return the journal key of the node-local record with this name."""
     encoded = name.encode()
     return LOCAL_KIND + bytes([len(encoded)]) + encoded
-
-
-def definition_checksum(key: bytes, value: bytes | None) -> int:
-    """Return a definition's term in the XOR of all definitions that are not node-local."""
-    return 0 if value is None or key[:1] == LOCAL_KIND else int(crc32(value, crc32(key)))
 
 
 def write_local_record(

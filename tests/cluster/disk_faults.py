@@ -26,10 +26,12 @@ def revert(cluster, node, files):
 
 
 def damage_journal(cluster, node, text):
-    """Flip a bit in the last journal block of a stopped node that contains `text`."""
+    """Flip a bit in each journal block of a stopped node that contains `text`."""
     disk = cluster.nodes[node]._disk
-    data = next(data for data in reversed(disk.files.values()) if text in data)
-    data[data.rindex(text)] ^= 1
+    assert disk.contains(text)
+    for data in disk.files.values():
+        while text in data:
+            data[data.index(text)] ^= 1
     disk.may_be_damaged = True
 
 

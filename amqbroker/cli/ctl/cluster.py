@@ -35,6 +35,8 @@ def cluster_status() -> None:
         rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
     if not wants_json():
         print_info(f"node '{status['node']}' is {status['state']}")
+        if status.get("waiting"):
+            print_info(str(status["waiting"]))
         if not status["coordinator_answers"]:
             # Brokers before 0.4.0 do not report why ZooKeeper is unavailable.
             cause = status.get("coordinator_error") or "ZooKeeper is unavailable"

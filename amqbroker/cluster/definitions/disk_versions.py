@@ -87,13 +87,18 @@ class DiskVersions:
         if not witnesses.awaited_nodes:
             return ""
         names = " or ".join([f"'{self._nodes.name_of(node)}'" for node in witnesses.awaited_nodes])
-        limit = "There is no time limit"
-        if witnesses.can_time_out() and self._nodes.is_member(self._nodes.own_id):
-            limit = f"It continues alone after {witnesses.timeout_s:.0f} s"
+        if not self._nodes.is_member(self._nodes.own_id):
+            limit = "This node had left the cluster earlier, so it never continues alone"
+        elif witnesses.timeout_s == 0:
+            limit = "There is no time limit, because cluster.witness_timeout_s is 0"
+        elif witnesses.can_time_out():
+            limit = f"This node continues alone after {witnesses.timeout_s:.0f} s"
+        else:
+            limit = "This node has found damage, so it never continues alone"
         return (
             f"waiting for node {names}: after a total outage, two nodes that were in sync must "
-            f"compare their data, because one disk may have lost its latest writes. {limit} "
-            "(cluster.witness_timeout_s). If no such node can return, run `amqbroker ctl take_over`"
+            f"compare their data, because one disk may have lost its latest writes. {limit}. If no "
+            "such node can return, run `amqbroker ctl take_over`"
         )
 
     def _announce_recovery(self) -> None:
