@@ -172,6 +172,7 @@ TESTED_BY = {
     "api/http.py": "api/test_server.py",
     "queues/admission.py": "sessions/test_transactions.py",
     "queues/dead_letter_backlog.py": "core/test_dead_lettering.py",
+    "queues/damage.py": "cluster/replication/test_repair.py",
     "queues/idle_timeout.py": "core/test_broker.py",
     "queues/pruner.py": "queues/test_limits.py",
     "queues/state_names.py": "queues/test_states.py",

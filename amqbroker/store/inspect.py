@@ -268,7 +268,7 @@ class _Inspection:
                 self._check_lock_file()
             elif name.endswith(DAMAGED_SUFFIX):
                 self._add_note(name, 0, "damaged file, kept for inspection")
-            elif name not in (*KNOWN_NAMES, REASON_NAME) and name not in known:
+            elif name not in KNOWN_NAMES and name != REASON_NAME and name not in known:
                 self.report.unknown_files.append(name)
         self._recover(self._finish_recovery)
         self._check_segments(bool(self.report.problems or self.report.refusal))

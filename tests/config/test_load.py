@@ -83,7 +83,7 @@ def test_every_problem_is_told_at_once() -> None:
         "f.yaml:4: limits.heartbeat_s: expected an integer from 0 to 65535, got '60s'",
         "f.yaml:5: store: expected a mapping with the keys journal_file_size_bytes, "
         "settle_delay_ms,"
-        " journal_pending_bytes_max, small_writes, got '1'",
+        " journal_pending_bytes_max, small_writes, verify_bytes_per_second, got '1'",
         "AMQBROKER_LOG_FORMAT: log.format: expected one of json, text, got 'xml'",
     ]
 

@@ -735,8 +735,8 @@ class QueueLeaders:
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.
 
-        A confirm waits until all in-sync replicas have stored the message. Every possible next leader
-        (succession.py) therefore has all confirmed messages.
+        A confirm waits until all in-sync replicas have stored the message. Every possible next
+        leader (succession.py) therefore has all confirmed messages.
 
         The confirms of all channels wait for the minimum of this position and the positions of the
         local disk, forwarded publishes and definition changes.
