@@ -324,6 +324,9 @@ class JournalFiles:
             file = disk.create(write.name) if is_new else disk.open_append(write.name)
             self._undo_log.append((write.name, write.offset))
             try:
+                if not is_new and file.offset() < write.offset:
+                    # The new messages would be confirmed, but could not be found again.
+                    raise DiskError(f"{write.name} is truncated: expected {write.offset} bytes")
                 file.write(write.chunks)
                 if write.sync:
                     file.sync()

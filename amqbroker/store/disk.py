@@ -30,6 +30,9 @@ class DiskFile(Protocol):
         Return the number of zeros that fit on the disk.
         """
 
+    def offset(self) -> int:
+        """Return the offset of the next write."""
+
     def truncate_padding(self) -> None:
         """Truncate the unused padding."""
 

@@ -120,6 +120,10 @@ class OpenFile:
             os.lseek(self._descriptor, len(data) - written, os.SEEK_CUR)
             return written - len(data)
 
+    def offset(self) -> int:
+        with OsErrors(self._path, "seek in"):
+            return os.lseek(self._descriptor, 0, os.SEEK_CUR)
+
     def truncate_padding(self) -> None:
         """Truncate the unused padding."""
         with OsErrors(self._path, "truncate"):

@@ -8,6 +8,7 @@ import pytest
 
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
 from amqbroker.store.keyring import TAMPERED_BLOCK
+from tests.cluster import at_rest
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared, in_sync, small_memory
 from tests.core.house import House, core
@@ -94,7 +95,7 @@ def test_dead_letters_wait_for_a_tampered_segment() -> None:
     assert numbers(channel) == list(range(COUNT))
 
 
-def test_a_mirror_is_not_in_sync_without_the_messages_of_a_tampered_segment() -> None:
+def test_a_tampered_segment_of_a_leader_is_repaired_from_a_mirror() -> None:
     cluster = MemoryCluster()
     small_memory(cluster)
     channel = declared(cluster, "b")
@@ -105,10 +106,9 @@ def test_a_mirror_is_not_in_sync_without_the_messages_of_a_tampered_segment() ->
         channel.publish(b"%10000d" % number, key="q")
     channel.expect_confirms(30)
     leader = cluster.nodes["b"]
-    restore = tamper(leader, max(leader._disk.segments), -1)
+    tamper(leader, max(leader._disk.segments), -1)
     cluster.nodes["c"].start()
     cluster.advance(5.0)
-    assert in_sync(cluster) == "ab"
-    restore()
-    cluster.advance(5.0)
     assert in_sync(cluster) == "abc"
+    at_rest.check_copies(cluster)
+    assert [int(body) for body in channel.get_bodies("q")] == list(range(30))

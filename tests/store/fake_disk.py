@@ -119,6 +119,9 @@ class FakeFile:
         self._open().data += bytes(padding)
         return padding
 
+    def offset(self) -> int:
+        return self._offset
+
     def truncate_padding(self) -> None:
         inode = self._open()
         self._disk.count_call(f"truncate {self._name}")
