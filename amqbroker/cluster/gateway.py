@@ -74,7 +74,7 @@ class ClusterGateway(ClusterApi):
         self.deletions = Deletions(broker, nodes)
         self.lost_writes = LostWrites(broker, nodes, recovered.sequence)
         self.replica_states = ReplicaStates(nodes)
-        self.repairs = Repairs(broker, nodes, self.replica_states)
+        self.repairs = Repairs(broker, nodes, cluster.commits.log, self.replica_states)
         self.placements = Placements(
             broker, nodes, cluster.commits, self.statuses, self.leader_counts, self.replica_states
         )

@@ -32,6 +32,7 @@ class ClusterNode(NodeBroker):
         self.is_draining = cluster.front_name == name
         # The reason for each copy of the data directory that the node has asked for.
         self.set_aside_reasons = []
+        self.can_set_aside = True
         super().__init__()
 
     def _start(self):
@@ -100,7 +101,7 @@ class ClusterNode(NodeBroker):
             f"livelock: no end after {TURNS_MAX} turns, at simulated time {self.cluster.now:.3f}"
         )
         damage = self.node.broker.turn.damage
-        if damage.set_aside_reason:
+        if damage.set_aside_reason and self.can_set_aside:
             self.set_aside_reasons.append(damage.set_aside_reason)
             damage.set_aside_reason = ""
         return self._turn()

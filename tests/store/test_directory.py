@@ -506,6 +506,20 @@ def test_a_segment_that_is_too_short_is_reported_at_the_start() -> None:
     assert name in disk.names()
 
 
+def test_nothing_is_appended_to_a_truncated_segment() -> None:
+    disk = FakeDisk()
+    store = Store(disk)
+    for body in (b"a", b"b"):
+        entries = store.publish(body, 1)
+        store.logs[1].backlog.append(SegmentWriter(), entries)
+        store.logs[1].moved_to_segment(entries)
+        if body == b"a":
+            store.commit()
+            disk.put(segment_name(1, 1), b"")
+    with pytest.raises(DiskError, match=r"queues/1-1\.seg is truncated"):
+        store.commit()
+
+
 def damage_first_file(disk: FakeDisk) -> bytes:
     """A folder with three messages of queue 1, and a journal file with a wrong bit in the middle;
     what is in that."""

@@ -267,7 +267,8 @@ class ClusterCommands:
         queues = self._runner.administer(take_over)
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             await self._runner.wait_turn()
-            while not self._cluster.nodes.is_controller:
+            # The report tells returning nodes which of their messages this node lacks.
+            while not (gateway.is_controller() and gateway.replica_states.has_reported()):
                 await self._runner.wait_turn()
         if not gateway.is_controller():
             raise CommandError(FAILED, "this node could not write the member list to ZooKeeper")

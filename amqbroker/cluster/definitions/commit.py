@@ -124,7 +124,7 @@ class CommitProtocol:
         self._host.set_change_recording(False)
         if unreplicated:
             # No other node has these changes, so they must be rolled back.
-            self.log.mark_diverged()
+            self.log.mark_diverged(before.committed_version)
             self.stored_version = NONE
             self._versions_being_stored.clear()
         if before.unapplied_changes or unreplicated:

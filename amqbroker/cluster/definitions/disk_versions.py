@@ -45,13 +45,9 @@ class DiskVersions:
         self._announced_epoch = 0
 
     def send_to(self, link: Link) -> None:
-        """Send a peer the version on this node's disk.
-
-        A node that has diverged is no witness: its disk is sound, but its version is unknown.
-        """
-        if not self._log.newest_version.is_same(DIVERGED):
-            epoch, number = self._witnesses.own_version
-            link.send_later(protocol.DISK_VERSION, pack_integers(epoch, number))
+        """Send a peer the version on this node's disk."""
+        epoch, number = self._witnesses.own_version
+        link.send_later(protocol.DISK_VERSION, pack_integers(epoch, number))
 
     def on_disk_version(self, node: str, unpacker: Unpacker) -> None:
         """Record the version on a peer's disk."""
@@ -65,7 +61,7 @@ class DiskVersions:
         if self._witnesses.own_version != before:
             for link in self._nodes.links.values():
                 self.send_to(link)
-        if not self._witnesses.awaited_nodes:
+        if self._witnesses.awaited_nodes is None:
             self._notice_at = 0.0
         elif self._notice_at == 0:
             self._notice_at = now + WAIT_NOTICE_S
@@ -78,14 +74,22 @@ class DiskVersions:
 
     def _update_own_version(self) -> None:
         version = self._log.newest_version
-        self._witnesses.own_version = (version.epoch, version.number)
         self._witnesses.has_lost_definitions = version.is_same(DAMAGED) or version.is_same(NONE)
+        if version.is_same(DIVERGED):
+            version = self._log.committed_before_diverging
+        self._witnesses.own_version = (version.epoch, version.number)
 
     def describe_wait(self) -> str:
         """Explain why this node is waiting for a witness, or return "" if it is not."""
         witnesses = self._witnesses
-        if not witnesses.awaited_nodes:
+        if witnesses.awaited_nodes is None:
             return ""
+        if not witnesses.awaited_nodes:
+            return (
+                "waiting for an operator: this node stopped last, but has lost definitions to disk "
+                "damage, and no other node was in sync. Run `amqbroker ctl take_over` on the node "
+                "that stopped before it, or on this node if there is none"
+            )
         names = " or ".join([f"'{self._nodes.name_of(node)}'" for node in witnesses.awaited_nodes])
         if not self._nodes.is_member(self._nodes.own_id):
             limit = "This node had left the cluster earlier, so it never continues alone"

@@ -185,7 +185,8 @@ class DefinitionLog:
         self.newest_version = applied
         if pending and applied.is_before(pending[-1].version):
             self.newest_version = pending[-1].version
-        # Whether an operator forced this node to become the controller, abandoning any newer
+        self.committed_before_diverging = DIVERGED
+        # Whether this node became the controller in a forced recovery, which abandons any newer
         # definitions on other nodes.
         self.was_takeover_forced = False
         # The controller's recent changes, each paired with its preceding version.
@@ -352,8 +353,12 @@ class DefinitionLog:
         first = self.pending_entries[0].version
         return Version(first.epoch, first.number - 1) if first.number > 0 else NONE
 
-    def mark_diverged(self) -> None:
-        """Mark the local definitions as diverged, so that this node gets a snapshot."""
+    def mark_diverged(self, committed: Version = DIVERGED) -> None:
+        """Mark the local definitions as diverged, so that this node gets a snapshot.
+
+        They still include the `committed` version, which makes this node a witness for it.
+        """
+        self.committed_before_diverging = committed
         self._invalidate(DIVERGED)
 
     def _invalidate(self, sentinel: Version) -> None:

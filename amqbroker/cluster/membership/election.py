@@ -121,6 +121,9 @@ class Election:
         self.witnesses = Witnesses(me.id)
         # The verdict (witnesses.py) on which this node last proposed itself as the controller.
         self.last_verdict = ELECT
+        # Whether that was a forced recovery in which this node knew every delivered stream offset.
+        self.knows_all_offsets = False
+        self._must_record_unshared_offsets = False
         # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving_nodes: dict[str, bool] = {}
         self._register_read_at = -POLL_INTERVAL_S
@@ -348,7 +351,7 @@ class Election:
         proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
         proposal.version = 1
         proposal.last_left = []
-        self.last_verdict = ELECT
+        self.last_verdict, self.knows_all_offsets = ELECT, False
         if is_from_backup:
             proposal.absent_members = {
                 each.id: each.with_number(0) for each in register.known_nodes()
@@ -359,7 +362,7 @@ class Election:
         """Propose this node as the controller and only member, although other nodes may have newer
         definitions.
         """
-        self.last_verdict = TAKE_OVER
+        self.last_verdict, self.knows_all_offsets = TAKE_OVER, False
         self._force_recovery({}, now)
 
     def _force_recovery(self, others: dict[str, Member], now: float) -> None:
@@ -371,6 +374,16 @@ class Election:
         proposal = register.next({**others, me.id: me}, me.id, self.incarnation)
         proposal.force_recovery(self.witnesses.own_version)
         self._propose(proposal, now)
+
+    def record_unshared_offsets(self) -> bool:
+        """Warn the witnesses of a lone controller, through the register, that its streams continue
+        without them. Return whether they may do so yet.
+        """
+        register = self.register
+        assert register is not None
+        is_pending = len(register.last_left) > 0 and not register.has_unshared_offsets
+        self._must_record_unshared_offsets = is_pending
+        return not is_pending
 
     # Decisions.
 
@@ -407,7 +420,7 @@ class Election:
     def _fill_vacancy(self, register: Register, now: float) -> None:
         """Propose this node as the controller if there is none, and its definitions qualify."""
         if not self._must_become_controller(register, now):
-            self.witnesses.awaited_nodes = []
+            self.witnesses.awaited_nodes = None
             return
         verdict = self.witnesses.verdict(
             register,
@@ -429,8 +442,9 @@ class Election:
         else:
             return
         self.last_verdict = verdict
+        self.knows_all_offsets = verdict == REPLACE and not register.has_unshared_offsets
         self._controller_vacant_since = -1.0
-        self.witnesses.awaited_nodes = []
+        self.witnesses.awaited_nodes = None
 
     def _update_members(
         self, register: Register, in_sync: InSyncSet, now: float, ready: dict[str, Member]
@@ -460,9 +474,12 @@ class Election:
                 members[member.id] = member.with_number(number)
                 number += 1
         is_forgotten = any(member_id in self.leaving_nodes for member_id in register.absent_members)
-        if has_moved or is_forgotten or members.keys() != register.members.keys():
+        must_warn, self._must_record_unshared_offsets = self._must_record_unshared_offsets, False
+        if has_moved or is_forgotten or must_warn or members.keys() != register.members.keys():
             in_sync.propose(frozenset(members))
-            self._propose(register.next(members, forgotten=self.leaving_nodes), now)
+            proposal = register.next(members, forgotten=self.leaving_nodes)
+            proposal.has_unshared_offsets |= must_warn and len(members) == 1
+            self._propose(proposal, now)
 
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
         """Remove entries from `members` until the remaining members can all reach each other.

@@ -82,6 +82,8 @@ class Register:
         self.next_member_number = next_number
         # While there is only one member, the nodes that left last. They are its witnesses.
         self.last_left: list[str] = []
+        # Whether that member may have delivered stream offsets that its witnesses do not know of.
+        self.has_unshared_offsets = False
         # For each recent forced recovery, the definitions version from which the cluster continued,
         # by the epoch that the recovery began.
         self.recoveries: dict[int, DiskVersion] = {}
@@ -99,6 +101,7 @@ class Register:
             "members": _encode_members(self.members),
             "away": _encode_members(self.absent_members),
             "last_left": self.last_left,
+            "unshared_offsets": self.has_unshared_offsets,
             "recoveries": [[epoch, base[0], base[1]] for epoch, base in self.recoveries.items()],
         }
         return json.dumps(value, indent=1).encode()
@@ -132,6 +135,7 @@ class Register:
             register.last_left = [
                 node for node in [*self.last_left, *self.members] if node in absent
             ]
+            register.has_unshared_offsets = self.has_unshared_offsets
         register.recoveries = self.recoveries
         return register
 
@@ -209,6 +213,7 @@ def decode(data: bytes, version: int) -> Register:
             _decode_members(value["away"]),
         )
         register.last_left = [_require_string(node) for node in value.get("last_left", [])]
+        register.has_unshared_offsets = value.get("unshared_offsets") is True
         for epoch, base_epoch, base_number in value.get("recoveries", []):
             base = (_require_count(base_epoch), _require_count(base_number))
             register.recoveries[_require_count(epoch)] = base

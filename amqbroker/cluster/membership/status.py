@@ -134,6 +134,7 @@ class StatusExchange:
         # The journal's synced position at the last check for a hung disk.
         self._last_synced_position: i64 = 0
         self._disk_progress_at = broker.now
+        self._not_copying_at = broker.now
         # The queue counts are cached, and refreshed every `RECOUNT_INTERVAL_S`.
         self._leader_count = 0
         self._under_replicated_count = 0
@@ -178,7 +179,11 @@ class StatusExchange:
         if is_idle or journal.synced_position != self._last_synced_position:
             self._last_synced_position = journal.synced_position
             self._disk_progress_at = now
-        hangs = journal.broken or now - self._disk_progress_at > FAILURE_TIMEOUT_S
+        if not self._broker.turn.damage.set_aside_reason:
+            self._not_copying_at = now
+        # A node stores nothing new while it sets its data aside.
+        stalled_s = now - min(self._disk_progress_at, self._not_copying_at)
+        hangs = journal.broken or stalled_s > FAILURE_TIMEOUT_S
         self._nodes.election.disk_hangs = hangs
         return hangs
 

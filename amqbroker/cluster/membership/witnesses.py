@@ -23,6 +23,10 @@ from amqbroker.releases import WITNESS_RELEASE, release_of
 # waiting for the other one would give up all availability.
 WITNESS_NODES_MIN: Final = 3
 
+# How long a member leaves the election to a peer with newer definitions, which may be unable to
+# reach ZooKeeper.
+YIELD_S: Final = 3.0
+
 # The results of `Witnesses.verdict`.
 WAIT: Final = 0  # another node must return, or is a better candidate
 ELECT: Final = 1  # this node is a member, and may become the controller
@@ -44,8 +48,9 @@ class Witnesses:
         self.peer_versions: dict[str, DiskVersion] = {}
         # How long to wait for a witness, or 0 for no limit.
         self.timeout_s = 0.0
-        # The nodes of which one must return, or [] if this node is not waiting for a witness.
-        self.awaited_nodes: list[str] = []
+        # None unless this node is waiting for a witness. Then the nodes of which one must return,
+        # or [] if there is no such node.
+        self.awaited_nodes: list[str] | None = None
 
     def verdict(
         self, register: Register, replaced: list[str], waited_s: float, *, has_restarted: bool
@@ -55,7 +60,7 @@ class Witnesses:
         `replaced` lists the nodes that have returned with an empty disk. Each counts as a witness,
         because it proves that the faulty disk is not this node's.
         """
-        self.awaited_nodes = []
+        self.awaited_nodes = None
         is_member, is_protected = self._own_id in register.members, _is_protected(register)
         witnesses = [*register.members, *(register.last_left if is_protected else [])]
         if is_member and not (has_restarted and self._needs_witness(register, witnesses)):
@@ -65,12 +70,18 @@ class Witnesses:
         known = [self._own_id, *self.peer_versions, *replaced]
         absent = [node for node in witnesses if node not in known]
         if len(witnesses) - len(absent) >= 2:
-            if self.has_lost_definitions or not self._is_newest(register, witnesses):
+            if self.has_lost_definitions:
                 return WAIT
+            is_newest = self._is_newest(register, witnesses)
             if is_member:
-                return ELECT
+                # It is enough to be as new as one witness, so a newer one has uncommitted changes.
+                has_witness = any(
+                    version <= self.own_version and version[0] > 0 and node in witnesses
+                    for node, version in self.peer_versions.items()
+                )
+                return ELECT if is_newest or (has_witness and waited_s >= YIELD_S) else WAIT
             is_member_known = all(node in known for node in register.members)
-            return REPLACE if self._own_id in witnesses and is_member_known else WAIT
+            return REPLACE if is_newest and is_member_known and self._own_id in witnesses else WAIT
         self.awaited_nodes = absent
         has_timed_out = 0 < self.timeout_s <= waited_s
         return TAKE_OVER if has_timed_out and self._may_go_on_alone(register) else WAIT

@@ -421,6 +421,7 @@ class CatchUps:
         # Maps each peer to the (journal position, size) of every catch-up chunk that the peer has
         # not stored yet.
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
+        self._in_flight_bytes: dict[str, int] = {}
 
     def begin(self, mirror: CatchUpTarget, missing: list[MissingMessages]) -> None:
         """Start sending a mirror its missing messages and delivery counts."""
@@ -439,6 +440,12 @@ class CatchUps:
     def link_lost(self, node: str) -> None:
         """Forget the data in flight to `node`."""
         self._in_flight.pop(node, None)
+        self._in_flight_bytes.pop(node, None)
+
+    def record_sent(self, node: str, position: int, size: int) -> None:
+        """Count `size` bytes as in flight until `node` has stored this journal position."""
+        self._in_flight.setdefault(node, deque()).append((position, size))
+        self._in_flight_bytes[node] = self._in_flight_bytes.get(node, 0) + size
 
     def advance(self, position: i64) -> None:
         """Advance each transfer whose link has capacity, in round-robin order."""
@@ -454,8 +461,7 @@ class CatchUps:
             if self._has_capacity(each.mirror):
                 size = each.step()
                 if size > 0:
-                    in_flight = self._in_flight.setdefault(each.mirror.node, deque())
-                    in_flight.append((int(position), int(size)))
+                    self.record_sent(each.mirror.node, position, size)
             if each.may_end(position):
                 each.end()
                 ended.append(each)
@@ -464,9 +470,11 @@ class CatchUps:
             else:
                 idle.append(each)
         self._transfers = idle + busy
-        for each in ended:
-            if all(other.mirror is not each.mirror for other in self._transfers):
-                each.mirror.caught_up()
+        if ended:
+            unfinished = dict.fromkeys([each.mirror for each in self._transfers], True)
+            for mirror in dict.fromkeys([each.mirror for each in ended], True):
+                if mirror not in unfinished:
+                    mirror.caught_up()
 
     def _has_capacity(self, mirror: CatchUpTarget) -> bool:
         link = mirror.link
@@ -476,5 +484,5 @@ class CatchUps:
         if in_flight is None:
             return True
         while in_flight and in_flight[0][0] <= link.peer_stored_position:
-            in_flight.popleft()
-        return sum([size for _, size in in_flight]) < IN_FLIGHT_BYTES_MAX
+            self._in_flight_bytes[mirror.node] -= in_flight.popleft()[1]
+        return self._in_flight_bytes[mirror.node] < IN_FLIGHT_BYTES_MAX

@@ -25,7 +25,7 @@ from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
-from amqbroker.cluster.membership.witnesses import REPLACE, WITNESS_NODES_MIN
+from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.policies import (
     ReplicaSpec,
@@ -103,25 +103,25 @@ class Placements:
         uncommitted, self._uncommitted_placements = self._uncommitted_placements, {}
         changes: list[Change] = []
         was_forced = self._commits.log.was_takeover_forced
-        has_witness = self._nodes.election.last_verdict == REPLACE
         era = self._nodes.election.epoch() // TAKEOVER_EPOCH_SKIP
         for queue in self._broker.queues_by_id.values():
             placement = uncommitted.get(queue.id)
             if was_forced:
                 known = placement or queue.placement
                 placement = None if known is None else known.after_forced_recovery(era)
-                if (
-                    placement
-                    and known
-                    and has_witness
-                    and self.succession.is_protected(queue, known)
-                ):
-                    # No reader has seen an offset that this node does not know of.
+                if known and placement and self._keeps_offsets(queue, known):
                     placement.offsets = known.offsets
             if placement is not None:
                 changes.append(self._record_decision(queue, placement))
         if changes:
             self._commits.propose(changes)
+
+    def _keeps_offsets(self, queue: Queue, placement: Placement) -> bool:
+        """Return whether a stream's offsets stay consecutive, because this node replaces a lone
+        controller that could deliver only what a second replica had.
+        """
+        election = self._nodes.election
+        return election.knows_all_offsets and self.succession.is_protected(queue, placement)
 
     def propose_again(self, queue: Queue, placement: Placement) -> None:
         """Remember a placement that the previous controller may not have committed, so that this
@@ -357,17 +357,17 @@ class Placements:
         return len(waiting)
 
     def queues_only_in_sync_on(self, node: str) -> list[Queue]:
-        """Return the queues that would lose their last in-sync replica if `node` were removed
-        permanently.
+        """Return the queues that would lose the last replica with all their confirmed messages if
+        `node` were removed permanently.
         """
         nodes = self._nodes
         found: list[Queue] = []
         for queue in self._broker.queues_by_id.values():
             placement = self.latest_placement(queue)
-            in_sync = [queue.leader] if placement is None else placement.in_sync
-            if node in in_sync and not any(
+            sources = [queue.leader] if placement is None else placement.sources()
+            if node in sources and not any(
                 each != node and (nodes.is_member(each) or nodes.may_rejoin(each))
-                for each in in_sync
+                for each in sources
             ):
                 found.append(queue)
         return found
@@ -464,6 +464,10 @@ class Placements:
         changed.peak_in_sync = lowered_peak(queue, spec, placement, nodes)
         changed.eligible = self.succession.eligible(queue, changed)
         if elected is placement and changed.has_replicas_of(placement):
+            return None
+        frees_readers = queue.stream is not None and len(placement.eligible) > len(changed.eligible)
+        if frees_readers and not self._nodes.election.record_unshared_offsets():
+            self.rules_changed(queue)
             return None
         if self._is_damaged(changed.leader, queue):
             # With fewer sources, the damaged leader may have to continue by force.

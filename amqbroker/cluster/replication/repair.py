@@ -19,6 +19,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker import log
+from amqbroker.cluster.definitions.log import DefinitionLog
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
@@ -69,9 +70,12 @@ class Repair:
 class Repairs:
     """The condition of all local replicas."""
 
-    def __init__(self, broker: Broker, nodes: Nodes, states: ReplicaStates) -> None:
+    def __init__(
+        self, broker: Broker, nodes: Nodes, definition_log: DefinitionLog, states: ReplicaStates
+    ) -> None:
         self._broker = broker
         self._nodes = nodes
+        self._definition_log = definition_log
         self._states = states
         self._damage = broker.turn.damage
         self.by_queue_id: dict[int, Repair] = {}
@@ -229,7 +233,8 @@ class Repairs:
         if _has_damaged_segment(queue):
             self._damage.new_reports.append(queue)
             return
-        if self.is_damaged(queue):
+        # A sound disk can lack a replica too, if its node crashed during the declaration.
+        if self.is_damaged(queue) and self._damage.found_count > 0:
             self._damage.repair_count += 1
             self._repaired_count += 1
         self.forget(queue.id)
@@ -249,6 +254,7 @@ class Repairs:
                 for term, ends in placement.recoveries.items()
             ):
                 self.by_queue_id[queue.id] = repair
+                repair.is_set_aside = True
                 self.set_aside(
                     f"queue '{queue.name}' has continued from a replica that lacked some of this "
                     "node's messages, which may have been confirmed"
@@ -257,16 +263,18 @@ class Repairs:
 
     def set_aside(self, reason: str) -> None:
         """Request a copy of the data directory. No catch-up begins until it is complete."""
-        self._damage.set_aside_reason = self._damage.set_aside_reason or reason
-        for repair in self.by_queue_id.values():
-            repair.is_set_aside = True
+        if not self._damage.set_aside_reason:
+            self._damage.set_aside_reason = reason
+            for repair in self.by_queue_id.values():
+                repair.is_set_aside = True
 
     # Periodic work.
 
     def tick(self) -> list[Queue]:
         """Report new damage, and return the queues whose mirrors must catch up again."""
         if not self._states.has_reported():
-            if not self._nodes.is_ready:
+            # A new controller is ready before it has applied the placements that were pending.
+            if not self._nodes.is_ready or self._definition_log.pending_entries:
                 return []
             self._report_all()
         reports, self._damage.new_reports = self._damage.new_reports, []

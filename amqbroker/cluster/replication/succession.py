@@ -7,6 +7,8 @@ replicas that left last. Nothing was confirmed after they left. The first rule t
 1. A trusted in-sync replica leads (replica_states.py).
 2. Two sources have reported. At most one has a faulty disk, so the newest undamaged replica has
    every confirmed message. A damaged replica, or a node whose disk is gone, counts as a report.
+   Eligible replicas do not replace an in-sync one that is merely down: they would deliver again
+   what it has delivered since they left.
 3. One undamaged in-sync replica has reported, and no other source returns in time. It leads, and a
    replica that returns with newer messages sets them aside (repair.py).
 4. All sources are damaged. The newest leads, and the messages that it lacks are lost.
@@ -121,9 +123,11 @@ class Succession:
             elif not self.is_gone(node):
                 absent.append(node)
         if not reports or all(node in absent for node in placement.in_sync):
+            self.forget(queue.id)
             return None
         undamaged = _newest(placement, reports, UNVERIFIED)
         if not undamaged:
+            self.forget(queue.id)
             return None if absent else Successors(_newest(placement, reports, DAMAGED), True)
         if not is_protected or not absent or len(sources) - len(absent) >= 2:
             return Successors(undamaged)

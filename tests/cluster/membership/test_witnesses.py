@@ -1,9 +1,12 @@
 """After a total outage, a node becomes the controller only once it has compared its definitions."""
 
 import pytest
+from pamqp import commands
 
+from amqbroker.cluster.definitions.log import DIVERGED
 from amqbroker.cluster.membership.register import Member, Register, decode
 from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, WAIT, Witnesses
+from amqbroker.management.policies import set_policy
 from tests.cluster.disk_faults import (
     confirmed,
     damage_journal,
@@ -104,3 +107,57 @@ def test_a_change_on_the_last_node_survives_damage_to_its_messages():
     start_in_turn(cluster, "ba")
     assert channel(cluster, "b").queue_exists("declared-alone")
     assert cluster.nodes["a"].set_aside_reasons == []
+
+
+def test_a_newer_node_that_cannot_reach_zookeeper_does_not_block_the_election():
+    cluster = MemoryCluster()
+    cluster.late = {("a", "b"), ("a", "c")}
+    set_policy(cluster.administered, "/", "uncommitted", "^x", {"max-length": 1})
+    cluster.advance(0.5)
+    power_cut(cluster)
+    cluster.late = set()
+    for node in cluster.nodes.values():
+        node.start()
+    cluster.turn()
+    cluster.without_register = {"a"}
+    cluster.advance(8.0)
+    assert cluster.register.controller == "b"
+
+
+def test_a_deposed_controller_with_an_abandoned_change_is_a_witness():
+    cluster = MemoryCluster()
+    ch = channel(cluster, "a")
+    stop_in_turn(cluster, "c")
+    cluster.hung.add("a")
+    cluster.advance(8.0)
+    cluster.nodes["b"].stop()
+    ch.send(commands.Exchange.Declare(exchange="x", durable=True))
+    cluster.wake()
+    cluster.advance(1.0)
+    assert cluster.nodes["a"].node.cluster.commits.log.newest_version.is_same(DIVERGED)
+    start_in_turn(cluster, "b")
+    assert cluster.nodes["b"].node.cluster.nodes.is_controller
+
+
+def lose_definitions_on_a(cluster, stopped):
+    channel(cluster, "b").declare_queue("first-queue", durable=True)
+    cluster.advance(0.2)
+    channel(cluster, "b").declare_queue("second-queue", durable=True)
+    stop_in_turn(cluster, stopped)
+    damage_journal(cluster, "a", b"first-queue")
+
+
+def test_a_node_that_cannot_set_its_data_aside_does_not_block_the_cluster():
+    cluster = MemoryCluster()
+    lose_definitions_on_a(cluster, "cba")
+    cluster.nodes["a"].can_set_aside = False
+    start_in_turn(cluster, "abc")
+    assert sorted(cluster.register.members) == ["b", "c"]
+    assert channel(cluster, "c").queue_exists("first-queue")
+
+
+def test_a_node_that_has_lost_definitions_and_has_no_witness_asks_for_an_operator():
+    cluster = MemoryCluster("ab", front="b")
+    lose_definitions_on_a(cluster, "ba")
+    start_in_turn(cluster, "ab")
+    assert has_logged(cluster, "a", "waiting for an operator")

@@ -1,7 +1,5 @@
 """A mirror receives exactly its missing messages, from memory and from segments."""
 
-from collections import deque
-
 import pytest
 
 from amqbroker.cluster.links import protocol
@@ -114,9 +112,9 @@ def test_only_so_much_is_under_way_to_one_node(leader):
     mirror = lead.mirrors["c"]
     catch_ups = led.catch_ups
     position = mirror.link.peer_stored_position + 1
-    catch_ups._in_flight["c"] = deque([(int(position), IN_FLIGHT_BYTES_MAX - 1)])
+    catch_ups.record_sent("c", int(position), IN_FLIGHT_BYTES_MAX - 1)
     assert catch_ups._has_capacity(mirror)
-    catch_ups._in_flight["c"].append((int(position) + 1, 1))
+    catch_ups.record_sent("c", int(position) + 1, 1)
     assert not catch_ups._has_capacity(mirror)
     mirror.link.peer_stored_position = position
     assert catch_ups._has_capacity(mirror)

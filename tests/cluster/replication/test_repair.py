@@ -138,3 +138,11 @@ def test_the_record_of_a_gap_is_discarded_after_an_older_release_has_run(cluster
     cluster.nodes["c"].stop()
     cluster.nodes["c"].start()
     assert (records(cluster, "c"), attach(queue(cluster, "c").line, None).missing_until) == ([], 0)
+
+
+def test_a_crash_during_a_declaration_is_not_reported_as_a_repair():
+    cluster = MemoryCluster()
+    channel(cluster, "a").declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    cluster.nodes["b"].stop()
+    start_in_turn(cluster, "b")
+    assert (in_sync(cluster), broker(cluster, "b").turn.damage.repair_count) == ("abc", 0)

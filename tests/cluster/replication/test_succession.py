@@ -126,3 +126,33 @@ def test_the_replica_that_left_last_stays_eligible_until_two_are_in_sync_again()
     assert (in_sync(cluster), queue(cluster, "a").placement.eligible) == ("a", ["b"])
     start_in_turn(cluster, "c")
     assert (in_sync(cluster), queue(cluster, "a").placement.eligible) == ("ac", [])
+
+
+def test_the_wait_for_a_witness_starts_anew_when_the_waiting_replica_restarts():
+    cluster = MemoryCluster("abcd", front="d")
+    declared(cluster, "a")
+    files = snapshot(cluster, "a")
+    confirmed(cluster, "a", [0])
+    for node in "abc":
+        cluster.nodes[node].stop()
+    revert(cluster, "a", files)
+    cluster.advance(HEAL_S)
+    start_in_turn(cluster, "a")
+    stop_in_turn(cluster, "a")
+    cluster.advance(60.0)
+    start_in_turn(cluster, "ab")
+    assert contents(cluster, "d") == [0]
+
+
+def test_removing_the_last_in_sync_node_leaves_the_queue_to_its_eligible_replicas():
+    cluster = MemoryCluster("abcd", front="d")
+    declared(cluster, "a")
+    confirmed(cluster, "a", [0])
+    cluster.nodes["b"].stop()
+    stop_in_turn(cluster, "ca")
+    start_in_turn(cluster, "bc")
+    controller = cluster.administered.cluster
+    assert controller.placements.queues_only_in_sync_on("a") == []
+    controller.nodes.forget("a")
+    cluster.advance(HEAL_S)
+    assert contents(cluster, "d") == [0]

@@ -2,7 +2,7 @@
 
 from amqbroker.cluster.clients import forwarding, outgoing
 from amqbroker.cluster.definitions import disk_versions, log
-from amqbroker.cluster.membership import register, witnesses
+from amqbroker.cluster.membership import election, register, witnesses
 from amqbroker.cluster.replication import catch_up, placement, repair, succession
 from amqbroker.cluster.replication.replica_states import UNVERIFIED
 from amqbroker.queues import damage, paging
@@ -50,6 +50,17 @@ def _trust_damaged_journal(patch):
     patch(
         repair.Repairs, "_doubt_after_restart", lambda self, queue: self._doubt(queue, UNVERIFIED)
     )
+
+
+def _report_before_placements(patch):
+    tick = repair.Repairs.tick
+
+    def report_at_once(self):
+        if self._nodes.is_ready and not self._states.has_reported():
+            self._report_all()
+        return tick(self)
+
+    patch(repair.Repairs, "tick", report_at_once)
 
 
 def _forget_last_left(patch):
@@ -105,6 +116,14 @@ RULES = {
     "lead-without-witness": (
         _replaced(succession.Succession, "_has_timed_out", lambda *_: True),
         scripted.a_reverted_replica_does_not_lead_after_a_power_cut,
+    ),
+    "report-before-placements": (
+        _report_before_placements,
+        scripted.a_reverted_controller_reports_only_once_it_has_the_placements,
+    ),
+    "hide-unshared-offsets": (
+        _replaced(election.Election, "record_unshared_offsets", lambda _: True),
+        scripted.offsets_that_a_lone_node_has_delivered_are_not_reused,
     ),
     "trust-damaged-journal": (
         _trust_damaged_journal,

@@ -4,6 +4,7 @@ from pamqp.commands import Basic
 
 from amqbroker.cluster.replication.catch_up import IN_FLIGHT_BYTES_MAX
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
+from amqbroker.management.policies import set_policy
 from amqbroker.queues.replica import attach
 from tests.cluster.disk_faults import (
     HEAL_S,
@@ -84,6 +85,50 @@ def a_reverted_replica_does_not_lead_after_a_power_cut(_seed=0):
     revert(cluster, "a", files)
     start_in_turn(cluster, "adbc")
     assert contents(cluster, "c") == [0, 1, 2], LOST
+
+
+def a_reverted_controller_reports_only_once_it_has_the_placements(_seed=0):
+    """Node `b` goes back to before the queue was replicated. It becomes the controller while the
+    snapshot of the definitions is pending.
+    """
+    cluster = MemoryCluster()
+    channel(cluster, "a").declare_queue("q", durable=True)
+    cluster.advance(1.0)
+    files = snapshot(cluster, "b")
+    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
+    cluster.advance(2.0)
+    confirmed(cluster, "a", range(3))
+    power_cut(cluster)
+    revert(cluster, "b", files)
+    for node in cluster.nodes.values():
+        node.start()
+    cluster.slow_disks = {"c"}
+    successor = cluster.nodes["b"].node.cluster
+    cluster.until(lambda: successor.commits.log.pending_entries)
+    cluster.nodes["a"].stop()
+    cluster.until(lambda: successor.nodes.is_controller)
+    cluster.advance(0.3)
+    cluster.slow_disks = set()
+    cluster.advance(HEAL_S)
+    assert contents(cluster, "c") == [0, 1, 2], LOST
+
+
+def offsets_that_a_lone_node_has_delivered_are_not_reused(_seed=0):
+    """The last node may confirm alone, and then loses its disk's latest writes."""
+    cluster = MemoryCluster()
+    files = snapshot(cluster, "a")
+    declared(cluster, "a", **{"x-queue-type": "stream"})
+    stop_in_turn(cluster, "cb")
+    set_policy(cluster.administered, "/", "one", "^q", {"min-in-sync": 1})
+    cluster.advance(1.0)
+    confirmed(cluster, "a", [0])
+    assert queue(cluster, "a").stream.last_offset() == 0
+    cluster.nodes["a"].stop()
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "abc")
+    confirmed(cluster, "b", [1])
+    leader = queue(cluster, queue(cluster, "b").leader)
+    assert leader.stream.last_offset() > 0, "offset 0 names two messages"
 
 
 def a_replica_with_a_damaged_journal_does_not_lead(_seed=0):
