@@ -232,6 +232,8 @@ class ClusterGateway(ClusterApi):
 
     def _adapt_to_slow_disks(self) -> None:
         self.forwarding.separate_queues(self.slow_disks.may_delay_confirms())
+        if self.forwarding.queue_acks is None:
+            self.confirmable_position = -1
         self.queue_leaders.set_slow_nodes(self.slow_disks.slow_nodes)
 
     def is_change_abandoned(self, position: i64) -> bool:
@@ -504,7 +506,8 @@ class ClusterGateway(ClusterApi):
         # Lower `acked_position` now. Otherwise the local disk could store this turn, and release
         # its confirms, before the peers' acknowledgements are next checked.
         self.acked_position = min(self.acked_position, self._acked_up_to())
-        self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
+        if self.confirmable_position >= 0:
+            self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
 
     def progress(self) -> bool:
         """Process acknowledgements from peers, and return whether waiting work can continue."""
@@ -513,21 +516,20 @@ class ClusterGateway(ClusterApi):
         self.acked_position = self._acked_up_to()
         if self.acked_position > before:
             remote_sessions.retry_bounced_commands(self._broker)
-        confirmable_before = self.confirmable_position
-        self.confirmable_position = self._confirmable_up_to()
-        if self.forwarding.queue_acks is not None and not self._broker.journal.broken:
-            self.forwarding.acknowledge_queues(self._broker.confirmable_position())
+        if self.forwarding.queue_acks is not None:
+            self._process_queue_acks()
         position_advanced, self._position_advanced = self._position_advanced, False
-        return (
-            position_advanced
-            or self.acked_position > before
-            or self.confirmable_position > confirmable_before
-        )
+        return position_advanced or self.acked_position > before
+
+    def _process_queue_acks(self) -> None:
+        """Release the confirms that do not depend on a slow disk."""
+        before = self.confirmable_position
+        self.confirmable_position = self._confirmable_up_to()
+        self._position_advanced = self._position_advanced or self.confirmable_position > before
+        if not self._broker.journal.broken:
+            self.forwarding.acknowledge_queues(self._broker.confirmable_position())
 
     def _confirmable_up_to(self) -> i64:
-        if self.forwarding.queue_acks is None:
-            return self.acked_position
-        # Each publish that involves another node is held until its own queue has stored it.
         applied = self.cluster.commits.applied_up_to()
         return confirmable_up_to(self._broker, applied)
 

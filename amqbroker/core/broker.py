@@ -240,8 +240,9 @@ class Broker:
 
     def confirmable_position(self) -> i64:
         """Return the journal position up to which channels may send publisher confirms."""
-        synced = self.journal.synced_position
-        return synced if self.cluster is None else min(synced, self.cluster.confirmable_position)
+        if self.cluster is None or self.cluster.confirmable_position < 0:
+            return self.durable_position()
+        return min(self.journal.synced_position, self.cluster.confirmable_position)
 
     def unwritten_bytes(self) -> i64:
         """Estimate the bytes that are waiting to be written or are being written."""

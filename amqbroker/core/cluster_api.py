@@ -96,9 +96,9 @@ class ClusterApi(Forwarder):
         # The journal position up to which other nodes have acknowledged all of this node's
         # requests.
         self.acked_position: i64 = POSITION_MAX
-        # The journal position up to which other nodes allow publisher confirms. It is ahead of
-        # `acked_position` while the publishes that involve them are confirmed individually.
-        self.confirmable_position: i64 = POSITION_MAX
+        # Replaces `acked_position` for publisher confirms while all publishes that involve other
+        # nodes are confirmed individually. Otherwise -1.
+        self.confirmable_position: i64 = -1
 
     def is_controller(self) -> bool:
         """Return whether this node is the controller, which decides on definition changes."""

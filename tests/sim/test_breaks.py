@@ -49,6 +49,7 @@ SEEDS = {
     "slow-needed-mirror-leaves": 0,
     "slow-ignores-definitions": 0,
     "slow-pauses-all": 0,
+    "slow-ignores-silence": 0,
     "slow-never-probed": 0,
     "slow-no-backoff": 0,
     "drop-before-declaration": 0,

@@ -5,8 +5,9 @@ Each node times its own journal writes, so a slow network or a busy process is n
     FAST --one write of 0.5 s--> SUSPECT --two writes of 1 s--> SLOW
 
 While any member's disk is not FAST, every node confirms publishes queue by queue
-(clients/queue_acks.py). A SLOW node also leaves the in-sync sets that can spare it
-(replication/leader.py).
+(clients/queue_acks.py). So it does while a member is silent, because a node that writes on its
+event loop cannot report until the write ends. A SLOW node also leaves the in-sync sets that can
+spare it (replication/leader.py).
 
 A disk is FAST again after 10 s without a long write. A SLOW disk may have nothing to write, so it
 is tested with probes. It may also be slow only under load, so each relapse doubles the wait.
@@ -46,6 +47,10 @@ PROBE_INTERVAL_S: Final = 2.0
 PROBE_RECORD: Final = "disk.probe"
 # A longer gap between two ticks is a pause of the process, during which the write may have ended.
 TICK_GAP_MAX_S: Final = 0.25
+# A peer that sends nothing for this long has missed a heartbeat.
+SILENCE_S: Final = 0.75
+# The time that a peer needs after a silence to time its next write and report it.
+REPORT_S: Final = 1.0
 
 
 @final
@@ -121,11 +126,15 @@ class SlowDisks:
         self.timer = DiskTimer(broker.journal, broker.now)
         # The speed of each node whose disk is not FAST.
         self._speeds: dict[str, int] = {}
+        self._silence_at = broker.now - REPORT_S
         # The nodes whose disks are SLOW.
         self.slow_nodes: frozenset[str] = frozenset()
 
     def tick(self, now: float) -> None:
         """Time the local disk, and tell all peers if its speed has changed."""
+        for peer in self._nodes.links.values():
+            if now - peer.last_received_at > SILENCE_S and self._nodes.is_member(peer.id):
+                self._silence_at = now
         self.timer.tick(now)
         if self.timer.speed != self._speeds.get(self._nodes.own_id, FAST):
             self.update(self._nodes.own_id, self.timer.speed)
@@ -138,7 +147,9 @@ class SlowDisks:
             link.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
 
     def may_delay_confirms(self) -> bool:
-        """Return whether the disk of any member has recently been slow."""
+        """Return whether the disk of any member is, or may be, slow."""
+        if self._broker.now - self._silence_at < REPORT_S:
+            return True
         return any(self._nodes.is_member(node) for node in self._speeds)
 
     def update(self, node: str, speed: int) -> None:

@@ -89,6 +89,17 @@ def test_publishes_from_before_the_detection_are_confirmed_with_it(cluster, name
     assert (confirmed(ch), confirmed(other)) == ([1], [])
 
 
+@pytest.mark.parametrize("name", ["alone a", "alone b", "mirrored a", "mirrored b"])
+def test_a_blocked_event_loop_delays_no_other_queue(cluster, name):
+    ch, other = confirming(cluster, "a"), confirming(cluster, "b")
+    cluster.hung = {"c"}
+    for node in "ab":
+        other.publish(b"stalled", key=f"needs c {node}", properties=PERSISTENT)
+    ch.publish(b"m", key=name, properties=PERSISTENT)
+    cluster.advance(0.95)
+    assert (confirmed(ch), confirmed(other)) == ([1], [])
+
+
 @pytest.mark.parametrize("node", "abc")
 @pytest.mark.parametrize("waits_for", "ab")
 def test_a_confirm_still_waits_for_each_replica_of_its_queue(cluster, node, waits_for):

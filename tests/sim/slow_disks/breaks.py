@@ -70,6 +70,11 @@ def _never_probe(patch):
     patch(slow_disks, "write_local_record", lambda *arguments: 0)
 
 
+def _ignore_silence(patch):
+    """A peer whose event loop is blocked in a write is not suspected."""
+    patch(slow_disks, "SILENCE_S", float("inf"))
+
+
 def _never_back_off(patch):
     patch(slow_disks, "RELAPSE_S", 0.0)
 
@@ -102,6 +107,12 @@ _TABLE = {
         _pause_all_publishers,
         _scripted(
             test_queue_acks.test_backpressure_pauses_only_the_publishers_that_wait_for_the_slow_disk
+        ),
+    ),
+    "slow-ignores-silence": (
+        _ignore_silence,
+        lambda _seed: test_queue_acks.test_a_blocked_event_loop_delays_no_other_queue(
+            test_queue_acks.with_queues(), "alone b"
         ),
     ),
     "slow-never-probed": (
