@@ -217,7 +217,7 @@ def test_a_queue_with_few_copies_is_waited_for_alone(publishing):
         publishing.publish(name)
     publishing.publish("q", publisher=False)
     outgoing, queue_id = publishing.outgoing, publishing.queues["q"].id
-    assert outgoing.set_too_few_replicas(queue_id, True) == []
+    assert [refused.number for refused in outgoing.set_too_few_replicas(queue_id, True)] == [3]
     assert outgoing.acked_up_to() == 1
     outgoing.acknowledge(3)
     assert publishing.pending() == 1

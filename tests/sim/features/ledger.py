@@ -16,6 +16,7 @@ class RecordingDisk(MemoryDisk):
     """A disk that remembers the bodies of all messages that were ever written to it."""
 
     def __init__(self, disk):
+        super().__init__()
         self.files, self.segments, self.snapshot = disk.files, disk.segments, disk.snapshot
         self.keys = disk.keys
         self.bodies = set()
