@@ -85,7 +85,9 @@ def one_slow_disk(seed):
     _run_for(run, 6.0, check_in_sync)
     for each in part.publishers:
         assert each.nacks == 0, f"'{each.queue}' refused publishes"
-        if each.queue != "needs it":
+        # A node whose memory is full of unwritten messages pauses all its publishers.
+        may_be_paused = each.node.name == part.slow and cluster.has_little_memory
+        if each.queue != "needs it" and not may_be_paused:
             # Publishes through the slow node wait for its disk if they precede the detection.
             is_delayed_at_first = each.queue == "spares it" or each.node.name == part.slow
             wait = each.longest_wait(left_at if is_delayed_at_first else started_at)
