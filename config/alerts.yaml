@@ -17,13 +17,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal and is rejecting all publishes"
-          description: "Check its log for the error. Repair the disk, then restart the node."
+          description: "Check its log for the error. Repair the disk, then restart a single broker. A cluster node reopens its data directory by itself."
       # The counters of disk damage may be above 0 from the start, which increase() would miss.
       - alert: DiskDamaged
         expr: rabbitmq_disk_damage_found_total > 0 unless rabbitmq_disk_damage_found_total == rabbitmq_disk_damage_found_total offset 1d
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has found {{ $value }} damaged files"
+          summary: "{{ $labels.instance }} has had {{ $value }} damaged files or failed writes"
           description: "The node repairs what it can, and its log names the files. Check the disk, and replace it if the damage recurs."
       - alert: RepairStalled
         expr: rabbitmq_disk_replicas_awaiting_repair + rabbitmq_disk_files_awaiting_repair > 0

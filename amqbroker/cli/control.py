@@ -11,13 +11,14 @@ from pathlib import Path
 import click
 
 from amqbroker.cli.client import (
+    EXIT_DATA,
     BrokerCommand,
     Response,
     broker_options,
     request,
     request_long_running,
 )
-from amqbroker.cli.common import format_count, format_size
+from amqbroker.cli.common import fail, format_count, format_size
 from amqbroker.cli.health import request_healthy
 from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
 
@@ -50,16 +51,23 @@ def backup(destination: str) -> None:
     The broker keeps serving clients. The backup is consistent and contains every message confirmed
     before it began. On the same file system most files are hard links, so it takes little time or
     space. To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
+
+    If the broker knows of unrepaired damage, the command makes the backup, names the damage and
+    exits with 65.
     """
     absolute = Path(destination).absolute()
     result = request_long_running("backup", cancel_by="cancel-backup", destination=str(absolute))
     if wants_json():
         click.echo(json.dumps(result))
-        return
-    files = format_count(_int_field(result, "files"), "file")
-    size = format_size(_int_field(result, "bytes"))
-    links = format_count(_int_field(result, "linked"), "hard link")
-    click.echo(f"{absolute}: {files} ({links}), {size}, in {result.get('seconds')} s")
+    else:
+        files = format_count(_int_field(result, "files"), "file")
+        size = format_size(_int_field(result, "bytes"))
+        links = format_count(_int_field(result, "linked"), "hard link")
+        click.echo(f"{absolute}: {files} ({links}), {size}, in {result.get('seconds')} s")
+    # Brokers before 0.5.0 do not report damage.
+    if isinstance(damage := result.get("damage"), list) and damage:
+        warning = "warning: the backup was made, but it may lack data. Keep your earlier backups"
+        fail(EXIT_DATA, warning, *damage)
 
 
 @click.command()

@@ -32,7 +32,7 @@ from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.cluster.replication.replica_states import ReplicaStates
-from amqbroker.cluster.replication.reports import ReplicationReports
+from amqbroker.cluster.replication.reports import ReplacedNodeReports, ReplicationReports
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
 from amqbroker.message import Message
@@ -109,6 +109,7 @@ class ClusterGateway(ClusterApi):
             broker, nodes, self.queue_leaders, self.placements, self.leader_counts, self.failover
         )
         self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
+        self._replaced_node_reports = ReplacedNodeReports(broker, nodes, self.placements)
         # Whether an administrator is draining this node. A draining node should lead no queues.
         self.is_draining = False
         # True until this node has applied its first snapshot of the definitions.
@@ -492,6 +493,7 @@ class ClusterGateway(ClusterApi):
             self.new_leader.serve_ready_queues()
         self.handovers.tick(now)
         self._reports.tick(now)
+        self._replaced_node_reports.tick()
         self.placements.tick(now)
         self.statuses.broadcast(
             is_draining=self.is_draining,

@@ -65,11 +65,15 @@ class Alarms:
         # The names of other nodes with a memory or disk alarm, which blocks publishers here too.
         self.nodes_low_on_memory: list[str] = []
         self.nodes_low_on_disk: list[str] = []
+        # Those of `nodes_low_on_disk` that cannot write at all, whatever their free space.
+        self.nodes_unable_to_write: list[str] = []
         # Nodes with a disk alarm that were excluded from the cluster but may still have the only
         # replica of a queue.
         self.excluded_nodes_low_on_disk: list[str] = []
         # A log phrase naming the other nodes that caused the alarm; empty if this node caused it.
         self.remote_cause_text = ""
+        # A log phrase naming the failed disk that caused the alarm; empty for any other cause.
+        self.failure_text = ""
         # Whether the alarms have changed since clients were last notified.
         self.needs_notification = False
 
@@ -162,6 +166,16 @@ class Alarms:
     def reply_delay_reason(self) -> str:
         """Return the reason string of any alarm that may delay replies to clients, or ""."""
         return self.reason() or (f"low on {DISK}" if self.excluded_nodes_low_on_disk else "")
+
+    def describe_failure(self, has_journal_failed: bool) -> str:
+        """Return a log phrase if failed disks are the only cause of the alarm, or else ""."""
+        if self.reason() != f"low on {DISK}":
+            return ""
+        if has_journal_failed:
+            return "the journal has failed"
+        if self.is_disk_low_or_full() or self.nodes_low_on_disk != self.nodes_unable_to_write:
+            return ""
+        return f"writes fail on {self.describe_other_nodes()}"
 
     def describe_other_nodes(self) -> str:
         """Return a log phrase naming the other nodes whose alarms block publishers.

@@ -161,9 +161,14 @@ class Broker:
         self.events.emit(event, {"reason": self.alarm_reason or before})
         if self.alarm_reason:
             self.alarms.remote_cause_text = self.alarms.describe_other_nodes()
+            self.alarms.failure_text = self.alarms.describe_failure(self.journal.broken)
         subject = "the cluster" if self.alarms.remote_cause_text else "the broker"
         details = self.alarms.remote_cause_text or self._usage_summary()
-        if self.alarm_reason:
+        if self.alarms.failure_text and self.alarm_reason:
+            self.log(log.WARNING, f"publishers are blocked because {self.alarms.failure_text}")
+        elif self.alarms.failure_text:
+            self.log(log.INFO, "publishers resume")
+        elif self.alarm_reason:
             text = f"{subject} is {self.alarm_reason}: publishers are blocked ({details})"
             self.log(log.WARNING, text + self.alarms.advice())
         else:

@@ -46,6 +46,20 @@ class DiskHealth:
             "verification_age_s": round(verifier.age_s(), 1) if verifier and is_verifying else 0.0,
         }
 
+    def describe_unrepaired(self) -> list[str]:
+        """Return one phrase for each file or queue with known damage that a backup would copy."""
+        found = [f"the file {name} is damaged" for name in self._damage.damaged_journal_files]
+        if not (self._segment_counts or self._damage.damaged_replicas):
+            return found
+        for vhost in self._broker.vhosts.values():
+            for queue in vhost.queues.values():
+                subject = f"queue '{queue.name}' in vhost '{vhost.name}'"
+                if queue.id in self._damage.damaged_replicas:
+                    found.append(f"the replica of {subject} awaits repair")
+                elif any(self._segment_counts[int(line.id)] for line in queue.lines()):
+                    found.append(f"{subject} has a damaged segment")
+        return found
+
     def finding_rows(self, queues: list[Queue]) -> list[Row]:
         """Return the findings about this node and about those of its queues that are listed."""
         damage, node = self._damage, self._broker.name

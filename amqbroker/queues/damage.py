@@ -25,7 +25,7 @@ class DiskDamage:
     def __init__(self) -> None:
         # The id of this node in its cluster, or "" on a single broker.
         self.node_id = ""
-        # The number of files found damaged, missing or out of date.
+        # The number of files found damaged, missing or out of date. A failed write counts as one.
         self.found_count = 0
         # The number of files and replicas that have been repaired.
         self.repair_count = 0
@@ -49,6 +49,13 @@ class DiskDamage:
         self.set_aside_reason = ""
         # The copies that exist in the data directory, also those of earlier runs.
         self.set_aside_paths: list[str] = []
+
+    def add_counts(self, other: DiskDamage) -> None:
+        """Add the totals of another record, without its pending repairs."""
+        self.found_count += other.found_count
+        self.repair_count += other.repair_count
+        self.lost_message_count += other.lost_message_count
+        self.has_lost_records = self.has_lost_records or other.has_lost_records
 
     def count_segment(self, segment: Segment) -> bool:
         """Mark a segment as damaged, and return whether that is news."""

@@ -24,6 +24,7 @@ from amqbroker.admin.control import ControlServer
 from amqbroker.config import Config, with_data_dir
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
+from amqbroker.queues.damage import DiskDamage
 from amqbroker.server import logs
 from amqbroker.server.listeners import StartError
 from amqbroker.server.reload import ConfigReader, ConfigReloader
@@ -62,6 +63,8 @@ class Application:
         self.disk_error = ""
         self._must_reopen = False
         self._reopen_delay_s = REOPEN_MIN_S
+        # The damage counts from before the last reopening, which the next node continues.
+        self.earlier_damage = DiskDamage()
 
     def set_reloader(self, reloader: ConfigReloader) -> None:
         """Set the reloader that handles SIGHUP for the broker that is starting."""
@@ -87,6 +90,9 @@ class Application:
         if time.monotonic() - started_at >= STABLE_S:
             self._reopen_delay_s = REOPEN_MIN_S
         logger.error("this node closes its connections, and will reopen its data directory")
+        self.earlier_damage = DiskDamage()
+        self.earlier_damage.add_counts(node.broker.turn.damage)
+        self.earlier_damage.found_count += 1
         # Keep the settings that were reloaded since the start.
         self.config = with_data_dir(node.broker.config, self.config.data_dir)
         self.disk_error, self._must_reopen = failure, True
@@ -116,6 +122,7 @@ class Application:
             if not self._is_asked_to_stop():
                 return True
         self.disk_error, self._must_reopen = "", False
+        self.earlier_damage = DiskDamage()
         if self._must_exit or not self._pause_requested:
             return False
         await self._wait_for_start()

@@ -250,6 +250,7 @@ def _watch_disk(
     """Start the tasks with which a cluster node reacts to trouble with its disk."""
     tasks.start_soon(set_aside.run)
     if application is not None:
+        node.broker.turn.damage.add_counts(application.earlier_damage)
         tasks.start_soon(application.reopen_after_disk_error, node)
 
 

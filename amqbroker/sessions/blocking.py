@@ -37,7 +37,9 @@ def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
     if client.blocked_notice_sent:
         return
     client.blocked_notice_sent = True
-    _log(client, log.WARNING, f"is blocked: {reason} while the broker is {alarm}")
+    has_failed = client.broker.alarm_reason and client.broker.alarms.failure_text
+    cause = "a disk cannot be written" if has_failed else f"the broker is {alarm}"
+    _log(client, log.WARNING, f"is blocked: {reason} while {cause}")
     if client.hello is not None and client.hello.connection_blocked:
         client.send(0, m.ConnectionBlocked(alarm))
 

@@ -127,3 +127,13 @@ def test_the_log_names_all_nodes_that_are_low(cluster):
         "the cluster is low on memory & disk: publishers are blocked (the nodes node-b, node-c: "
         "see their logs)"
     )
+
+
+def test_a_failed_journal_is_not_logged_as_low_disk_space():
+    cluster = MemoryCluster()
+    cluster.nodes["b"].node.journal_failed("Input/output error")
+    cluster.advance(5.0)
+    own, other = cluster.nodes["b"].log_lines, cluster.nodes["a"].log_lines
+    assert "publishers are blocked because the journal has failed" in own
+    assert "publishers are blocked because writes fail on node node-b: see its log" in other
+    assert not [line for line in own + other if "low on disk" in line]

@@ -1,5 +1,6 @@
 """Disk damage appears in the status, the findings, the metrics and the alerts of real nodes."""
 
+import json
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -8,6 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from amqbroker import cli, testing
+from amqbroker.cluster.membership.slow_disks import SLOW
 from amqbroker.management.disk_health import DiskHealth
 from tests.api.client import Api
 from tests.api.test_metric_table import assert_firing, needs_promtool, scrape
@@ -92,6 +94,21 @@ def test_an_unreplicated_queue_is_named_before_its_messages_are_lost(broker, tmp
     assert_firing(tmp_path, samples_of(api), "DiskDamaged", "MessagesLost")
 
 
+def test_a_backup_of_damaged_files_is_made_but_fails_with_a_warning(broker, tmp_path):
+    def back_up(name):
+        arguments = ["backup", "--data-dir", str(tmp_path / "data"), str(tmp_path / name)]
+        return CliRunner().invoke(cli.main, arguments)
+
+    fill(broker.url, 100)
+    assert back_up("intact").exit_code == 0
+    flip_a_bit(max((tmp_path / "data" / "queues").iterdir()))
+    wait_until(lambda: broker.pass_time(1) or findings_of(Api(broker)), "the damage is found")
+    result = back_up("damaged")
+    assert result.exit_code == 65
+    assert "queue 'orders' in vhost '/' has a damaged segment" in result.stderr
+    assert list((tmp_path / "damaged" / "queues").iterdir())
+
+
 def test_a_repaired_file_is_counted(broker, tmp_path):
     api = Api(broker)
     (tmp_path / "data" / "journal.last").unlink()
@@ -145,6 +162,18 @@ def test_a_cluster_node_repairs_its_replica_and_its_id_file():
         other_api, _ = api_and_directory(nodes, 1)
         assert findings_of(other_api)["disk_damage"]["count"] == 2
         assert samples_of(api)["rabbitmq_disk_messages_lost_total"] == "0.0"
+
+
+def test_cluster_status_marks_the_node_that_has_reported_a_slow_disk():
+    with testing.cluster(nodes=2) as nodes:
+        own, other = (nodes._nodes[number].runner.node.broker for number in (0, 1))
+        nodes._nodes[0].call(lambda: own.cluster.slow_disks.update(other.cluster.node_id, SLOW))
+        arguments = ["ctl", "cluster_status", "--data-dir", own.config.data_dir, "--json"]
+        rows = json.loads(CliRunner().invoke(cli.main, arguments).stdout)
+        assert {row["name"]: row["alarms"] for row in rows} == {
+            own.name: "",
+            other.name: "disk slow",
+        }
 
 
 def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):

@@ -134,15 +134,13 @@ def numbers_in(ch: Channel, queue: str) -> list[bytes]:
     return [body[:6] for body in ch.get_bodies(queue)]
 
 
-def check_blocked(broker: BrokerProcess) -> Channel:
+def check_blocked(broker: BrokerProcess, cause: str = "the broker is low on disk") -> Channel:
     """Publishers are blocked and told why, everybody else goes on: a publisher."""
     start = len(broker.lines)
     late = broker.channel()
     late.publish(b"late", key="kept", properties=PERSISTENT)
     assert late.peer.expect(commands.Connection.Blocked).reason == "low on disk"
-    broker.expect_log(
-        "WARNING .* is blocked: it is publishing while the broker is low on disk", start
-    )
+    broker.expect_log(f"WARNING .* is blocked: it is publishing while {cause}", start)
     assert broker.connect().is_alive()
     return late
 
@@ -372,7 +370,7 @@ def test_a_limit_on_files_is_a_broken_disk(tmp_path: Path) -> None:
         ch, confirmed, sent = fill_disk(process)
         assert confirmed > 100
         process.expect_log("ERROR .* the journal cannot be written: cannot write to .*/journal-")
-        check_blocked(process)
+        check_blocked(process, "a disk cannot be written")
         drain(process, 0, sent)
         ch.peer.drop()
         process.send_signal(9)

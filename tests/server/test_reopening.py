@@ -61,6 +61,14 @@ def test_a_node_serves_again_after_a_failed_write(node):
     assert node.stop() == 0
 
 
+def test_failed_writes_are_still_counted_after_reopening(node):
+    for count in (1, 2):
+        break_journal(node)
+        node.await_ready()
+        with ControlClient(node.data_dir, 10) as client:
+            assert client.ask("status", {})["result"]["disk_health"]["damage_found"] == count
+
+
 def test_a_node_retries_with_backoff_while_its_disk_keeps_failing(node):
     obstacle = keep_failing(node)
     wait_until(lambda: MARK_NEW_NAME in try_ping(node.data_dir).get("failure", ""), "it says why")

@@ -91,6 +91,7 @@ class ClusterCommands:
     async def cluster_status(self) -> Result:
         """Report the cluster's members as this node knows them."""
         register = self._cluster.election.register
+        replaced = self._cluster.election.replaced_nodes()
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
             status = self._gateway.statuses.status_of(member.id)
@@ -107,6 +108,8 @@ class ClusterCommands:
                     "memory_alarm": status.memory_is_low,
                     "disk_alarm": status.disk_is_low,
                     "disk_hangs": status.disk_hangs,
+                    "disk_slow": self._gateway.has_slow_disk(member.id),
+                    "replaced": member.id in replaced,
                 }
             )
         return {

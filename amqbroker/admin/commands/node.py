@@ -169,6 +169,8 @@ class NodeCommands:
         path = Path(destination)
         if not path.name or "\0" in str(path):
             raise CommandError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
+        # Damage that is repaired during the backup may already have been copied.
+        damage = DiskHealth(self._node.broker).describe_unrepaired()
         with anyio.CancelScope() as scope:
             self._backup_scope = scope
             try:
@@ -177,12 +179,14 @@ class NodeCommands:
                 raise CommandError(FAILED, str(error)) from error
             finally:
                 self._backup_scope = None
+            damage += DiskHealth(self._node.broker).describe_unrepaired()
             return {
                 "destination": str(backup.destination),
                 "files": backup.files,
                 "linked": backup.linked_files,
                 "bytes": backup.bytes,
                 "seconds": round(time.monotonic() - started_at, 3),
+                "damage": sorted(set(damage)),
             }
         raise CommandError(CANCELLED, "the backup was cancelled and its files were removed")
 

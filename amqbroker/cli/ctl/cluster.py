@@ -23,7 +23,8 @@ def cluster_status() -> None:
     """Show the state of each cluster node.
 
     `leads` is the number of queues that the node leads, and `lacking` is how many of those are
-    under-replicated.
+    under-replicated. In `alarms`, `replaced` marks the former disk of a node that has returned with
+    another data directory.
     """
     status = request("cluster_status")
     members = status["members"]
@@ -32,6 +33,9 @@ def cluster_status() -> None:
     for member in members:
         alarms = [name for name in ("memory", "disk") if member[f"{name}_alarm"]]
         alarms += ["disk hangs"] if member["disk_hangs"] else []
+        # Brokers before 0.5.0 do not report these two.
+        alarms += ["disk slow"] if member.get("disk_slow") else []
+        alarms += ["replaced"] if member.get("replaced") else []
         rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
     if not wants_json():
         print_info(f"node '{status['node']}' is {status['state']}")

@@ -106,6 +106,9 @@ def apply_statuses(
     alarms = broker.alarms
     alarms.nodes_low_on_memory = [name for name, status in by_name.items() if status.memory_is_low]
     alarms.nodes_low_on_disk = [name for name, status in by_name.items() if status.disk_is_low]
+    alarms.nodes_unable_to_write = [
+        name for name in alarms.nodes_low_on_disk if by_name[name].disk_hangs
+    ]
     excluded = [name for name, status in non_members.items() if status.disk_is_low]
     if excluded != alarms.excluded_nodes_low_on_disk:
         alarms.excluded_nodes_low_on_disk = excluded

@@ -1,4 +1,4 @@
-"""Logs warnings about under-replicated queues that this node leads.
+"""Logs warnings about under-replicated queues that this node leads, and about replaced disks.
 
 One log line reports how many queues are affected, and another reports the recovery. A replica that
 is out of sync for only a few seconds, as after a node restart, is not reported.
@@ -11,6 +11,7 @@ from typing import Final, final
 from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.replication.placement import Placements
 from amqbroker.core.broker import Broker
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -87,6 +88,41 @@ class ReplicationReports:
                         "all queues led by this node are in sync on node "
                         f"{self._nodes.name_of(node)} again",
                     )
+
+
+@final
+class ReplacedNodeReports:
+    """Logs one warning on the controller for each node that has returned with another disk."""
+
+    def __init__(self, broker: Broker, nodes: Nodes, placements: Placements) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        self._placements = placements
+        self._reported_nodes: set[str] = set()
+
+    def tick(self) -> None:
+        """Report the former members that have not been reported yet."""
+        nodes = self._nodes
+        election, register = nodes.election, nodes.election.register
+        if register is None or not (nodes.is_controller and nodes.is_ready):
+            return
+        for former in register.absent_members.values():
+            successor = election.successor_of(former)
+            if successor is None or former.id in self._reported_nodes:
+                continue
+            # A node that was restored from a backup has inherited the former member's data.
+            if former.id not in election.former_ids_of(successor.id):
+                self._reported_nodes.add(former.id)
+                self._report(former.name, len(self._placements.queues_only_in_sync_on(former.id)))
+
+    def _report(self, name: str, count: int) -> None:
+        verb = "waits" if count == 1 else "wait"
+        self._broker.log(
+            log.WARNING,
+            f"node {name} has returned with another data directory, and so as a new member. "
+            f"{_format_count(count)} {verb} for its former disk. Mount that disk and restart the "
+            f"node, or give the disk up with `amqbroker ctl forget_cluster_node {name}`",
+        )
 
 
 def _format_count(count: int) -> str:

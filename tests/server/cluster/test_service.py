@@ -333,6 +333,11 @@ def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
     cluster.start(lost, folder="new disk")
     wait_until(lambda: list(running(nodes[own])).count((lost, False)) == 1, "the old one is away")
     assert (lost, True) in running(nodes[own])
+    nodes[own].expect_log(f"WARNING .* node {lost} has returned with .* 1 queue waits for its")
+    rows = json.loads(run(nodes[own], "cluster_status", "--json"))
+    marked = [(row["name"], row["running"]) for row in rows if row["alarms"] == "replaced"]
+    assert marked == [(lost, False)]
+    assert sum("has returned with" in line for node in nodes.values() for line in node.lines) == 1
     said = run(nodes[own], "forget_cluster_node", lost, code=69)
     assert f"1 queues exist only on node '{lost}' and would be deleted" in said
     assert "messages: alone. If that is what you want, use --force" in said

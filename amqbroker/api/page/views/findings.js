@@ -99,7 +99,7 @@ const KINDS = {
   disk_damage: {
     describe: ({ name, count }) => [
       `Node ${name} has found ${plural(count, "damaged file")} since it started.`,
-      "Its log lists the damage and the repairs. Check the disk.",
+      "Its log lists the damage, including failed writes, and the repairs. Check the disk.",
     ],
   },
   messages_lost: {
