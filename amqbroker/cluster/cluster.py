@@ -16,7 +16,13 @@ from amqbroker import __version__
 from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.disk_versions import DiskVersions
 from amqbroker.cluster.definitions.host import ClusterHost
-from amqbroker.cluster.definitions.log import NONE, DefinitionLog, Definitions, read_version
+from amqbroker.cluster.definitions.log import (
+    DAMAGED,
+    NONE,
+    DefinitionLog,
+    Definitions,
+    read_version,
+)
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.link import Link
 from amqbroker.cluster.links.packets import Packet
@@ -98,9 +104,17 @@ class Cluster:
         self._messages_sent_at = 0.0
         self._is_flush_requested = False
 
-    def is_empty(self) -> bool:
-        """Return whether this node has no definitions."""
-        return not self._definitions.snapshot()
+    def has_foreign_definitions(self, register: Register) -> bool:
+        """Return whether this node has definitions that did not come from the given cluster.
+
+        For a node without a saved register. Damage may have destroyed a member's id too, and then
+        only its name identifies it.
+        """
+        own = self.election.own_member
+        if register.lists_node(own.id) or not self._definitions.snapshot():
+            return False
+        is_damaged = self.commits.log.newest_version.is_same(DAMAGED)
+        return not (is_damaged and any(node.name == own.name for node in register.known_nodes()))
 
     # The membership register.
 

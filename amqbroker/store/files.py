@@ -160,6 +160,14 @@ class RealDisk:
     def create(self, name: str) -> OpenFile:
         path = self._directory / name
         with OsErrors(path, "create", is_write=True):
+            try:
+                return self._appending(_open(path, CREATE_FLAGS), name)
+            except FileNotFoundError:
+                if path.parent == self._directory:
+                    raise
+            # Somebody has deleted the subdirectory while the broker was running.
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            self.sync_directory()
             return self._appending(_open(path, CREATE_FLAGS), name)
 
     def open_append(self, name: str) -> OpenFile:

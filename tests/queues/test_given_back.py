@@ -182,11 +182,9 @@ def test_what_was_settled_just_now_is_no_message_of_a_segment(house: House, ch: 
     bodies, tags = fetch(ch)
     core(house.node).memory.bytes_max = 0
     house.paused = True
-    for place, tag in enumerate(tags):
-        if place == COUNT:
-            ch.ack(tag)
-        else:
-            ch.nack(tag)
+    ch.nack(tags[COUNT - 1], multiple=True)
+    ch.ack(tags[COUNT])
+    ch.nack(tags[-1], multiple=True)
     house.paused = False
     house.advance(0.1)
     assert house.queue("q").line.ready.on_disk_count == 2 * COUNT - 1

@@ -217,6 +217,11 @@ def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
     folder.close()
 
 
+def test_a_deleted_subdirectory_is_created_again(tmp_path: Path) -> None:
+    RealDisk(tmp_path).create("queues/1-1.seg").close()
+    assert (tmp_path / "queues/1-1.seg").exists()
+
+
 def test_a_journal_file_that_is_deleted_while_in_use_is_restored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -81,6 +81,7 @@ class LostWrites:
             log.ERROR,
             f"the journal ended with block {self._recovered_block} at startup, but this node had "
             f"told node '{self._nodes.name_of(node)}' that block {block} was synced: the disk has "
-            "lost writes, or the data directory was reverted. Replicated queues are repaired from "
-            "the other nodes, but unreplicated queues have lost their latest changes",
+            "lost writes, or the data directory was reverted. Unreplicated queues have lost their "
+            "latest changes. Replicated queues are repaired from the other nodes, unless this node "
+            "has continued alone: in that case the other nodes set their newer data aside",
         )

@@ -190,11 +190,7 @@ class Coordination:
                 f"'{self._cluster_name}': is cluster.zookeeper.hosts correct? A joining node "
                 "must start with an empty data directory"
             )
-        elif (
-            not election.cluster_id
-            and not register.lists_node(election.own_member.id)
-            and not self._cluster.is_empty()
-        ):
+        elif not election.cluster_id and self._cluster.has_foreign_definitions(register):
             self.join_error = (
                 "the data directory has its own definitions, so it cannot join the cluster "
                 f"'{self._cluster_name}'. A joining node must start with an empty data "

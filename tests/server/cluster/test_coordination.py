@@ -7,6 +7,7 @@ import anyio
 import pytest
 
 from amqbroker.cluster.join import Identity
+from amqbroker.cluster.definitions.log import DAMAGED
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
@@ -163,6 +164,19 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
     assert line == again
     assert line.startswith("the cluster 'east' does not exist in ZooKeeper")
     assert "amqbroker ctl renew_cluster" in line
+
+
+@pytest.mark.parametrize(("name", "may_join"), [("node-a", True), ("node-b", False)])
+def test_a_damaged_node_without_its_id_is_recognized_by_its_name(shelf, name, may_join):
+    async def test():
+        await ask(made(Runner("a"), shelf), 2)
+        other = Runner("b")
+        other.node.cluster.election.own_member.name = name
+        other.node.broker.journal.define(definitions.vhost_key("salvaged"), b"")
+        other.node.cluster.commits.log.newest_version = DAMAGED
+        assert await ask(made(other, shelf)) == [may_join]
+
+    run(test)
 
 
 def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
