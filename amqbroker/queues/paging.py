@@ -134,11 +134,11 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
         _retry_later(turn, request)
         return
     else:
-        turn.damage.count_segment(backlog.segment_being_read())
+        segment = backlog.segment_being_read()
+        turn.damage.count_segment(segment)
         lost = backlog.read_failed()
         line.ready.load([], 0, 0, lost, backlog.next_index)
-        _log_problem(turn, queue, request.name, request.offset, reason)
-        _count_lost(turn, queue, request.name, lost)
+        _report_loss(queue, segment, [(request.offset, reason)], lost)
     queue.wake()
 
 
@@ -204,14 +204,13 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
             size += message.cost
             body_bytes += len(message.body)
             entries.append(entry)
-    if retry_if_stopped(turn, request, backlog.segment_being_read(), reader):
+    segment = backlog.segment_being_read()
+    if retry_if_stopped(turn, request, segment, reader):
         return
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
-    for offset, problem in reader.problems:
-        _log_problem(turn, queue, request.name, offset, problem)
-    _count_lost(turn, queue, request.name, lost)
+    _report_loss(queue, segment, reader.problems, lost)
 
 
 def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
@@ -220,12 +219,19 @@ def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str)
     )
 
 
-def _count_lost(turn: Turn, queue: Queue, name: str, lost: int) -> None:
+def _report_loss(
+    queue: Queue, segment: Segment, problems: list[tuple[int, str]], lost: int
+) -> None:
+    """Log the problems that a read has found, and count the messages that it has skipped."""
+    turn = queue.turn
+    for offset, problem in problems:
+        _log_problem(turn, queue, segment.name, offset, problem)
     if lost > 0:
-        turn.damage.lost_message_count += lost
+        if not segment.is_loss_counted:
+            turn.damage.lost_message_count += lost
         turn.log(
             log.ERROR,
-            f"queue '{queue.name}' has lost {lost} messages that cannot be read from {name}. The "
-            "file is preserved under a different name",
+            f"queue '{queue.name}' has lost {lost} messages that cannot be read from "
+            f"{segment.name}. The file is preserved under a different name",
             queue=queue.name,
         )

@@ -20,13 +20,14 @@ from typing import Final, final
 import anyio
 
 from amqbroker.admin.commands.application import commands_while_stopped
+from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.control import ControlServer
 from amqbroker.config import Config, with_data_dir
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.queues.damage import DiskDamage
 from amqbroker.server import logs
-from amqbroker.server.listeners import StartError
+from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.store.files import DirectoryLock
 
@@ -65,6 +66,8 @@ class Application:
         self._reopen_delay_s = REOPEN_MIN_S
         # The damage counts from before the last reopening, which the next node continues.
         self.earlier_damage = DiskDamage()
+        # The maintenance state from before the last reopening, which the next node also continues.
+        self.was_draining = self.were_listeners_suspended = False
 
     def set_reloader(self, reloader: ConfigReloader) -> None:
         """Set the reloader that handles SIGHUP for the broker that is starting."""
@@ -77,7 +80,9 @@ class Application:
             logger.info("this node has recovered from its disk error")
             self.disk_error = ""
 
-    async def reopen_after_disk_error(self, node: Node) -> None:
+    async def reopen_after_disk_error(
+        self, node: Node, listeners: Listeners, admin: NodeCommands
+    ) -> None:
         """Wait until the journal of a cluster node fails, and then restart the node."""
         started_at = time.monotonic()
         failure = ""
@@ -93,6 +98,8 @@ class Application:
         self.earlier_damage = DiskDamage()
         self.earlier_damage.add_counts(node.broker.turn.damage)
         self.earlier_damage.found_count += 1
+        self.was_draining = admin.under_maintenance
+        self.were_listeners_suspended = listeners.are_suspended
         # Keep the settings that were reloaded since the start.
         self.config = with_data_dir(node.broker.config, self.config.data_dir)
         self.disk_error, self._must_reopen = failure, True
@@ -123,6 +130,7 @@ class Application:
                 return True
         self.disk_error, self._must_reopen = "", False
         self.earlier_damage = DiskDamage()
+        self.was_draining = self.were_listeners_suspended = False
         if self._must_exit or not self._pause_requested:
             return False
         await self._wait_for_start()

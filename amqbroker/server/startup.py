@@ -38,7 +38,7 @@ from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import HealthCommands
 from amqbroker.admin.commands.leases import LeaseCommands
 from amqbroker.admin.commands.links import LinkCommands
-from amqbroker.admin.commands.maintenance import MaintenanceCommands
+from amqbroker.admin.commands.maintenance import MaintenanceCommands, set_draining
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
@@ -218,7 +218,7 @@ async def serve(
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
-                    _watch_disk(tasks, SetAside(runner, directory, data_dir), node, application)
+                    _watch_disk(tasks, runner, directory, listeners, admin, application)
                     await control.open()
                     await cluster_service.join(stop)
                 if not stop.is_set():
@@ -245,13 +245,22 @@ async def serve(
 
 
 def _watch_disk(
-    tasks: TaskGroup, set_aside: SetAside, node: Node, application: Application | None
+    tasks: TaskGroup,
+    runner: Runner,
+    directory: DataDirectory,
+    listeners: Listeners,
+    admin: NodeCommands,
+    application: Application | None,
 ) -> None:
     """Start the tasks with which a cluster node reacts to trouble with its disk."""
-    tasks.start_soon(set_aside.run)
-    if application is not None:
-        node.broker.turn.damage.add_counts(application.earlier_damage)
-        tasks.start_soon(application.reopen_after_disk_error, node)
+    tasks.start_soon(SetAside(runner, directory, directory.path).run)
+    if application is None:
+        return
+    runner.node.broker.turn.damage.add_counts(application.earlier_damage)
+    set_draining(runner, admin, is_draining=application.was_draining)
+    if application.were_listeners_suspended:
+        listeners.suspend()
+    tasks.start_soon(application.reopen_after_disk_error, runner.node, listeners, admin)
 
 
 def _open_directory(config: Config, data_dir: Path) -> DataDirectory:

@@ -158,11 +158,12 @@ class Backlog:
         """Return whether any segment is known to be damaged."""
         return any(segment.is_damaged for segment in self.segments)
 
-    def discard_damaged(self) -> None:
-        """Remove a mirror's damaged segments, and keep their files for inspection."""
+    def discard_damaged(self, *, keep_files: bool) -> None:
+        """Remove a mirror's damaged segments. Their files can be kept for inspection."""
+        remove = self._outbox.quarantine if keep_files else self._outbox.unlink
         for segment in self.segments:
             if segment.is_damaged:
-                self._outbox.quarantine(segment)
+                remove(segment)
         self.segments = [segment for segment in self.segments if not segment.is_damaged]
         self.mark_all_read()
 

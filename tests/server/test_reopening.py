@@ -1,5 +1,9 @@
 """A cluster node reopens its data directory after a failed write, without an operator."""
 
+import resource
+import socket
+from contextlib import suppress
+
 import pytest
 
 from amqbroker.cli.client import ControlClient, try_ping
@@ -67,6 +71,26 @@ def test_failed_writes_are_still_counted_after_reopening(node):
         node.await_ready()
         with ControlClient(node.data_dir, 10) as client:
             assert client.ask("status", {})["result"]["disk_health"]["damage_found"] == count
+
+
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs prlimit")
+def test_a_drained_node_stays_drained_after_reopening(node):
+    with ControlClient(node.data_dir, 10) as client:
+        client.ask("drain", {})
+        node.lines.clear()
+        limits = resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (1, FILE_BYTES_MAX))
+        # The node may close the control socket before it answers.
+        with suppress(OSError, ValueError):
+            client.ask("add_vhost", {"name": "unwritable"})
+    node.expect_log("ERROR .* will reopen its data directory")
+    resource.prlimit(node.pid, resource.RLIMIT_FSIZE, limits)
+    node.await_ready()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((node.host, node.port))
+    with ControlClient(node.data_dir, 10) as client:
+        assert client.ask("cluster_status", {})["result"]["state"] == "draining"
+        client.ask("revive", {})
+    assert node.channel().get_bodies("q") == [b"confirmed"]
 
 
 def test_a_node_retries_with_backoff_while_its_disk_keeps_failing(node):

@@ -1,7 +1,8 @@
 """Commands that take a node out of service for maintenance, and bring it back.
 
 `drain` and `revive` correspond to RabbitMQ's `rabbitmq-upgrade` commands; `suspend_listeners` and
-`resume_listeners` to those of `rabbitmqctl`. Their effects do not survive a restart.
+`resume_listeners` to those of `rabbitmqctl`. Their effects do not survive a restart, but
+they do survive when a node reopens its data directory after a disk error.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class MaintenanceCommands:
     async def drain(self) -> Result:
         """Refuse new connections, hand queue leadership over, and close all client connections."""
         await self.suspend_listeners()
-        self._set_draining(is_draining=True)
+        set_draining(self._runner, self._admin, is_draining=True)
         await self._wait_for_replicas()
         if not self._admin.under_maintenance:
             raise CommandError(FAILED, "the drain was cancelled by revive")
@@ -133,7 +134,7 @@ class MaintenanceCommands:
     async def revive(self) -> Result:
         """End maintenance mode and accept connections again."""
         await self.resume_listeners()
-        self._set_draining(is_draining=False)
+        set_draining(self._runner, self._admin, is_draining=False)
         return {}
 
     async def cluster_status(self) -> Result:
@@ -148,9 +149,10 @@ class MaintenanceCommands:
             "members": [],
         }
 
-    def _set_draining(self, *, is_draining: bool) -> None:
-        """Enter or leave maintenance mode. A cluster places no new queues on a draining node."""
-        self._admin.under_maintenance = is_draining
-        gateway = self._runner.node.broker.cluster
-        if isinstance(gateway, ClusterGateway):
-            gateway.is_draining = is_draining
+
+def set_draining(runner: Runner, admin: NodeCommands, *, is_draining: bool) -> None:
+    """Enter or leave maintenance mode. A cluster places no new queues on a draining node."""
+    admin.under_maintenance = is_draining
+    gateway = runner.node.broker.cluster
+    if isinstance(gateway, ClusterGateway):
+        gateway.is_draining = is_draining

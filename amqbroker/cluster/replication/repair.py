@@ -47,6 +47,8 @@ from amqbroker.store.local_records import local_key, write_local_record
 
 # The names of the node-local records are this prefix and a queue id.
 RECORD_PREFIX: Final = "cluster.replica."
+# Later repairs delete the damaged segments, so that a disk that keeps failing does not fill up.
+REPAIRS_WITH_KEPT_FILES: Final = 3
 
 
 @final
@@ -210,9 +212,10 @@ class Repairs:
             repair = self._doubt(queue, DAMAGED)
             # A message that arrives before this position would be recovered as part of the segment.
             repair.resume_position = self._save(repair)
+            keep_files = self._damage.repair_count < REPAIRS_WITH_KEPT_FILES
             for line in queue.lines():
                 if line.log is not None:
-                    line.log.backlog.discard_damaged()
+                    line.log.backlog.discard_damaged(keep_files=keep_files)
         found = self.by_queue_id.get(queue.id)
         return found is None or found.resume_position <= journal.synced_position
 

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.cluster.definitions.log import VERSION_RECORD
-from amqbroker.cluster.replication.repair import RECORD_PREFIX
+from amqbroker.cluster.replication.repair import RECORD_PREFIX, REPAIRS_WITH_KEPT_FILES
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.damage import report_damaged_segment
 from amqbroker.queues.replica import attach
@@ -58,6 +58,17 @@ def test_a_mirror_copies_only_the_messages_of_its_damaged_segment(cluster):
     assert (damage.found_count, damage.repair_count, damage.damaged_replicas) == (1, 1, {})
     assert has_logged(cluster, "a", "repaired 1 replica with data from other nodes")
     assert (in_sync(cluster), records(cluster, "a")) == ("abc", [])
+    at_rest.check_copies(cluster)
+
+
+def test_a_disk_that_keeps_failing_does_not_fill_up_with_damaged_files(cluster):
+    for number in range(6, 6 + REPAIRS_WITH_KEPT_FILES + 2):
+        find_damage(cluster, "a")
+        cluster.advance(HEAL_S)
+        confirmed(cluster, "b", [number])
+        page_out(cluster, "a")
+    kept = [name for name in cluster.nodes["a"]._disk.segments if name.endswith(".damaged")]
+    assert len(kept) == REPAIRS_WITH_KEPT_FILES
     at_rest.check_copies(cluster)
 
 

@@ -6,8 +6,8 @@ from random import Random
 import anyio
 import pytest
 
-from amqbroker.cluster.join import Identity
 from amqbroker.cluster.definitions.log import DAMAGED
+from amqbroker.cluster.join import Identity
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
