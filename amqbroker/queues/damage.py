@@ -7,7 +7,7 @@ Otherwise the unreadable messages are lost, and the reader skips them.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, Final, final
 
 from amqbroker import log
 
@@ -16,6 +16,11 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
+
+REPAIR_ADVICE: Final = (
+    ". Its messages will be copied from another replica. While none is running, the queue does not "
+    "deliver past the damage: start one, or give the messages up with `amqbroker ctl let_lead`"
+)
 
 
 @final
@@ -83,7 +88,7 @@ def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem:
         turn.damage.new_reports.append(queue)
     if not turn.damage.count_segment(segment):
         return
-    remedy = ". Its messages will be copied from another replica" if is_repairable else ""
+    remedy = REPAIR_ADVICE if is_repairable else ""
     text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
     turn.log(log.ERROR, text, queue=queue.name)
 

@@ -258,8 +258,9 @@ class ClusterCommands:
         if not force:
             text = (
                 f"this node may lack the latest definitions and messages, which are on: "
-                f"{', '.join(sorted(names))}. They are lost if this node takes over. If these "
-                "nodes cannot return, use --force"
+                f"{', '.join(sorted(names))}. They are lost if this node takes over, except as "
+                "a copy that those nodes set aside if they return. If they cannot return, use "
+                "--force"
             )
             raise CommandError(REFUSED, f"{text}. {warning}" if warning else text)
 

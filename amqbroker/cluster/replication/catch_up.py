@@ -294,7 +294,7 @@ class CatchUp(Transfer):
             queue.turn.log(
                 ERROR,
                 f"queue '{queue.name}' has lost {self._unreadable_count} messages that cannot be "
-                "read for a mirror, and that no other replica has. Check the disk",
+                "read for a mirror, and no intact replica can take over. Check the disk",
                 queue=queue.name,
             )
         queue.turn.damage.lost_message_count += self._unreadable_count
