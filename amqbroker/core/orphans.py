@@ -15,6 +15,7 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.read_definitions import read_queue
 from amqbroker.core.restore_messages import restore_messages
+from amqbroker.core.startup_damage import report_unreplicated_queues
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.queue import Queue
@@ -76,6 +77,7 @@ def drop_orphans(broker: Broker) -> None:
         write_local_record(journal, ORPHANS_RECORD, None)
         # The orphans have kept compaction from replacing the damaged files.
         journal.resume_repair()
+    report_unreplicated_queues(broker, are_definitions_complete=True)
     dropped = journal.drop_unopened_queues()
     if dropped:
         broker.log(

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from amqbroker import log
 from amqbroker.core.broker import Broker
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.queue import Queue
 from amqbroker.store.recovery import Recovered
 from amqbroker.store.segments import SEGMENTS_DIRECTORY
+
+# The number of queues that a log line names.
+NAMES_MAX: Final = 20
 
 
 def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
@@ -25,7 +32,45 @@ def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
         return
     if not journal.health.is_repairing():
         journal.replace_files()
-    damage.has_lost_records = damage.node_id == "" or any(
-        queue.line.log is not None and queue.role != REMOTE_LEADER and not has_other_source(queue)
-        for queue in broker.all_queues()
-    )
+    damage.reported_queue_ids = set()
+    damage.overlong_segments = set(recovered.overlong_segments)
+    damage.has_lost_records = damage.node_id == ""
+    report_unreplicated_queues(broker, are_definitions_complete=damage.node_id == "")
+
+
+def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool) -> None:
+    """After journal damage, name the queues whose lost records no other replica can supply.
+
+    A cluster node calls this again once it has the cluster's definitions, which may add queues.
+    """
+    damage = broker.turn.damage
+    reported = damage.reported_queue_ids
+    if reported is None:
+        return
+    names: list[str] = []
+    for queue in broker.all_queues():
+        is_local = queue.line.log is not None and queue.role != REMOTE_LEADER
+        if is_local and not has_other_source(queue) and queue.id not in reported:
+            reported.add(queue.id)
+            names.append(f"'{queue.name}'")
+            _preserve_overlong_segments(queue, damage.overlong_segments)
+    if are_definitions_complete:
+        damage.reported_queue_ids = None
+    if names:
+        damage.has_lost_records = True
+        more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+        broker.log(
+            log.ERROR,
+            "the journal was damaged, so these queues without another replica may have lost "
+            f"messages: {', '.join(names[:NAMES_MAX])}{more}. Segments whose records are lost are "
+            f"kept in {SEGMENTS_DIRECTORY}/ with the suffix .damaged",
+        )
+
+
+def _preserve_overlong_segments(queue: Queue, names: set[str]) -> None:
+    """Mark segments as damaged, so that their files are kept after the last known message."""
+    for line in queue.lines():
+        if line.log is not None:
+            for segment in line.log.backlog.segments:
+                if segment.name in names:
+                    segment.is_damaged = True

@@ -39,6 +39,10 @@ class DiskDamage:
         # Whether startup found the journal damaged, and some of its queues had no other replica.
         # An unknown number of messages may then be lost.
         self.has_lost_records = False
+        # After such damage, until the definitions are complete: the queues that have been reported.
+        self.reported_queue_ids: set[int] | None = None
+        # The segments with messages that the damaged journal no longer describes.
+        self.overlong_segments: set[str] = set()
         # The queues whose local replica lacks data, by id. The cluster removes those it repairs.
         self.damaged_replicas: dict[int, Queue] = {}
         # The recovered entries that wait for their queue's definition, by log id (core/orphans.py).

@@ -656,6 +656,8 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
             if size < found.size:
                 found.is_damaged = True
                 problems.append(Problem(found.name, size, describe_truncation(found), False))
+            elif size > found.size and is_damaged:
+                recovered.overlong_segments.append(found.name)
             continue
         if not name.endswith(SEGMENT_SUFFIX):
             continue

@@ -159,6 +159,8 @@ class Recovered:
         self.problems: list[Problem] = []
         # The damaged files that were restored completely from a second copy.
         self.repaired: list[Problem] = []
+        # After journal damage, the names of the segments that are longer than their records say.
+        self.overlong_segments: list[str] = []
         self.torn_tail: Problem | None = None
         # Whether `torn_tail` consists only of unused zero padding.
         self.tail_is_padding = False

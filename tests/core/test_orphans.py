@@ -6,7 +6,7 @@ from pamqp.commands import Basic
 from amqbroker.core.definitions import queue_key
 from amqbroker.core.orphans import LOST_VHOST, has_orphans
 from amqbroker.management.policies import set_policy
-from amqbroker.store.records import SNAPSHOT_NAMES
+from amqbroker.store.records import SNAPSHOT_NAMES, journal_number
 from tests.cluster.test_deduplication import ONCE, confirmed
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 from tests.queues.streams.clients import Reader, publish
@@ -62,6 +62,38 @@ def test_an_unreplicated_queue_adopts_the_messages_of_all_its_priorities():
     assert not broker(cluster, "b").journal.health.is_repairing()
     restart(cluster, "b")
     assert channel(cluster, "a").get_bodies("q") == [b"5", b"2", b"0"]
+
+
+def test_a_queue_that_only_the_snapshot_restores_is_reported_as_damaged():
+    cluster = make_cluster()
+    declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
+    lose_definitions(cluster, "b")
+    damage = broker(cluster, "b").turn.damage
+    assert not damage.has_lost_records
+    cluster.advance(6.0)
+    assert damage.has_lost_records
+
+
+def test_a_segment_with_messages_whose_records_are_lost_is_not_deleted():
+    cluster = make_cluster()
+    node, ch = cluster.nodes["b"], declare(cluster, "b")
+    memory = node.node.broker.memory
+    memory.segment_messages_min = 2
+    for batch in range(2):
+        ch.fill("q", *[b"%100d" % number for number in range(5)], properties=PERSISTENT)
+        memory.spill(queue(cluster, "b").line, 0)
+        cluster.advance(1.0)
+        if batch == 0:
+            journal = max(name for name in node.disk.names() if journal_number(name))
+            intact = node.disk.content(journal)
+    (segment,) = queue(cluster, "b").line.log.backlog.segments
+    node.shut_down()
+    node.disk.change(journal, intact)
+    node.start()
+    cluster.advance(6.0)
+    assert len(channel(cluster, "a").get_bodies("q")) == 5
+    cluster.advance(1.0)
+    assert f"{segment.name}.damaged" in node.disk.names()
 
 
 @pytest.mark.parametrize("is_clean", [False, True])

@@ -171,7 +171,7 @@ def _take_gaps(patch):
 
 
 def _forget_numbers(patch):
-    def forget(self, queue_id, source, number, *, is_catch_up):
+    def forget(self, queue_id, source, number, *, is_catch_up, is_ordered=False):
         if queue_id in self._catch_up_publishes and is_catch_up:
             self._catch_up_publishes[queue_id][int(source), int(number)] = True
 

@@ -171,12 +171,24 @@ class Election:
         return node not in register.absent_members or register.absent_members[node].number == 0
 
     def successor_of(self, node: Member) -> Member | None:
-        """Return the running node that has the name of the stopped `node`, but another disk."""
+        """Return the running node that has the name of the stopped `node`, but another disk.
+
+        A disk that the register lists under another name has only been moved or renamed.
+        """
         running = [self.own_member]
         running += [each.member for each in self.neighbours.values() if each.is_linked]
         if any(each.id == node.id for each in running):
             return None
-        return next((each for each in running if each.name == node.name), None)
+        for each in running:
+            if each.name == node.name and self._registered_name(each) == node.name:
+                return each
+        return None
+
+    def _registered_name(self, node: Member) -> str:
+        register = self.register
+        if register is None:
+            return node.name
+        return register.members.get(node.id, register.absent_members.get(node.id, node)).name
 
     def replaced_nodes(self) -> list[str]:
         """Return the ids of the nodes that have returned with another disk, and so another id."""

@@ -96,6 +96,16 @@ def test_a_lone_node_explains_its_wait_and_continues_after_a_minute():
     assert has_logged(cluster, "b", "continues without having compared its data")
 
 
+def test_a_disk_that_starts_under_the_name_of_another_node_is_not_its_own_witness():
+    cluster = MemoryCluster()
+    power_cut(cluster)
+    cluster.nodes["b"].start()
+    node = cluster.nodes["b"].node.cluster
+    node.election.own_member.name = "node-a"
+    cluster.advance(30.0)
+    assert not node.nodes.is_ready
+
+
 def test_a_change_on_the_last_node_survives_damage_to_its_messages():
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
