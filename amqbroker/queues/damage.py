@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from amqbroker.store.segment import Segment
 
 REPAIR_ADVICE: Final = (
-    ". Its messages will be copied from another replica. While none is running, the queue does not "
-    "deliver past the damage: start one, or give the messages up with `amqbroker ctl let_lead`"
+    ". Its messages will be copied from another replica. If none is running, the queue does not "
+    "deliver past the damage until one returns, or `amqbroker ctl let_lead` gives the messages up"
 )
 
 

@@ -110,8 +110,8 @@ class DiskVersions:
         if verdict == REPLACE:
             self._host.log(
                 log.WARNING,
-                "the node that stopped last has lost definitions, so the cluster continues with "
-                "those of this node, which was the last to be in sync with it",
+                "the node that stopped last lacks definitions that this node has, so the cluster "
+                "continues with those of this node, which was the last to be in sync with it",
             )
         elif verdict == TAKE_OVER:
             self._host.log(

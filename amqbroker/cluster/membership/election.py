@@ -123,6 +123,9 @@ class Election:
         self.last_verdict = ELECT
         # Whether that was a forced recovery in which this node knew every delivered stream offset.
         self.knows_all_offsets = False
+        # Whether the node that it replaced merely had older definitions. That needs no disk fault:
+        # a controller that fails can leave an uncommitted change which its successor never saw.
+        self.replaces_intact_node = False
         self._must_record_unshared_offsets = False
         # The nodes that are to be removed permanently and must not be readmitted.
         self.leaving_nodes: dict[str, bool] = {}
@@ -455,6 +458,7 @@ class Election:
             return
         self.last_verdict = verdict
         self.knows_all_offsets = verdict == REPLACE and not register.has_unshared_offsets
+        self.replaces_intact_node = self.witnesses.have_definitions(list(register.members))
         self._controller_vacant_since = -1.0
         self.witnesses.awaited_nodes = None
 

@@ -57,8 +57,8 @@ class Witnesses:
     ) -> int:
         """Decide what this node may do, given that the cluster has no controller.
 
-        `replaced` lists the nodes that have returned with an empty disk. Each counts as a witness,
-        because it proves that the faulty disk is not this node's.
+        `replaced` lists the nodes that have returned with an empty disk. They are not awaited.
+        They are no witnesses either, because the disk may merely not be mounted.
         """
         self.awaited_nodes = None
         is_member, is_protected = self._own_id in register.members, _is_protected(register)
@@ -69,7 +69,8 @@ class Witnesses:
             return WAIT
         known = [self._own_id, *self.peer_versions, *replaced]
         absent = [node for node in witnesses if node not in known]
-        if len(witnesses) - len(absent) >= 2:
+        present = [node for node in witnesses if node == self._own_id or node in self.peer_versions]
+        if len(present) >= 2 or (len(witnesses) >= 2 and not absent):
             if self.has_lost_definitions:
                 return WAIT
             is_newest = self._is_newest(register, witnesses)
@@ -85,6 +86,10 @@ class Witnesses:
         self.awaited_nodes = absent
         has_timed_out = 0 < self.timeout_s <= waited_s
         return TAKE_OVER if has_timed_out and self._may_go_on_alone(register) else WAIT
+
+    def have_definitions(self, peers: list[str]) -> bool:
+        """Return whether all these peers have reported a real version, and not a loss."""
+        return all(self.peer_versions.get(node, (0, 0))[0] > 0 for node in peers)
 
     def can_time_out(self) -> bool:
         """Return whether the wait for a witness has a time limit."""

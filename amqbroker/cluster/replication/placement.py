@@ -118,10 +118,12 @@ class Placements:
 
     def _keeps_offsets(self, queue: Queue, placement: Placement) -> bool:
         """Return whether a stream's offsets stay consecutive, because this node replaces a lone
-        controller that could deliver only what a second replica had.
+        controller that could deliver only what a second replica had, or that shows no damage.
         """
         election = self._nodes.election
-        return election.knows_all_offsets and self.succession.is_protected(queue, placement)
+        return election.knows_all_offsets and (
+            election.replaces_intact_node or self.succession.is_protected(queue, placement)
+        )
 
     def propose_again(self, queue: Queue, placement: Placement) -> None:
         """Remember a placement that the previous controller may not have committed, so that this

@@ -6,7 +6,8 @@ replicas that left last. Nothing was confirmed after they left. The first rule t
 
 1. A trusted in-sync replica leads (replica_states.py).
 2. Two sources have reported. At most one has a faulty disk, so the newest undamaged replica has
-   every confirmed message. A damaged replica, or a node whose disk is gone, counts as a report.
+   every confirmed message. A damaged replica counts as a report. One report is enough if the disks
+   of all other sources are gone.
    Eligible replicas do not replace an in-sync one that is merely down: they would deliver again
    what it has delivered since they left.
 3. One undamaged in-sync replica has reported, and no other source returns in time. It leads, and a
@@ -129,7 +130,7 @@ class Succession:
         if not undamaged:
             self.forget(queue.id)
             return None if absent else Successors(_newest(placement, reports, DAMAGED), True)
-        if not is_protected or not absent or len(sources) - len(absent) >= 2:
+        if not is_protected or not absent or len(reports) >= 2:
             return Successors(undamaged)
         return Successors(undamaged, True) if self._has_timed_out(queue) else None
 

@@ -62,7 +62,11 @@ def test_the_newer_of_two_witnesses_becomes_the_controller(member_lists, own, ve
     assert verdict(register(*member_lists), own, versions) == expected
 
 
-def test_a_node_that_returns_with_an_empty_disk_counts_as_a_witness():
+def test_a_node_that_returns_with_an_empty_disk_does_not_replace_another_witness():
+    assert verdict(register("abc"), "a", {"a": OLD}, replaced="b") == WAIT
+
+
+def test_a_node_that_returns_with_an_empty_disk_is_not_awaited():
     assert verdict(register("abc", "ab", "a"), "b", {"b": OLD}, replaced="a") == REPLACE
 
 
