@@ -37,7 +37,7 @@ SEEDS = {
     "forget-settings": 319,
     "expire-anywhere": 306,
     "hand-over-early": 59,
-    "keep-ids": 86,
+    "keep-ids": 184,
     "lead-without-ids": 301,
     "two-of-a-key": 330,
     "omit-unsettled": 3,

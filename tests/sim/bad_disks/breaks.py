@@ -16,6 +16,16 @@ def _replaced(owner, attribute, value):
     return lambda patch: patch(owner, attribute, value)
 
 
+def _empty_disk_witness(patch):
+    verdict = witnesses.Witnesses.verdict
+
+    def count_replaced(self, register, replaced, *arguments, **keywords):
+        self.peer_versions |= dict.fromkeys(replaced, (0, 0))
+        return verdict(self, register, replaced, *arguments, **keywords)
+
+    patch(witnesses.Witnesses, "verdict", count_replaced)
+
+
 def _broken_journal_acks(patch):
     barrier_position, on_publish = (
         journal.Journal.barrier_position,
@@ -132,6 +142,10 @@ RULES = {
     "control-without-witness": (
         _replaced(witnesses.Witnesses, "_needs_witness", lambda *_: False),
         scripted.a_reverted_node_does_not_undo_definitions,
+    ),
+    "empty-disk-witness": (
+        _empty_disk_witness,
+        scripted.a_disk_that_is_not_mounted_is_no_witness,
     ),
     "keep-damaged-definitions": (
         _keep_damaged_definitions,

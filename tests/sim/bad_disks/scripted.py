@@ -21,7 +21,7 @@ from tests.cluster.disk_faults import (
     start_in_turn,
     stop_in_turn,
 )
-from tests.cluster.nodes import MemoryCluster
+from tests.cluster.nodes import ClusterNode, MemoryCluster
 from tests.cluster.test_mirrored import declared, in_sync
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 
@@ -147,6 +147,21 @@ def a_reverted_node_does_not_undo_definitions(_seed=0):
     power_cut(cluster)
     revert(cluster, "a", files)
     start_in_turn(cluster, "abc")
+    assert channel(cluster, "c").queue_exists("q"), "declared and lost"
+
+
+def a_disk_that_is_not_mounted_is_no_witness(_seed=0):
+    """The machine of node `b` starts on an empty directory, and so has the new id `d`."""
+    cluster = MemoryCluster()
+    files = snapshot(cluster, "a")
+    declared(cluster, "b")
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    cluster.nodes["d"] = ClusterNode(cluster, "d")
+    cluster.nodes["d"].node.cluster.election.own_member.name = "node-b"
+    start_in_turn(cluster, "a")
+    cluster.advance(HEAL_S)
+    start_in_turn(cluster, "c")
     assert channel(cluster, "c").queue_exists("q"), "declared and lost"
 
 
