@@ -54,7 +54,7 @@ def read_mark(data: bytes) -> Mark | None:
     if last is None:
         return None
     sequence = read_i64_be(data, SEED_OFFSET) & SEQUENCE_MASK
-    if len(data) == FILE_HEADER_BYTES:
+    if len(data) == FILE_HEADER_BYTES and not last.features:
         return Mark(last.number, sequence, 0)  # older format with a single header
     oldest = read_file_header(MARK_NAME, data[FILE_HEADER_BYTES:], MARK_MAGIC)
     if oldest is None or len(data) != 2 * FILE_HEADER_BYTES:

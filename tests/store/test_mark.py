@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.errors import DiskError
+from amqbroker.store.features import ENCRYPTION
 from amqbroker.store.mark import MARK_MAGIC, Mark, read_mark
 from amqbroker.store.records import FILE_HEADER_BYTES, FLAGGED_VERSION, header_crc
 
@@ -36,3 +37,9 @@ def test_a_newer_format_is_refused() -> None:
     data += header_crc(data + bytes(4)).to_bytes(4, "big")
     with pytest.raises(DiskError, match=r"journal\.last has format version 5"):
         read_mark(data)
+
+
+@pytest.mark.parametrize("size", range(2 * FILE_HEADER_BYTES))
+def test_a_truncated_mark_of_an_encrypted_directory_is_damaged(size: int) -> None:
+    """Its first half must not pass for the older format, which has no feature flags."""
+    assert read_mark(Mark(3, 20, 1, ENCRYPTION).encode()[:size]) is None

@@ -29,8 +29,9 @@ def find_file(directory: Path, kind: str) -> Path | None:
         path = directory / _FIXED_NAMES[kind]
         return path if path.exists() else None
     journals = sorted(directory.glob(_JOURNAL_FILES))
-    if len(journals) < len(cases.JOURNALS):
+    if not journals:
         return None
+    # Compaction may have left fewer than three files.
     return journals[(0, len(journals) // 2, -1)[cases.JOURNALS.index(kind)]]
 
 

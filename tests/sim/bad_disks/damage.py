@@ -130,7 +130,7 @@ class Damager:
 
     def truncation(self):
         def cut(data, offset):
-            boundaries = [at for at, _, _ in blocks_of(bytes(data))] or [0]
+            boundaries = [at for at, _, _ in blocks_of(bytes(data))] or [FILE_HEADER_BYTES]
             offset = self.random.choice((offset, offset, 0, self.random.choice(boundaries)))
             del data[offset:]
             return offset
