@@ -235,9 +235,10 @@ class Trial:
     def _check_members(self, before: dict[str, bool]) -> bool:
         """Return whether the cluster has the same members as before."""
         members = self._cluster.member_ids(self._other)
-        if members != before and not self._case.may_change_id:
+        is_same = members.keys() == before.keys()
+        if not is_same and not self._case.may_change_id:
             self._workload.record.wrong(f"the members have changed from {before} to {members}")
-        return members == before
+        return is_same
 
     def _check_replicated(self, result: Result) -> None:
         """Read all queues from the repaired node, which must not need another node's replica."""

@@ -12,6 +12,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from tests.cluster import at_rest
 from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
 from tests.sim.bad_disks.definitions import Definitions
+from tests.sim.bad_disks.disk import READ, SYNC, WRITE
 from tests.sim.bad_disks.network import Cluster, describe
 from tests.sim.bad_disks.queues import LOCAL, Queues
 from tests.sim.bad_disks.schedules import Schedules
@@ -229,6 +230,10 @@ class Run(runs.Run):
         with self.promise("definitions"):
             self.definitions.check()
         if not self.violations:
+            # The last checks need all nodes, so a write error that is still pending must not occur.
+            self.faults.end_io_error(WRITE, SYNC)
+            self.heal()
+        if not self.violations:
             self.rest(1.5)
             self.cluster.is_busy, self.cluster.is_well = False, True
             with self.promise("streams"):
@@ -273,7 +278,7 @@ class Run(runs.Run):
 
     def prove_replicas(self, node):
         """Read all queues while `node` leads them. Return False if the cluster does not heal."""
-        for _ in range(READ_ATTEMPTS):
+        for attempt in range(READ_ATTEMPTS):
             self.cluster.say("PROOF", f"{node.name} is to lead")
             leads = self.move_leaders(node)
             before = self.terms()
@@ -285,6 +290,9 @@ class Run(runs.Run):
                 self.check(readers, f"while {node.name} leads")
                 return True
             self.faults.count += 1
+            if attempt == READ_ATTEMPTS // 2:
+                # A node cannot lead for as long as all its reads fail.
+                self.faults.end_io_error(READ)
             if not self.heal():
                 return False
         silent = [reader.name for reader in readers if not reader.is_consuming]

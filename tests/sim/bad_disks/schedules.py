@@ -42,6 +42,12 @@ class Schedules(Faults):
             for damage in self.damages
         )
 
+    def end_io_error(self, *operations):
+        """Stop the bad disk's I/O error, if it affects one of these operations."""
+        error = self.bad.disk.error
+        if error is not None and error.operation in operations:
+            error.matches = lambda _: False
+
     # Building blocks.
 
     def tell(self, text):
