@@ -194,6 +194,8 @@ class Damager:
 
     def reversion(self):
         taken_at, snapshot = self.random.choice(self.snapshots)
+        if not snapshot:
+            return self.erasure()
         self.disk.revert(snapshot)
         return Damage("reversion", DIRECTORY, detail=f"to its state at {taken_at:.2f}")
 
