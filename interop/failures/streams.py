@@ -109,7 +109,8 @@ class Streaming(Mover):
             while behind := self._consumers_behind(audit, found.message_count):
                 if self.loop.time() > deadline:
                     self.record.wrong(f"{self.name}: {behind} did not reach the end")
-                    break
+                    # An incomplete read cannot show that a message is lost.
+                    return
                 await asyncio.sleep(PERIOD_S)
         with self._reporting():
             history.check([offset for _, offset in audit.deliveries])

@@ -137,7 +137,8 @@ class Queues:
                 marks = LOCAL.encode(), self.local_id.to_bytes(8, "big")
                 is_hit = any(mark in damage.records for mark in marks)
             else:
-                is_hit = damage.file_kind in (JOURNAL, DIRECTORY)
+                # Without its id, a directory is a restored backup, whose queues await an operator.
+                is_hit = damage.file_kind in (JOURNAL, DIRECTORY) or damage.loses_id()
             if is_hit and damage.loses_data:
                 return True
         return False
