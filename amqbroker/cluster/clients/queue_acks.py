@@ -93,7 +93,7 @@ class QueueAcks:
         return stored
 
     def link_lost(self, node: str) -> None:
-        """Forget a peer's publishes. Its next process would use the same numbers again."""
+        """Forget a peer's publishes, because it reuses their numbers after a restart."""
         self._admitted = {key: each for key, each in self._admitted.items() if key[0] != node}
 
     def _is_current(self, admitted: AdmittedPublishes) -> bool:

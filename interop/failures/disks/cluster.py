@@ -107,6 +107,7 @@ class Cluster(Machines):
             self.brokers[node].stop()
             left = len(self.brokers) - stopped
             wait_for(lambda left=left: len(self.members([last])) == left, f"{node} has left")
+        # The scenario needs the last node to have read the register, which no command shows.
         time.sleep(_REGISTER_S)
         self.brokers[last].stop()
 

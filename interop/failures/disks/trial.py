@@ -140,6 +140,7 @@ class Trial:
         self._damage()
         cluster.brokers[node].start()
         if moment == cases.POWER_CUT:
+            # This delay is part of the fault: the node must not elect itself meanwhile.
             time.sleep(HEAD_START_S)
         started_at = time.monotonic()
         if moment != cases.RESTART:
@@ -197,6 +198,7 @@ class Trial:
         while defect := self._defect():
             if time.monotonic() > deadline:
                 raise FailedError(f"not healed after {self._timeout_s:.0f} s: {defect}")
+            # The cluster has no notification for "healed", so poll until the deadline.
             time.sleep(CHECK_INTERVAL_S)
 
     def _defect(self) -> str:

@@ -18,7 +18,7 @@ from tests.cluster.processes import SECRET
 from tests.cluster.real_zookeeper import is_installed
 from tests.cluster.test_sessions import PERSISTENT
 from tests.queues.streams.clients import declare, publish
-from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401
+from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401 (fixtures)
 from tests.server.process import broker_process, wait_until
 
 REASON = "this node has confirmed messages that the cluster lacks"

@@ -153,6 +153,7 @@ class Run(runs.Run):
             name, text = ("crash", traceback.format_exc()) if is_brokers else (name, str(error))
             self.violations.setdefault(name, text)
         except Exception:
+            # Any other exception is a crash, which is reported with the seed and the faults.
             self.violations.setdefault("crash", traceback.format_exc())
 
     def play(self):
