@@ -113,8 +113,10 @@ first_start:
 # Users who can log in only from localhost. RABBITMQ_DEFAULT_USER=guest changes the default to an empty list.
 loopback_users: [guest]
 
-# Back ends for external users, who are not stored in the broker. All nodes of a cluster need the same settings.
+# The back ends that check logins. All nodes of a cluster need the same settings.
 auth:
+  # Whether the users that the broker stores can log in. If false, only the users of the two back ends below can.
+  internal_users: true
   # An HTTP service that speaks the protocol of rabbitmq_auth_backend_http. It handles every user name that is not an internal user.
   http:
     # The URLs that check a password, access to a virtual host, and access to a queue or exchange. Set all three or none.
@@ -129,16 +131,40 @@ auth:
     timeout_s: 5
     # Seconds for which an "allow" is cached. A "deny" is cached for at most 5 seconds, and a failure is not cached.
     cache_s: 60
+    # Whether to send empty passwords to the service. A service that binds to an LDAP directory may accept them for any user.
+    allow_empty_passwords: false
     # The CAs that are trusted to sign the service's certificate. If empty, the system's CAs are used.
     ca_certificates: ""
   # An OAuth 2 or OpenID Connect provider, whose access tokens are accepted as passwords. Requires the extra amqbroker[oauth].
   oauth:
-    # The provider's URL, exactly as in the iss claim of its tokens. If empty, tokens are not accepted.
+    # The provider's URL, exactly as in the iss claim of its tokens.
     issuer: ""
-    # The name of this broker in the aud claim of a token.
+    # Other accepted values of the iss claim.
+    additional_issuers: []
+    # Whether the iss claim is checked. Keep it true if the provider signs the tokens of several tenants with the same keys.
+    verify_iss: true
+    # The name of this broker in the aud claim of a token. If empty, tokens are not accepted.
     resource_server_id: ""
-    # The URL of the provider's keys. If empty, it is read from ISSUER/.well-known/openid-configuration.
+    # Other accepted values of the aud claim. They do not change the prefix of the scopes.
+    additional_audiences: []
+    # Whether the aud claim is checked. If false, a token that is meant for another service is accepted, with its scopes.
+    verify_aud: true
+    # The URL of the provider's discovery document. If empty, it is ISSUER/.well-known/openid-configuration.
+    discovery_url: ""
+    # Three sources of signing keys, which can be combined. If none is set, the discovery document provides the URL.
+    # The URL of a JSON Web Key Set.
     jwks_uri: ""
+    # A file with a JSON Web Key Set.
+    jwks_file: ""
+    # PEM files with one public key or certificate each, by key id (kid): {key-1: /etc/amqbroker/key-1.pem}.
+    signing_keys: {}
+    # The id of the key that verifies tokens without a key id. If empty, any key can.
+    default_key: ""
+    # The accepted signing algorithms. If empty, all are: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, ES512, EdDSA.
+    algorithms: []
+    # The forward proxy for requests to the provider, as http://USER:PASSWORD@HOST:PORT. If empty, the broker tries the proxy
+    # that the variables HTTPS_PROXY and NO_PROXY select, and then a direct connection.
+    proxy: ""
     # The prefix of the scopes that are meant for this broker. null means resource_server_id and a dot.
     scope_prefix: null
     # Names in a token that stand for lists of scopes: {operator: ["rabbitmq.tag:monitoring", "rabbitmq.read:*/*"]}.
@@ -292,8 +318,20 @@ management:
   # Listeners for the web UI and the HTTP API, as host:port. The default port is 15672.
   listeners:
     - "127.0.0.1:15672"
-  # The same over HTTPS, using the certificate from the tls section.
+  # The same over HTTPS.
   tls_listeners: []
+  # The settings in which HTTPS differs from the tls section.
+  tls:
+    # A certificate and key for HTTPS. If certificate is empty, those of the tls section are used.
+    certificate: ""
+    key: ""
+    key_password: ""
+    # Whether clients must present a certificate: inherit (as tls.client_certificates), none, optional or required.
+    client_certificates: inherit
+    # The CAs that are trusted to sign client certificates. If empty, tls.ca_certificates is used.
+    ca_certificates: ""
+  # Whether the HTTP API and the web UI accept a user name and password. If false, they accept only OAuth 2 bearer tokens.
+  basic_auth: true
   # Listeners for Prometheus metrics and health checks, without authentication. The default port is 15692.
   metrics_listeners:
     - "127.0.0.1:15692"

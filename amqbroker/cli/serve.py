@@ -286,7 +286,7 @@ def _check_login_settings(config: Config) -> None:
 
     try:
         check_proxy_extra(config)
-        if config.auth.oauth.issuer:
+        if config.auth.oauth.is_enabled():
             from amqbroker.server.oauth.service import create_provider
 
             create_provider(config.auth.oauth)

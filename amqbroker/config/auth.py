@@ -19,6 +19,8 @@ def auth_problems(auth: Auth) -> Iterator[tuple[str, str]]:
     """Yield (key, error message) for each invalid setting in the `auth` section."""
     yield from _http_problems(auth.http)
     yield from _oauth_problems(auth.oauth)
+    if not (auth.internal_users or auth.http.user_path or auth.oauth.is_enabled()):
+        yield "internal_users", "nobody could log in: configure auth.http or auth.oauth"
 
 
 def _http_problems(http: HttpAuth) -> Iterator[tuple[str, str]]:
@@ -41,18 +43,32 @@ def _http_problems(http: HttpAuth) -> Iterator[tuple[str, str]]:
 def _oauth_problems(oauth: OAuth) -> Iterator[tuple[str, str]]:
     if oauth == OAuth():
         return
-    if not oauth.issuer:
+    # If the broker never contacts the issuer, it is only a name to compare with.
+    is_issuer_contacted = oauth.needs_discovery() and not oauth.discovery_url
+    if not oauth.issuer and (oauth.verify_iss or is_issuer_contacted):
         yield "oauth.issuer", "the URL of the identity provider is required"
     if not oauth.resource_server_id:
         yield "oauth.resource_server_id", "the audience (aud) of the broker's tokens is required"
-    for key, url in (("issuer", oauth.issuer), ("jwks_uri", oauth.jwks_uri)):
-        # If the broker never contacts the issuer, it is only a name to compare with.
-        is_contacted = key == "jwks_uri" or oauth.client_id or not oauth.jwks_uri
-        if url and is_contacted and not is_secure_url(url):
+    urls = {
+        "issuer": oauth.issuer if is_issuer_contacted else "",
+        "discovery_url": oauth.discovery_url,
+        "jwks_uri": oauth.jwks_uri,
+    }
+    for key, url in urls.items():
+        if url and not is_secure_url(url):
             yield (
                 f"oauth.{key}",
                 "expected an https:// URL (or http:// on localhost) without a user",
             )
+    if oauth.proxy and not _is_http_url(oauth.proxy):
+        yield "oauth.proxy", "expected a URL such as http://proxy.example.com:3128"
+    for key, names in (
+        ("additional_issuers", oauth.additional_issuers),
+        ("additional_audiences", oauth.additional_audiences),
+        ("signing_keys", tuple(oauth.signing_keys.values())),
+    ):
+        if "" in names:
+            yield f"oauth.{key}", "an entry is empty"
 
 
 def is_secure_url(text: str) -> bool:

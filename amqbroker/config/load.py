@@ -186,6 +186,8 @@ class _Checker:
             return self._convert_mapping(kind, tree, path)
         if isinstance(kind, inspect.IntType):
             return self._convert_integer(kind, extra == SIZE, tree, path)
+        if isinstance(kind, inspect.BoolType):
+            return self._convert_boolean(tree, path)
         if isinstance(kind, inspect.LiteralType):
             return self._convert_choice(kind, tree, path)
         return self._convert_string(kind, extra == PATH, tree, path)
@@ -219,7 +221,7 @@ class _Checker:
         elif isinstance(result, Permission | TopicPermission):
             self._check_permission(result, tree, path)
         elif isinstance(result, ListenerTable):
-            self._check_networks(result, tree, path)
+            self._check_listener_table(result, tree, path)
         return result
 
     def _convert_tuple(self, kind: inspect.VarTupleType, tree: Tree, path: str) -> object:
@@ -256,6 +258,15 @@ class _Checker:
             self._report_invalid(tree, path, expected)
             return None
         return value
+
+    def _convert_boolean(self, tree: Tree, path: str) -> object:
+        if isinstance(tree, Leaf):
+            if isinstance(tree.value, bool):
+                return tree.value
+            if tree.text is not None and tree.text.lower() in ("true", "false"):
+                return tree.text.lower() == "true"
+        self._report_invalid(tree, path, "true or false")
+        return None
 
     def _convert_amount(self, share_max: object, tree: Tree, path: str) -> object:
         assert isinstance(share_max, int), path
@@ -323,7 +334,14 @@ class _Checker:
             return None
         return kind(listener.host, listener.port, result.mechanisms, result.proxy_protocol)
 
-    def _check_networks(self, listener: ListenerTable, table: Table, path: str) -> None:
+    def _check_listener_table(self, listener: ListenerTable, table: Table, path: str) -> None:
+        if "mechanisms" in table.items and not listener.mechanisms:
+            self._report(
+                table.key_locations["mechanisms"],
+                f"{path}.mechanisms",
+                "at least one mechanism is required: remove the key to offer the defaults, or "
+                "remove the listener to accept no logins",
+            )
         for i, network in enumerate(listener.proxy_protocol):
             try:
                 ip_network(network)
@@ -370,12 +388,7 @@ class _Checker:
         self._check_listeners(config, tree)
         if config.tls_listeners:
             self._check_tls(config, tree)
-        elif config.management.tls_listeners and not config.tls.certificate:
-            self._report(
-                _locate(tree, "management", "tls_listeners"),
-                "tls.certificate",
-                "management.tls_listeners require a PEM file with the broker's certificate",
-            )
+        self._check_management(config, tree)
         for key, text in encryption_problems(config.encryption):
             self._report(_locate(tree, "encryption", key), f"encryption.{key}", text)
         for key, text in auth_problems(config.auth):
@@ -464,6 +477,35 @@ class _Checker:
                     "with only EXTERNAL, clients without a certificate cannot log in: "
                     "set tls.client_certificates to required",
                 )
+
+    def _check_management(self, config: Config, tree: Tree) -> None:
+        management, https = config.management, config.https()
+        if management.tls_listeners and not https.certificate and not config.tls_listeners:
+            self._report(
+                _locate(tree, "management", "tls_listeners"),
+                "tls.certificate",
+                "management.tls_listeners require a PEM file with the broker's certificate",
+            )
+        if (management.tls.key or management.tls.key_password) and not management.tls.certificate:
+            self._report(
+                _locate(tree, "management", "tls"),
+                "management.tls.certificate",
+                "the key in management.tls requires its certificate",
+            )
+        is_verifying = management.tls.client_certificates in ("optional", "required")
+        if is_verifying and not https.ca_certificates:
+            self._report(
+                _locate(tree, "management", "tls", "client_certificates"),
+                "management.tls.ca_certificates",
+                "a PEM file of trusted CAs is required to verify client certificates",
+            )
+        if not management.basic_auth and not config.auth.oauth.is_enabled():
+            self._report(
+                _locate(tree, "management", "basic_auth"),
+                "management.basic_auth",
+                "without auth.oauth, nobody could log in: to disable the HTTP API, "
+                "set management.listeners to []",
+            )
 
     def _check_unique(self, key: str, names: list[str], tree: Tree) -> None:
         for i, name in enumerate(names):

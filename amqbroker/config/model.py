@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Annotated, Final, Literal
 
-from msgspec import Meta, Struct, field, inspect
+from msgspec import Meta, Struct, field, inspect, structs
 
 DEFAULT_PORT: Final = 5672
 DEFAULT_TLS_PORT: Final = 5671
@@ -49,6 +49,9 @@ Count = Annotated[int, Meta(ge=0, le=2_147_483_647)]
 UInt16 = Annotated[int, Meta(ge=0, le=65_535)]
 Mechanism = Literal["PLAIN", "AMQPLAIN", "EXTERNAL"]
 EXTERNAL: Final = "EXTERNAL"
+SigningAlgorithm = Literal[
+    "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
+]
 
 
 class Listener(Struct, frozen=True):
@@ -214,19 +217,30 @@ class HttpAuth(Struct, frozen=True, forbid_unknown_fields=True):
     method: Literal["post", "get"] = "post"
     timeout_s: Annotated[int, Meta(ge=1, le=600)] = 5
     cache_s: Annotated[int, Meta(ge=1, le=86_400)] = 60
+    allow_empty_passwords: bool = False
     ca_certificates: Path = ""
 
 
 class OAuth(Struct, frozen=True, forbid_unknown_fields=True):
     """An OpenID Connect provider whose access tokens are accepted as passwords.
 
-    The back end is disabled if `issuer` is empty. If `scope_prefix` is None, the prefix is
-    `resource_server_id` and a dot. Setting `client_id` enables single sign-on in the web UI.
+    If `scope_prefix` is None, the prefix is `resource_server_id` and a dot. Setting `client_id`
+    enables single sign-on in the web UI. `signing_keys` is keyed by key id.
     """
 
     issuer: str = ""
+    additional_issuers: tuple[str, ...] = ()
+    verify_iss: bool = True
     resource_server_id: str = ""
+    additional_audiences: tuple[str, ...] = ()
+    verify_aud: bool = True
+    discovery_url: str = ""
     jwks_uri: str = ""
+    jwks_file: Path = ""
+    signing_keys: Mapping[str, Path] = field(default_factory=dict)
+    default_key: str = ""
+    algorithms: tuple[SigningAlgorithm, ...] = ()
+    proxy: str = ""
     scope_prefix: str | None = None
     scope_aliases: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     additional_scopes_key: tuple[str, ...] = ()
@@ -235,10 +249,31 @@ class OAuth(Struct, frozen=True, forbid_unknown_fields=True):
     client_scopes: tuple[str, ...] = ("openid", "profile")
     ca_certificates: Path = ""
 
+    def is_enabled(self) -> bool:
+        """Return whether the broker accepts tokens."""
+        return bool(self.resource_server_id)
+
+    def accepts_issuer(self, name: object) -> bool:
+        """Return whether a token or a discovery document may have this issuer."""
+        return not self.verify_iss or name in (self.issuer, *self.additional_issuers)
+
+    def has_key_files(self) -> bool:
+        """Return whether any signing keys come from files."""
+        return bool(self.jwks_file or self.signing_keys)
+
+    def discovers_keys(self) -> bool:
+        """Return whether the URL of the signing keys comes from the discovery document."""
+        return not (self.jwks_uri or self.has_key_files())
+
+    def needs_discovery(self) -> bool:
+        """Return whether the broker reads the provider's discovery document."""
+        return self.discovers_keys() or bool(self.client_id)
+
 
 class Auth(Struct, frozen=True, forbid_unknown_fields=True):
-    """The back ends for external users, who are not stored in the broker."""
+    """The login back ends. `http` and `oauth` serve users who are not stored in the broker."""
 
+    internal_users: bool = True
     http: HttpAuth = field(default_factory=HttpAuth)
     oauth: OAuth = field(default_factory=OAuth)
 
@@ -376,14 +411,26 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
     zookeeper: ZooKeeper = field(default_factory=ZooKeeper)
 
 
+class ManagementTls(Struct, frozen=True, forbid_unknown_fields=True):
+    """The settings in which HTTPS differs from the `tls` section (see `Config.https`)."""
+
+    certificate: Path = ""
+    key: Path = ""
+    key_password: str = ""
+    ca_certificates: Path = ""
+    client_certificates: Literal["inherit", "none", "optional", "required"] = "inherit"
+
+
 class Management(Struct, frozen=True, forbid_unknown_fields=True):
     """Listeners for the HTTP API, the web UI and metrics. Each list may be empty.
 
-    `tls_listeners` use the certificate from the `tls` section.
+    Without `basic_auth`, the HTTP API accepts only bearer tokens.
     """
 
     listeners: tuple[HttpListener, ...] = (HttpListener("127.0.0.1"),)
     tls_listeners: tuple[HttpListener, ...] = ()
+    tls: ManagementTls = field(default_factory=ManagementTls)
+    basic_auth: bool = True
     metrics_listeners: tuple[MetricsListener, ...] = (MetricsListener("127.0.0.1"),)
 
 
@@ -432,6 +479,23 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     management: Management = field(default_factory=Management)
     links: Links = field(default_factory=Links)
     log: Log = field(default_factory=Log)
+
+    def https(self) -> Tls:
+        """Return the settings of the HTTPS listeners: `tls`, overridden by `management.tls`."""
+        own = self.management.tls
+        identity = own if own.certificate else self.tls
+        return structs.replace(
+            self.tls,
+            certificate=identity.certificate,
+            key=identity.key,
+            key_password=identity.key_password,
+            ca_certificates=own.ca_certificates or self.tls.ca_certificates,
+            client_certificates=(
+                self.tls.client_certificates
+                if own.client_certificates == "inherit"
+                else own.client_certificates
+            ),
+        )
 
 
 @cache

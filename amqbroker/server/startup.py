@@ -294,7 +294,7 @@ def _make_runner(
 def _add_login_backends(runner: Runner, config: Config) -> list[Callable[[], Awaitable[None]]]:
     """Register the back ends for external users and return their tasks. Raises StartConfigError."""
     tasks: list[Callable[[], Awaitable[None]]] = []
-    if config.auth.oauth.issuer:
+    if config.auth.oauth.is_enabled():
         tasks.append(enable_tokens(runner.node.broker).run)
     if config.auth.http.user_path:
         # Imported lazily, because loading aiohttp slows down the start.
