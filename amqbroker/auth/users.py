@@ -32,6 +32,8 @@ from amqbroker.config.hashes import check_hash
 ADMINISTRATOR: Final = "administrator"
 # The tag that allows publishing with another user's name in `user_id`.
 IMPERSONATOR: Final = "impersonator"
+# The name of the back end and of the user under which the links of administrators run.
+LINK_USER: Final = "amq.link"
 NO_LIMIT: Final = -1
 # The `User.source` of users that the broker stores itself.
 INTERNAL: Final = "internal"

@@ -77,6 +77,12 @@ def without_deadline_header(message: Message) -> Message:
     return _with_header(message, with_edited_headers(message.header, {}, [DEADLINE_HEADER]))
 
 
+def with_remaining_delay(header: bytes, wall_ms: int) -> bytes:
+    """Return the header with which another delayed exchange keeps the message's deadline."""
+    remaining_ms = _int_or_zero((headers_of(header) or {}).get(DEADLINE_HEADER)) - wall_ms
+    return with_edited_headers(header, {DELAY: max(remaining_ms, 1)}, [DEADLINE_HEADER])
+
+
 def _with_header(message: Message, header: bytes) -> Message:
     return Message(message.channel, message.address, 0, header, message.body, message.persistent)
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 from pamqp.base import Frame
 
+from amqbroker.auth.users import LINK_USER
 from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
@@ -215,7 +216,11 @@ class Channel(Holder):
 
         On a proxy channel, an unknown name redirects the command to the controller instead, because
         this node may not have learned of the queue yet.
+
+        Only the links of administrators find delay queues, which a rollback has to empty.
         """
+        if self.client.user.source == LINK_USER and (delayed := self.vhost.find_delay_queue(name)):
+            return delayed
         if self.client.proxy_for and name not in self.vhost.queues:
             require_controller(self.client.broker.cluster)
         return self.vhost.queue(name)

@@ -8,6 +8,9 @@ from typing import final
 from amqbroker.admin.registry import BAD_ARGUMENT, CommandError, Commands, On, Result, Rows
 from amqbroker.core.parameters import LINKS_RELEASE
 from amqbroker.management import links, parameters
+from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.state_names import STATES
+from amqbroker.queues.states import count_in
 from amqbroker.server.runner import Runner
 from amqbroker.transfer.relay.spec import LinkSpec
 
@@ -24,6 +27,7 @@ class LinkCommands:
         # The lists also work beside older nodes, which run no links and have nothing to report.
         commands.add(On.LOCAL_NODE, self.list_links)
         commands.add(On.ALL_NODES, self.list_link_reports)
+        commands.add(On.ALL_NODES, self.list_delay_queues, since=5)
         commands.add(On.ALL_NODES, self.restart_shovel, since=LINKS_RELEASE)
         commands.add(On.ALL_NODES, self.restart_federation_link, since=LINKS_RELEASE)
         commands.add(On.CONTROLLER, self.pause_link, since=LINKS_RELEASE)
@@ -46,6 +50,22 @@ class LinkCommands:
             if column not in links.COLUMNS:
                 raise CommandError(BAD_ARGUMENT, f"links have no column '{column}'")
         return _table(links.local_rows(self._broker, self._relay, vhost), columns or links.COLUMNS)
+
+    async def list_delay_queues(self) -> Rows:
+        """List the delay queues that this node leads, from which a shovel can take messages."""
+        rows: list[list[object]] = [
+            [
+                vhost.name,
+                queue.name,
+                exchange,
+                queue.ready_count(),
+                sum(count_in(queue, s) for s in STATES),
+            ]
+            for vhost in self._broker.vhosts.values()
+            for (exchange, _), queue in vhost.delay_queues.items()
+            if queue.role != REMOTE_LEADER
+        ]
+        return Rows(["vhost", "name", "exchange", "messages_ready", "messages"], iter(rows))
 
     async def restart_shovel(self, vhost: str, name: str) -> Result:
         """Reconnect both ends of a shovel."""

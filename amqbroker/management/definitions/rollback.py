@@ -32,6 +32,7 @@ _UNKNOWN_KEYS: Final = (
     *(key for key, option in POLICY_KEYS.items() if option.origin == AMQBROKER),
     *PUBLISH_LIMITS,
     *("ha-policy", "src-resume-offset"),
+    *("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange", "queue-suffix"),
 )
 # The plugin that provides each exchange type and parameter component.
 _PLUGINS: Final = {

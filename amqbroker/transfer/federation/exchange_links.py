@@ -65,6 +65,7 @@ class ExchangeLinkSpec(FederationSpec, frozen=True, kw_only=True):
             name += f":{self.id.vhost}:{self.name}"
         elif self.upstream_name != self.name:
             name += f":{self.name}"
+        name += self.settings.queue_suffix
         if len(name.encode()) <= QUEUE_NAME_BYTES_MAX:
             return name
         digest = "~" + hashlib.sha256(name.encode()).hexdigest()[:16]

@@ -39,6 +39,7 @@ HOPS_MAX: Final = 32_767
 _SETTING_KEYS: Final = (
     *("exchange", "queue", "consumer-tag", "prefetch-count", "reconnect-delay", "max-hops"),
     *("expires", "message-ttl", "queue-type", "trust-user-id", "resource-cleanup-mode"),
+    "queue-suffix",
     # These keys are validated, but have no effect.
     *("ack-mode", "ha-policy", "bind-nowait", "channel-use-mode"),
 )
@@ -60,6 +61,8 @@ class Settings(Struct, frozen=True, kw_only=True):
     message_ttl_ms: int | None = None
     queue_type: str = CLASSIC
     deletes_queue: bool = True
+    # Appended to the queue's name, so that `ctl migrate` can run a link beside RabbitMQ's.
+    queue_suffix: str = ""
 
 
 class Upstream(Struct, frozen=True, kw_only=True):
@@ -114,6 +117,7 @@ def _read_settings(fields: Fields, defaults: Settings) -> Settings:
         prefetch_count=fields.integer("prefetch-count", defaults.prefetch_count, 0, 0xFFFF),
         reconnect_delay_s=fields.seconds("reconnect-delay", defaults.reconnect_delay_s),
         trusts_user_id=fields.flag("trust-user-id", defaults.trusts_user_id),
+        queue_suffix=fields.name("queue-suffix", defaults.queue_suffix),
         max_hops=fields.integer("max-hops", defaults.max_hops, 1, HOPS_MAX),
     )
     if "expires" in fields:

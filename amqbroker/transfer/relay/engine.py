@@ -15,6 +15,7 @@ from typing import Final, final
 from msgspec.structs import replace
 
 from amqbroker import log
+from amqbroker.auth.users import LINK_USER
 from amqbroker.core.broker import Broker
 from amqbroker.core.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
@@ -23,7 +24,7 @@ from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.ends import Transports
 from amqbroker.transfer.relay.link import FINISHED, Link
 from amqbroker.transfer.relay.local import Disconnect
-from amqbroker.transfer.relay.rights import LINK_USER, LinkAuthenticator
+from amqbroker.transfer.relay.rights import LinkAuthenticator
 from amqbroker.transfer.relay.spec import EndSpec, LinkId, LinkProvider, LinkSpec
 from amqbroker.transfer.relay.status import LinkStatus, idle_status
 

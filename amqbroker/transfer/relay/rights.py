@@ -13,7 +13,7 @@ The last two limits do not apply to an external user with the administrator tag.
 from __future__ import annotations
 
 from ipaddress import ip_address
-from typing import Final, final
+from typing import final
 
 from amqbroker.auth.backends import Authenticator
 from amqbroker.auth.grants import Grants
@@ -21,6 +21,7 @@ from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import (
     ADMINISTRATOR,
     IMPERSONATOR,
+    LINK_USER,
     User,
     external_user,
     parse_qualified_name,
@@ -30,9 +31,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.redaction import HIDDEN
 from amqbroker.transfer.relay.spec import InvalidLinkError
 from amqbroker.transfer.relay.uris import Uri
-
-# The name of the back end and of the user under which the links of administrators run.
-LINK_USER: Final = "amq.link"
 
 
 def check_uri(broker: Broker, uri: Uri, author: str) -> None:

@@ -35,6 +35,7 @@ from amqbroker.transfer.relay.spec import (
 )
 from amqbroker.transfer.relay.stream_position import STREAM_OFFSET, StreamPosition
 from amqbroker.transfer.relay.uris import Uri
+from amqbroker.transfer.shovels.migration import MigrationHooks
 from amqbroker.transfer.shovels.rewriter import ShovelRewriter
 from amqbroker.transfer.shovels.settings import (
     NEVER,
@@ -114,6 +115,7 @@ class ShovelDriver(LinkDriver):
         self._broker = broker
         self._id = link_id
         self._settings = settings
+        self._migration = MigrationHooks(settings.migration, broker.turn)
         if (start := settings.consumer_arguments.get(STREAM_OFFSET)) is not None:
             self.stream_position = StreamPosition(start, settings.resume_offset)
 
@@ -121,6 +123,7 @@ class ShovelDriver(LinkDriver):
         end = self._settings.destination
         if end.spec.queue:
             yield from _prepare_queue(end, {})
+            yield from self._migration.prepare_destination()
         elif end.exchange is not None:
             yield from check_exchange(end.exchange)
 
@@ -131,17 +134,24 @@ class ShovelDriver(LinkDriver):
             yield from self._check_stream_position(source)
             defaults: FieldTable = {"x-queue-type": "stream"} if settings.reads_stream() else {}
             length = yield from _prepare_queue(end, defaults)
+            yield from self._migration.look_for_consumers(has_subscribed=False)
         else:
             queue = (yield m.QueueDeclare(exclusive=True, arguments=end.queue_arguments)).queue
             yield m.QueueBind(queue=queue, exchange=end.exchange, routing_key=end.routing_key or "")
         limit = length if settings.delete_after == QUEUE_LENGTH else settings.delete_after
         return Subscription(
             queue,
-            self._rewriter(source, destination),
+            self._migration.extend(self._rewriter(source, destination)),
             settings.consumer_arguments,
             settings.consumer_tag,
             limit if isinstance(limit, int) else None,
         )
+
+    def wants_messages(self) -> bool:
+        return not self._migration.is_yielding
+
+    def check_source(self) -> Script[None]:
+        return self._migration.look_for_consumers(has_subscribed=True)
 
     def _check_stream_position(self, source: Peer) -> Script[None]:
         """Discard an offset that may belong to a deleted stream with the same name."""
@@ -166,7 +176,8 @@ class ShovelDriver(LinkDriver):
         settings, end = self._settings, self._settings.destination
         exchange, routing_key = end.exchange, end.routing_key
         if end.spec.queue:
-            exchange, routing_key = (None, None) if end.spec.keeps_address else ("", end.spec.queue)
+            keeps_key = end.spec.keeps_address or settings.migration.via_exchange
+            exchange, routing_key = (None, None) if keeps_key else ("", end.spec.queue)
         return ShovelRewriter(
             bool(end.spec.queue),
             exchange,

@@ -18,6 +18,7 @@ from amqbroker.transfer.relay.spec import (
 )
 from amqbroker.transfer.relay.stream_position import STREAM_OFFSET
 from amqbroker.transfer.relay.values import Fields
+from amqbroker.transfer.shovels import migration
 from amqbroker.wire import properties
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ KEYS: Final = (
     "src-resume-offset",
     *("dest-uri", "dest-protocol", "dest-queue", "dest-queue-args", "dest-predeclared"),
     *("dest-exchange", "dest-exchange-key", "dest-add-timestamp-header", "dest-keep-address"),
+    *migration.KEYS,
     *UNPREFIXED_KEYS,
     *(key.partition("-")[2] for key in UNPREFIXED_KEYS),
 )
@@ -71,6 +73,7 @@ class ShovelSettings:
     adds_forward_headers: bool
     adds_timestamp_header: bool
     publish_properties: FieldTable
+    migration: migration.MigrationSettings
     # The stream offset at which the shovel starts. It is left out of comparisons, so that progress
     # can be saved in the parameter without restarting the shovel.
     resume_offset: int | None = field(compare=False)
@@ -119,6 +122,7 @@ def read_settings(name: str, value: object) -> ShovelSettings:
         adds_forward_headers=fields.flag(_spelling(fields, "dest-add-forward-headers")),
         adds_timestamp_header=fields.flag("dest-add-timestamp-header"),
         publish_properties=_read_publish_properties(fields),
+        migration=migration.read_migration_settings(fields),
         resume_offset=_read_resume_offset(fields),
     )
 
