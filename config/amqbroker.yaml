@@ -54,7 +54,7 @@ data_dir: ""
 
 # Virtual hosts. If the list is empty, a new data directory gets the one in first_start. Listed virtual hosts are reset to these
 # settings at every start. Removing one from the list does not delete it or its queues.
-# description and tags are informational. default_queue_type (classic or quorum) applies to queues declared without a type.
+# description and tags are informational. default_queue_type (classic, quorum or stream) applies to queues declared without a type.
 # For the max_ limits, 0 means unlimited. Rates are per second and per node.
 #
 #   vhosts:

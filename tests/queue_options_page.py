@@ -52,6 +52,9 @@ policies have no such limit.
 Where the smaller value applies, -1 (unlimited) counts as the largest value. For example, a
 queue with `x-max-length` 10000, a policy with `max-length` 5000 and an operator policy with
 `max-length` 8000 holds at most 5000 messages.
+
+Streams are an exception: a policy or an operator policy overrides their `x-max-length-bytes`,
+even with a larger value.
 """
 HEADER = (
     "| argument | policy key | values | description | argument vs. policy "

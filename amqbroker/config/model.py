@@ -196,7 +196,7 @@ class Vhost(Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     description: str = ""
     tags: tuple[str, ...] = ()
-    default_queue_type: Literal["classic", "quorum"] = "classic"
+    default_queue_type: Literal["classic", "quorum", "stream"] = "classic"
     max_connections: Count = 0
     max_queues: Count = 0
     max_publish_rate: Count = 0

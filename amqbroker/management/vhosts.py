@@ -27,7 +27,7 @@ from amqbroker.management.limits import (
     publish_rates,
 )
 from amqbroker.management.lookup import check_name, check_tags, check_text, find_vhost
-from amqbroker.queue_options import QUEUE_TYPES
+from amqbroker.queue_options import ALL_TYPES
 from amqbroker.releases import PUBLISH_LIMITS
 
 MAX_CONNECTIONS: Final = "max-connections"
@@ -65,10 +65,10 @@ def add_vhost(
     """
     check_name("a virtual host", name)
     check_tags(tags or ())
-    if default_queue_type is not None and default_queue_type not in QUEUE_TYPES:
+    if default_queue_type is not None and default_queue_type not in ALL_TYPES:
         text = (
             f"Unsupported default queue type '{default_queue_type}': "
-            f"{' and '.join(QUEUE_TYPES)} are supported"
+            f"use one of {', '.join(ALL_TYPES)}"
         )
         raise ManagementError(BAD_ARGUMENT, text)
     if description is not None:

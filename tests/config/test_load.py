@@ -162,8 +162,8 @@ def test_every_problem_is_told_at_once() -> None:
             " quantifier does not follow a repeatable item at character 1",
         ),
         (
-            "vhosts: [{name: /, default_queue_type: stream}]",
-            "vhosts[0].default_queue_type: expected one of classic, quorum, got 'stream'",
+            "vhosts: [{name: /, default_queue_type: lazy}]",
+            "vhosts[0].default_queue_type: expected one of classic, quorum, stream, got 'lazy'",
         ),
     ],
 )

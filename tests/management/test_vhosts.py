@@ -72,6 +72,15 @@ def test_the_default_queue_type_is_that_of_queues_that_permit_it(filled: Plain) 
     ch.declare_queue("durable", durable=True)
 
 
+def test_the_default_queue_type_can_be_stream(filled: Plain) -> None:
+    vhosts.update_vhost(filled.broker, "v", default_queue_type="stream")
+    ch = filled.connect("ann", "v").open_channel()
+    ch.declare_queue("durable", durable=True)
+    ch.declare_queue("transient")
+    queues = filled.broker.vhosts["v"].queues
+    assert (queues["durable"].type.name, queues["transient"].type.name) == ("stream", "classic")
+
+
 def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: Plain) -> None:
     broker = filled.broker
     users.set_topic_permissions(broker, "v", "ann", "x", "", "")
@@ -219,8 +228,8 @@ def test_a_vhost_that_does_not_exist(house: Plain, action: Callable[[Broker], ob
         ({"name": "v", "tags": [""]}, "a tag must have a name"),
         ({"name": "v", "description": "x" * 4097}, "the description is limited to 4096 bytes"),
         (
-            {"name": "v", "default_queue_type": "stream"},
-            "Unsupported default queue type 'stream': classic and quorum are supported",
+            {"name": "v", "default_queue_type": "lazy"},
+            "Unsupported default queue type 'lazy': use one of classic, quorum, stream",
         ),
     ],
 )

@@ -563,8 +563,9 @@ def test_old_messages_are_removed_from_an_idle_stream(stream):
     assert reader.expect([2]).offsets() == [2]
 
 
-def test_a_policy_overrides_the_size_argument_even_if_it_is_larger(stream):
-    stream.set_policy({"max-length-bytes": 10_000_000})
+@pytest.mark.parametrize("setter", [policies.set_policy, policies.set_operator_policy])
+def test_a_policy_overrides_the_size_argument_even_if_it_is_larger(stream, setter):
+    stream.set_policy({"max-length-bytes": 10_000_000}, setter=setter)
     stream.fill(30, {"x-max-length-bytes": 50_000}, size=10_000)
     stream.bench.advance(1.1)
     stream.read().expect(range(30))

@@ -270,7 +270,7 @@ USER_COMMANDS: Final = (
 METADATA: Final = (
     click.option("--description", help="Description of the virtual host."),
     click.option("--tags", callback=_split_on_commas, help="Comma-separated tags."),
-    click.option("--default-queue-type", help="classic or quorum."),
+    click.option("--default-queue-type", help="classic, quorum or stream."),
 )
 
 VHOST_COMMANDS: Final = (

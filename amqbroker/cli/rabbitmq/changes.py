@@ -251,7 +251,7 @@ def _parse_tags(
 METADATA: Final = (
     click.Option(["--description"], help="Description of the virtual host."),
     click.Option(["--tags"], callback=_parse_tags, help="Comma-separated tags."),
-    click.Option(["--default-queue-type"], help="classic or quorum."),
+    click.Option(["--default-queue-type"], help="classic, quorum or stream."),
 )
 
 VHOST_COMMANDS: Final = (

@@ -39,7 +39,7 @@ from amqbroker.management.policy_settings import (
     is_only_for_user_policies,
 )
 from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queue_options import CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS, QUEUE_TYPES
+from amqbroker.queue_options import ALL_TYPES, CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS
 from amqbroker.queues.policies import ALL, APPLY_TO, Policy
 from amqbroker.queues.types import type_named
 from amqbroker.spelling import did_you_mean
@@ -70,7 +70,7 @@ class AccessChecker:
                 reader.item[key] = metadata[key]
         description, tags = reader.text("description", ""), reader.string_list("tags")
         kind = reader.text("default_queue_type", NO_QUEUE_TYPE)
-        if kind not in (*QUEUE_TYPES, NO_QUEUE_TYPE):
+        if kind not in (*ALL_TYPES, NO_QUEUE_TYPE):
             plan.add_note(reader, f"default queue type '{kind}' is not supported; using classic")
             kind = CLASSIC
         limits = reader.pairs("limits")

@@ -49,6 +49,9 @@ if TYPE_CHECKING:
 # The maximum timer delay for a stream whose messages can expire, in case the wall clock is set
 # forward.
 SLEEP_MAX_S: Final = 60.0
+# How far beyond the end a new name may start. A larger offset is a mistake, such as a Unix time
+# sent as a number, and storing it would silence the name.
+NAME_LEAD_MAX: Final = 1000
 
 
 def mark_directory(turn: Turn, journal: Journal) -> None:
@@ -254,13 +257,20 @@ class Stream(TimerTarget):
         """Store the starting point of a consumer whose name is new.
 
         Return the journal position that must be durable before the consumer starts, so that a crash
-        cannot make it start later. Raise StreamError if the stream has too many names.
+        cannot make it start later. Raise StreamError if the stream has too many names, or if the
+        name would start far beyond the end.
         """
         if not subscription.name:
             return 0
         bookmark = self.checkpoint.bookmarks.get(subscription.name)
         if bookmark is None:
-            return self._set_bookmark(subscription.name, self.starting_point(subscription))
+            progress = self.starting_point(subscription)
+            if progress.next_offset > self._next_offset + NAME_LEAD_MAX:
+                raise StreamError(
+                    f"a new name cannot start at offset {progress.next_offset}, because the "
+                    f"stream ends at offset {self._next_offset}"
+                )
+            return self._set_bookmark(subscription.name, progress)
         return bookmark.created_position
 
     def starting_point(self, subscription: Subscription) -> Progress:

@@ -318,13 +318,13 @@ def test_what_cannot_be_honoured_is_named() -> None:
                 {"vhost": "/", "component": "shovel", "name": "s", "value": {}},
                 {"vhost": "/", "component": "mqtt", "name": "m", "value": {}},
             ],
-            "vhosts": [{"name": "v", "default_queue_type": "stream"}],
+            "vhosts": [{"name": "v", "default_queue_type": "lazy"}],
             "moons": [],
         },
     )
     assert work.notes == [
         "moons: unknown section; skipped",
-        "vhosts[0]: default queue type 'stream' is not supported; using classic",
+        "vhosts[0]: default queue type 'lazy' is not supported; using classic",
         "parameters[0]: shovel 's' is stored but paused: Key \"src-uri\" not found in s",
         "parameters[1]: component 'mqtt' is unknown; 'm' is skipped",
         "policies[0]: ha-mode of policy 'ha' has no effect",

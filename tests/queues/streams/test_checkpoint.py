@@ -65,6 +65,15 @@ def test_a_name_above_the_limit_is_refused(house, stream):
     assert Reader(ch, arguments={"x-stream-consumer-name": "7"}).numbers() == list(range(5))
 
 
+def test_a_new_name_cannot_start_far_beyond_the_end(house, stream):
+    ch = house.channel()
+    ch.qos(1)
+    arguments = {**BILLING, "x-stream-offset": 1_700_000_000}
+    close = ch.fails(Basic.Consume(queue="s", arguments=arguments), 406)
+    assert "the stream ends at offset 5" in close.reply_text
+    assert Reader(house.channel(), arguments=BILLING).numbers() == list(range(5))
+
+
 def test_the_first_consumer_of_a_name_starts_once_the_name_is_on_disk(house, stream):
     channels = [house.channel(), house.channel()]
     house.disk_is_slow = True

@@ -8,11 +8,11 @@ import { checkAbsent, get, isAdmin, request } from "../lib/api.js";
 import { capitalize } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 
-const DEFAULT_QUEUE_TYPES = [
+export const QUEUE_TYPES = [
   ["classic", "Classic"],
   ["quorum", "Quorum"],
+  ["stream", "Stream"],
 ];
-export const QUEUE_TYPES = [...DEFAULT_QUEUE_TYPES, ["stream", "Stream"]];
 
 export const vhostNames = async () => (await get("vhosts?columns=name")).map(({ name }) => name);
 
@@ -29,7 +29,7 @@ const addVhostDialog = () => ({
   label: "Add virtual host",
   fields: [
     { ...NAME_FIELD, half: true },
-    { name: "type", label: "Default queue type", choices: DEFAULT_QUEUE_TYPES, half: true },
+    { name: "type", label: "Default queue type", choices: QUEUE_TYPES, half: true },
     { name: "description", label: "Description" },
   ],
   async submit({ name, description, type }) {
