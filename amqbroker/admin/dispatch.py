@@ -114,6 +114,9 @@ class CommandDispatcher:
             assert isinstance(response, Rows), response
             return queues.merge(response)
         if command.on is On.ALL_NODES:
+            for name, spec in command.parameters.items():
+                if spec.is_shared_limit and arguments[name]:
+                    return await self._call_in_turn(command, arguments, name)
             return await self._call_all(command, arguments)
         executor = self._executing_node(command, arguments, node)
         return await self._call(executor, command, arguments) if executor else None
@@ -201,6 +204,22 @@ class CommandDispatcher:
         if not responses:
             raise errors[0]
         return _merge_responses(responses)
+
+    async def _call_in_turn(self, command: Command, arguments: Arguments, limit: str) -> Result:
+        """Execute a command on one node after the other, until the argument `limit` is used up.
+
+        An error ends the sequence, because the failed node may have used some of the limit.
+        """
+        total = await self._commands.run_locally(command.name, arguments)
+        assert not isinstance(total, Rows), total
+        ((key, count),) = total.items()
+        for node in self._gateway.linked_nodes():
+            left = arguments[limit] - count
+            if left > 0:
+                response = await self._call(node, command, {**arguments, limit: left})
+                assert not isinstance(response, Rows), response
+                count = arguments[limit] - left + response[key]
+        return {key: count}
 
     async def _call(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
         """Execute a command on another node and return its response."""

@@ -99,6 +99,9 @@ class Since(NamedTuple):
 # An annotation for a parameter that names a node. In a cluster, the name is replaced by that node's
 # id before the command runs. An empty name stands for the node that received the command.
 RESOLVE_NODE: Final = object()
+# An annotation for a parameter that limits the count in the result of an `On.ALL_NODES` command.
+# Unless it is 0, the nodes run the command in turn, each with the part of the limit that is left.
+SHARED_LIMIT: Final = object()
 
 
 class JsonType(NamedTuple):
@@ -141,6 +144,7 @@ class ArgumentSpec:
         self.default: object = list(default) if isinstance(default, tuple) else default
         self.since = next((mark for mark in marks if isinstance(mark, Since)), Since(0))
         self.is_node_name = RESOLVE_NODE in marks
+        self.is_shared_limit = SHARED_LIMIT in marks
 
     def accepts(self, value: object) -> bool:
         """Return whether the value has the right type. Null is valid only if it is the default."""

@@ -21,6 +21,7 @@ from amqbroker.api.http import ApiError, not_authorised
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import ADMINISTRATOR, User
 from amqbroker.core.broker import Broker
+from amqbroker.core.requesters import login_refusal
 from amqbroker.server.authentication import authenticate
 
 MANAGEMENT: Final = "management"
@@ -30,7 +31,8 @@ TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 
 # The maximum number of pending password checks per back end.
 PENDING_CHECKS_MAX: Final = 100
-REALM: Final = 'Basic realm="amqbroker"'
+# Some clients, such as Nagios's checks, send their password only to a realm of this name.
+REALM: Final = 'Basic realm="RabbitMQ Management"'
 # The request header that identifies the web UI. The UI has its own login form, so 401 responses to
 # the UI omit WWW-Authenticate, which would open the browser's password dialog.
 WEB_UI_HEADER: Final = "x-requested-with"
@@ -52,7 +54,11 @@ class HttpAuthenticator:
 
         Raises 401 on failure, or 503 if too many checks are pending.
         """
-        challenge = {} if is_web_ui else {"WWW_Authenticate": REALM}
+        has_basic_auth = self._broker.config.management.basic_auth
+        challenge = {} if is_web_ui else {"WWW_Authenticate": REALM if has_basic_auth else "Bearer"}
+        if not has_basic_auth and header.partition(" ")[0].lower() != "bearer":
+            reason = "Login failed: only OAuth 2 bearer tokens are accepted"
+            raise ApiError(401, "not_authorised", reason, **challenge)
         refused = ApiError(401, "not_authorised", "Login failed", **challenge)
         credentials = self._read_credentials(header)
         if credentials is None:
@@ -69,8 +75,7 @@ class HttpAuthenticator:
         if user is None:
             logger.warning("HTTP API: login refused for user '%s' at %s", user_name, host)
             raise refused
-        if not any(tag in user.tags for tag in TAGS):
-            raise not_authorised("Not management user")
+        _check_management_tag(user)
         return user
 
     def _read_credentials(self, header: str) -> Credentials | None:
@@ -104,6 +109,19 @@ class HttpAuthenticator:
             return await authenticate(authenticators, credentials, self._limiter)
         finally:
             self._checks_in_flight[source] -= 1
+
+
+def check_login(broker: Broker, user: User) -> None:
+    """Raise 401 if the login of a request has ended while the request was waiting."""
+    refusal = login_refusal(broker, user, user.expires_at_ms)
+    if refusal:
+        raise not_authorised(refusal)
+    _check_management_tag(user)
+
+
+def _check_management_tag(user: User) -> None:
+    if not has_tag(user, *TAGS):
+        raise not_authorised("Not management user")
 
 
 def has_tag(user: User, *tags: str) -> bool:

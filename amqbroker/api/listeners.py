@@ -20,7 +20,7 @@ from amqbroker.config import Config, Listener
 from amqbroker.server.connection import address_of
 from amqbroker.server.listeners import socket_error_reason
 from amqbroker.server.runner import Runner
-from amqbroker.server.tls import TlsError, make_context
+from amqbroker.server.tls import TlsError, make_https_context
 
 if TYPE_CHECKING:
     from amqbroker.api.server import HttpServer
@@ -72,7 +72,7 @@ class HttpListeners:
         tls: ssl.SSLContext | None = None
         if management.tls_listeners:
             try:
-                tls = make_context(config.tls)
+                tls = make_https_context(config)
             except TlsError as error:
                 logger.warning("HTTP API with TLS is not available: %s", error)
         for plain in management.listeners:

@@ -31,6 +31,7 @@ from amqbroker.api.topology import exchange_name
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
+from amqbroker.core.requesters import Requester
 from amqbroker.errors import ChannelException
 from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
@@ -158,13 +159,13 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
             raise bad_request(f"wait_s must be a number from 0 to {WAIT_S_MAX}, not {wait_s}")
         if wait_s == 0:
             return await _peek(api, arguments, encoding)
-        return DeferredResponse(lambda: _poll_peek(api, arguments, encoding, wait_s))
+        return DeferredResponse(lambda: _poll_peek(api, request.user, arguments, encoding, wait_s))
     if ack_mode == MANUAL_ACK_MODE or wait_s != 0:
         arguments.update(
             wait_s=wait_s, return_after_s=fields.number("return_after_s", DEFAULT_LEASE_S)
         )
         return DeferredResponse(
-            lambda: _lease_messages(api, arguments, ACK_MODES.get(ack_mode), encoding)
+            lambda: _lease_messages(api, request.user, arguments, ACK_MODES.get(ack_mode), encoding)
         )
     outcome = ACK_MODES[ack_mode]
     rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
@@ -198,18 +199,28 @@ async def _peek(api: Api, arguments: Item, encoding: str) -> Response:
     )
 
 
-async def _poll_peek(api: Api, arguments: Item, encoding: str, wait_s: int) -> Response:
+def _check_access(api: Api, user: User, arguments: Item) -> None:
+    """Raise 401 if the user has lost access to the queue while the request was waiting."""
+    access.check_login(api.broker, user)
+    vhost, name = arguments["vhost"], arguments["name"]
+    refusal = Requester(api.broker, user, user.expires_at_ms, vhost, name).refusal()
+    if refusal:
+        raise not_authorised(refusal)
+
+
+async def _poll_peek(api: Api, user: User, arguments: Item, encoding: str, wait_s: int) -> Response:
     """Poll for up to `wait_s` until the queue has messages to peek at."""
     deadline = api.runner.loop.time() + wait_s
     result = await _peek(api, arguments, encoding)
     while not result.document and api.runner.loop.time() < deadline:
         await asyncio.sleep(PEEK_POLL_S)
         result = await _peek(api, arguments, encoding)
+        _check_access(api, user, arguments)
     return result
 
 
 async def _lease_messages(
-    api: Api, arguments: Item, outcome: str | None, encoding: str
+    api: Api, user: User, arguments: Item, outcome: str | None, encoding: str
 ) -> Response:
     """Wait for messages, lease them, and settle them with `outcome`.
 
@@ -219,17 +230,24 @@ async def _lease_messages(
     lease = token_urlsafe(16)
     target = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
     try:
-        rows = await api.rows("lease_messages", lease=lease, **arguments)
+        rows = await api.rows("lease_messages", lease=lease, **arguments, **_login_of(user))
+        # The queue's leader has checked too, but it may not know of a change yet, or be too old.
+        _check_access(api, user, arguments)
         if rows and outcome is not None:
             await api.run("settle_messages", outcome=outcome, **target)
             for row in rows:
                 del row["token"]
         return await _messages_response(api, arguments, rows, outcome, encoding)
-    except asyncio.CancelledError:
-        # The client has disconnected. Requeue the leased messages through a control command,
-        # because the queue's leader may be on another node.
+    except (asyncio.CancelledError, ApiError):
+        # The client will not get the messages. Requeue them through a control command, because the
+        # queue's leader may be on another node.
         api.run_in_background("settle_messages", outcome="requeue", **target)
         raise
+
+
+def _login_of(user: User) -> Item:
+    """Return the arguments with which a lease or a move ends when its user loses access."""
+    return {"user": user.qualified_name(), "expires_at_ms": user.expires_at_ms}
 
 
 async def _messages_response(
@@ -316,7 +334,7 @@ async def move(api: Api, request: Request) -> Response:
             count=fields.number("count", 0),
             where=fields.table("where"),
             wait=fields.flag("wait", True),
-            user=request.user.qualified_name(),
+            **_login_of(request.user),
         )
     )
 

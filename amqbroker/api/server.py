@@ -19,7 +19,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.registry import Commands
 from amqbroker.api import nodes, routes, single_sign_on
-from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator
+from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator, check_login
 from amqbroker.api.api import Api
 from amqbroker.api.authorization import run_authorized
 from amqbroker.api.bodies import read_body
@@ -206,6 +206,8 @@ class HttpServer:
     ) -> Response | DeferredResponse:
         async def handle() -> Response | DeferredResponse:
             async with self._request_slots[api_request.user.source]:
+                # The request may have waited for its body or for this slot.
+                check_login(self._api.broker, api_request.user)
                 return await handler(self._api, api_request)
 
         try:

@@ -23,11 +23,16 @@ def login_settings(broker: Broker) -> Response:
     oauth = broker.config.auth.oauth
     if not oauth.client_id:
         return Response({})
-    settings = {
+    settings: dict[str, object] = {
         "client_id": oauth.client_id,
         "scope": " ".join(oauth.client_scopes),
         "audience": oauth.resource_server_id,
     }
+    config = broker.config
+    if not (
+        config.management.basic_auth and (config.auth.internal_users or config.auth.http.user_path)
+    ):
+        settings["is_required"] = True
     endpoints = broker.authenticators.browser_endpoints()
     if endpoints is not None:
         settings["authorization_endpoint"] = endpoints.authorization

@@ -227,7 +227,7 @@ async def bindings_between_endpoints(api: Api, request: Request) -> Response:
 
 
 async def bind(api: Api, request: Request) -> Response:
-    """Create a binding, and return its URL in the Location header."""
+    """Create a binding, and return its relative URL in the Location header."""
     fields = request.document()
     vhost, endpoints = request.path_param("vhost"), _binding_endpoints(api, request)
     key, arguments = fields.text("routing_key"), fields.table("arguments")
@@ -241,15 +241,8 @@ async def bind(api: Api, request: Request) -> Response:
         arguments=arguments,
         user=request.user.qualified_name(),
     )
-    names = (
-        vhost,
-        "e",
-        request.path_param("source"),
-        request.path_param("kind"),
-        endpoints["destination"],
-    )
-    path = "/".join(quote(name, safe="") for name in names)
-    return created(f"../../../../{path}/{properties_key(key, arguments)}")
+    names = (endpoints["destination"], properties_key(key, arguments))
+    return created("/".join(quote(name, safe="") for name in names))
 
 
 async def _find_binding(api: Api, request: Request) -> Item:

@@ -40,6 +40,7 @@ from amqbroker.auth.users import (
 
 # The first release that can act for an external user of another node.
 EXTERNAL_USERS_RELEASE: Final = 4
+INTERNAL_USERS_OFF: Final = "internal users cannot log in, because auth.internal_users is false"
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -112,10 +113,14 @@ class InternalAuthenticator(Authenticator):
 class Authenticators:
     """The back ends of a node. Routes each step of a login to the responsible `Authenticator`."""
 
-    def __init__(self, users: UserStore) -> None:
+    def __init__(self, users: UserStore, has_internal_logins: bool = True) -> None:
         self._users = users
+        # The internal users who can log in. All others keep only their links and their settings.
+        self._login_users = users if has_internal_logins else UserStore([], [])
         # The back ends by name, in order of precedence.
-        self._backends: dict[str, Authenticator] = {INTERNAL: InternalAuthenticator(users)}
+        self._backends: dict[str, Authenticator] = {
+            INTERNAL: InternalAuthenticator(self._login_users)
+        }
         # Password checks of AMQP clients that the I/O layer has not started yet.
         self.pending_checks = PendingChecks()
         # In a cluster: describes a node that is older than the given release, or returns "".
@@ -136,6 +141,10 @@ class Authenticators:
             source != INTERNAL and backend.accepts_logins()
             for source, backend in self._backends.items()
         )
+
+    def internal_login_user(self, name: str) -> User | None:
+        """Return the internal user with this name, unless internal users cannot log in."""
+        return self._login_users.get(name)
 
     def accepts_tokens(self) -> bool:
         """Return whether OAuth 2 is configured."""
@@ -160,12 +169,11 @@ class Authenticators:
         source = self.backend_name_for(credentials)
         check = self._backends[source].create_check(credentials, connection_id)
         check.source = source
-        if (
-            source == INTERNAL
-            and self.accepts_tokens()
-            and self._users.get(credentials.user) is None
-        ):
-            check.refusal = "no such user, and the password is not a JSON Web Token"
+        if source == INTERNAL and self.internal_login_user(credentials.user) is None:
+            if self._users.get(credentials.user) is not None:
+                check.refusal = INTERNAL_USERS_OFF
+            elif self.accepts_tokens():
+                check.refusal = "no such user, and the password is not a JSON Web Token"
         return check
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
@@ -222,13 +230,13 @@ class Authenticators:
     def _admit_user(self, source: str, user: User | None) -> User | None:
         """Record which back end authenticated an external user, and return the user.
 
-        Return None if an internal user has the same name. The `user_id` property and connection
-        ownership are checked by name alone, so the external user could impersonate the internal
-        one.
+        Return None if an internal user of the same name can log in. The `user_id` property and
+        connection ownership are checked by name alone, so the external user could impersonate the
+        internal one.
         """
         if user is None or source == INTERNAL:
             return user
-        if self._users.get(user.name) is not None:
+        if self.internal_login_user(user.name) is not None:
             return None
         assert user.grants is not None, f"a user from back end {source!r} has no grants"
         user.source = source

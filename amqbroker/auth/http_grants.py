@@ -20,7 +20,9 @@ TOPIC: Final = "topic"
 
 
 def login_query(credentials: Credentials) -> Query:
-    """Return the query that verifies a password."""
+    """Return the query that verifies a password, or asks about the name in a certificate."""
+    if credentials.is_certified:
+        return Query(USER, {"username": credentials.user})
     password = credentials.password.decode("utf-8", "surrogateescape")
     return Query(USER, {"username": credentials.user, "password": password})
 

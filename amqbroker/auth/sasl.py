@@ -36,6 +36,8 @@ class Credentials:
         self.password = password
         # The client's address, for access control. It is empty for the control socket.
         self.host = host
+        # Whether the name comes from a verified client certificate, so that there is no password.
+        self.is_certified = False
 
 
 def read_response(

@@ -16,14 +16,16 @@ Source: RabbitMQ's `rabbit_oauth2_scope` and `wildcard`.
 
 from __future__ import annotations
 
+import re
 from typing import Final, final
-from urllib.parse import unquote
+from urllib.parse import quote, unquote
 
 from amqbroker.auth.grants import Grants
 from amqbroker.auth.permissions import CONFIGURE, READ, WRITE
 
 TAG_PREFIX: Final = "tag:"
 VHOST_VARIABLE: Final = "{vhost}"
+_WHITESPACE: Final = re.compile(r"\s")
 
 
 @final
@@ -90,7 +92,8 @@ class ScopeGrants(Grants):
         )
 
     def encode(self) -> str:
-        return " ".join(self._scopes)
+        # Whitespace separates the scopes, so it is percent-encoded within one.
+        return " ".join([_WHITESPACE.sub(_percent_encoded, scope) for scope in self._scopes])
 
     def _rules(self, vhost: str) -> list[Rule]:
         rules = self._rules_by_vhost.get(vhost)
@@ -108,6 +111,10 @@ class ScopeGrants(Grants):
 def tags_in(scopes: list[str]) -> tuple[str, ...]:
     """Return the user tags that the scopes grant."""
     return tuple(scope.removeprefix(TAG_PREFIX) for scope in scopes if scope.startswith(TAG_PREFIX))
+
+
+def _percent_encoded(found: re.Match[str]) -> str:
+    return quote(found.group())
 
 
 def _is_permission(scope: str) -> bool:

@@ -26,17 +26,24 @@ CLOCK_SKEW_S: Final = 60
 # The end of the year 9999. A later time is more likely to be in milliseconds than in seconds.
 TIME_S_MAX: Final = 253_402_300_799
 NAME_LENGTH_MAX: Final = 255
+SHOWN_LENGTH_MAX: Final = 200
 # The claims that name the user if none of `preferred_username_claims` does.
 NAME_CLAIMS: Final = ("sub", "client_id")
+# The claims that always count as scopes. Keycloak's authorization services fill the second one.
+SCOPE_CLAIMS: Final = ("scope", "authorization.permissions.scopes")
 
 # Three base64url parts, the first of which encodes a JSON object. A token from a file often ends
 # with a line break, and must not be sent to another back end as a password because of that.
 _TOKEN: Final = re.compile(rb"\s*e[wy][\w-]+\.[\w-]+\.[\w-]*\s*")
+# Characters that could disguise a log line or a listing: controls, line separators, changes of the
+# text direction, and surrogates. Other invisible characters are normal in names, such as the
+# ideographic space in Japanese and the zero-width non-joiner in Persian.
+_UNSAFE_IN_NAME: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
 _VARIABLE: Final = re.compile(r"\{[^{}]+\}")
 
 
 class TokenError(Exception):
-    """A token is refused. The message is logged, so it never quotes the token."""
+    """A token is refused. The message is logged, so it never contains the token."""
 
 
 class UnknownKeyError(TokenError):
@@ -59,11 +66,17 @@ def is_token(password: bytes) -> bool:
 
 def user_from_claims(claims: dict[str, object], settings: OAuth, now_ms: int) -> User:
     """Return the user that a correctly signed token describes, or raise TokenError."""
-    if claims.get("iss") != settings.issuer:
-        raise TokenError("the token's iss claim differs from auth.oauth.issuer")
-    audience = claims.get("aud")
-    if settings.resource_server_id not in (audience if isinstance(audience, list) else [audience]):
-        raise TokenError("the token's aud claim does not contain auth.oauth.resource_server_id")
+    if not settings.accepts_issuer(claims.get("iss")):
+        raise TokenError(
+            f"the token's iss claim differs from auth.oauth.issuer: it is {_shown(claims, 'iss')}. "
+            "To accept it, see auth.oauth.additional_issuers"
+        )
+    if settings.verify_aud and not _has_audience(claims.get("aud"), settings):
+        raise TokenError(
+            "the token's aud claim does not contain auth.oauth.resource_server_id: it is "
+            f"{_shown(claims, 'aud')}. To accept it, see auth.oauth.additional_audiences and "
+            "auth.oauth.verify_aud"
+        )
     expires_at_ms = _time_ms(claims, "exp")
     if expires_at_ms <= now_ms:
         raise TokenError(f"the token expired {(now_ms - expires_at_ms) // 1000} s ago")
@@ -74,6 +87,17 @@ def user_from_claims(claims: dict[str, object], settings: OAuth, now_ms: int) ->
     user = external_user(_user_name(claims, settings), tags_in(scopes), ScopeGrants(scopes))
     user.expires_at_ms = expires_at_ms
     return user
+
+
+def _shown(claims: dict[str, object], claim: str) -> str:
+    """Format a claim for the log. The provider has signed it, and it must not be a secret one."""
+    return ascii(claims[claim])[:SHOWN_LENGTH_MAX] if claim in claims else "missing"
+
+
+def _has_audience(audience: object, settings: OAuth) -> bool:
+    accepted = [settings.resource_server_id, *settings.additional_audiences]
+    names = audience if isinstance(audience, list) else [audience]
+    return any(name in accepted for name in names)
 
 
 def _time_ms(claims: dict[str, object], claim: str) -> int:
@@ -90,7 +114,7 @@ def _user_name(claims: dict[str, object], settings: OAuth) -> str:
     for claim in candidates:
         name = claims.get(claim)
         if isinstance(name, str) and name:
-            if len(name) > NAME_LENGTH_MAX or not name.isprintable():
+            if len(name) > NAME_LENGTH_MAX or _UNSAFE_IN_NAME.search(name):
                 raise TokenError(
                     f"the token's {claim} claim is not a user name of at most {NAME_LENGTH_MAX} "
                     "printable characters"
@@ -104,31 +128,42 @@ def _scopes(claims: dict[str, object], settings: OAuth) -> list[str]:
     server_id = settings.resource_server_id
     prefix = f"{server_id}." if settings.scope_prefix is None else settings.scope_prefix
     scopes: dict[str, bool] = {}
-    for path in ["scope", *settings.additional_scopes_key]:
-        for word in _words_at(claims, path, server_id):
-            for scope in _words_at(list(settings.scope_aliases.get(word, (word,))), "", server_id):
+    for path in [*SCOPE_CLAIMS, *settings.additional_scopes_key]:
+        for name in _names_at(claims, path, server_id):
+            alias = settings.scope_aliases.get(name)
+            for scope in [name] if alias is None else " ".join(alias).split():
                 if scope.startswith(prefix):
                     scopes[_with_claims(scope.removeprefix(prefix), claims)] = True
     return list(scopes)
 
 
-def _words_at(value: object, path: str, server_id: str) -> list[str]:
-    """Return the space-separated words in all strings at a dotted path below `value`.
+def _names_at(value: object, path: str, server_id: str) -> list[str]:
+    """Return the scopes and aliases at a dotted path below `value`.
 
-    A list stands for each of its items. A key that contains dots, such as a URL, takes precedence
-    over nested objects. An object at the end of the path maps resource server ids to scopes, which
-    have no prefix in that form.
+    At the end of the path, a string holds names separated by spaces. An item of a list is a single
+    name, so that a member of the group "billing admin" does not get the alias "admin". An object
+    maps resource server ids to scopes, which have no prefix in that form.
+
+    Along the path, a list stands for each of its items, and a key that contains dots, such as a
+    URL, takes precedence over nested objects.
     """
+    if isinstance(value, str):
+        return [] if path else [name for name in value.split(" ") if name]
     if isinstance(value, list):
-        return [word for item in value for word in _words_at(item, path, server_id)]
+        names: list[str] = []
+        for item in value:
+            names += (
+                [item] if isinstance(item, str) and not path else _names_at(item, path, server_id)
+            )
+        return names
     if not isinstance(value, dict):
-        return value.split() if isinstance(value, str) and not path else []
+        return []
     if not path:
-        return [f"{server_id}.{word}" for word in _words_at(value.get(server_id), "", server_id)]
+        return [f"{server_id}.{name}" for name in _names_at(value.get(server_id), "", server_id)]
     if path in value:
-        return _words_at(value[path], "", server_id)
+        return _names_at(value[path], "", server_id)
     key, _, rest = path.partition(".")
-    return _words_at(value.get(key), rest, server_id)
+    return _names_at(value.get(key), rest, server_id)
 
 
 def _with_claims(scope: str, claims: dict[str, object]) -> str:

@@ -281,11 +281,14 @@ def check_config(file: str) -> None:
 
 
 def _check_login_settings(config: Config) -> None:
-    """Exit if the PROXY protocol or a login back end lacks its extra or its CA certificates."""
+    """Exit if the PROXY protocol, HTTPS or a login back end lacks its extra or its files."""
     from amqbroker.server.listeners import StartConfigError, check_proxy_extra
+    from amqbroker.server.tls import TlsError, make_https_context
 
     try:
         check_proxy_extra(config)
+        if config.management.tls_listeners:
+            make_https_context(config)
         if config.auth.oauth.is_enabled():
             from amqbroker.server.oauth.service import create_provider
 
@@ -294,7 +297,7 @@ def _check_login_settings(config: Config) -> None:
             from amqbroker.server.http_backend import service_tls_context
 
             service_tls_context(config.auth.http.ca_certificates)
-    except StartConfigError as error:
+    except (StartConfigError, TlsError) as error:
         fail(EXIT_USAGE, str(error))
 
 

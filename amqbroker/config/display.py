@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from amqbroker.config.model import Amount, Config, Listener
@@ -28,6 +30,8 @@ def redacted_settings(config: Config) -> dict[str, object]:
         url, _, query = tree["auth"]["http"][name].partition("?")
         if query:
             tree["auth"]["http"][name] = f"{url}?{HIDDEN}"
+    # Even the user name of a proxy may be an access token.
+    tree["auth"]["oauth"]["proxy"] = re.sub(r"(?s)//.*@", f"//{HIDDEN}@", config.auth.oauth.proxy)
     redacted = without_secrets(tree)
     assert isinstance(redacted, dict)
     return redacted

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from amqbroker.config.encryption import key_sources
-from amqbroker.config.model import Config
+from amqbroker.config.model import EXTERNAL, Config
 from amqbroker.config.text import has_fences
 from amqbroker.config.tree import Problem
 
@@ -24,6 +25,7 @@ def config_warnings(config: Config, text: str, source: str) -> list[Problem]:
         if user.password == "":
             text = f"the user {user.name!r} has an empty password, so password login is disabled"
             warnings.append(Problem(source, text))
+    warnings += [Problem(source, text) for text in _login_warnings(config)]
     if config.cluster.secret.startswith(EXAMPLE_SECRET_PREFIX):
         text = (
             "cluster.secret is the published example, so anyone could join the cluster: "
@@ -41,3 +43,18 @@ def config_warnings(config: Config, text: str, source: str) -> list[Problem]:
         )
         warnings.append(Problem(source, text))
     return warnings
+
+
+def _login_warnings(config: Config) -> Iterator[str]:
+    if config.tls_listeners and set(config.tls.mechanisms) == {EXTERNAL}:
+        for listener in config.listeners:
+            if not listener.mechanisms:
+                yield (
+                    f"tls.mechanisms allows only EXTERNAL, but the listener {listener} accepts "
+                    "passwords: set listeners to [], or give that listener its own mechanisms"
+                )
+    if not (config.auth.oauth.verify_iss or config.auth.oauth.verify_aud):
+        yield (
+            "auth.oauth checks neither the issuer nor the audience, so every token that the "
+            "provider's keys have signed is accepted, also one for another tenant or service"
+        )

@@ -56,7 +56,7 @@ def apply_config(broker: Broker) -> None:
 
 def warn_if_no_users(broker: Broker) -> None:
     """Log a warning if no user exists."""
-    if not broker.users.users:
+    if not broker.users.users and broker.config.auth.internal_users:
         text = "no users exist: add one to allow logins (amqbroker ctl add_user)"
         broker.log(log.WARNING, text)
 

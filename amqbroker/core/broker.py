@@ -127,7 +127,7 @@ class Broker:
         # The ids of connections that are not being read and may have missed their heartbeats.
         self.silent_connections: list[int] = []
         self.reply_consumers: dict[str, ReplyConsumer] = {}
-        self.authenticators = Authenticators(users)
+        self.authenticators = Authenticators(users, config.auth.internal_users)
         # The cached result of `alarms.reason()`: why publishers are blocked, or "" if they are not.
         self.alarm_reason = ""
         self.alarms = Alarms()

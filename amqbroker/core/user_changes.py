@@ -13,7 +13,7 @@ def install_user(broker: Broker, user: User) -> None:
     who stayed connected could pose as the new user.
     """
     broker.users.put(user)
-    if broker.authenticators.has_external_backends():
+    if broker.config.auth.internal_users and broker.authenticators.has_external_backends():
         for client in list(broker.clients.values()):
             if client.user.source != INTERNAL and client.user.name == user.name:
                 client.force_close(f"an internal user named '{user.name}' was created")

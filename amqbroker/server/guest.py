@@ -19,7 +19,7 @@ def warn_about_guest(broker: Broker) -> None:
         for item in (*config.listeners, *config.tls_listeners)
         if item.host != "localhost" and not is_loopback(item.host)
     ]
-    if not exposed or not guest_has_default_password(broker):
+    if not exposed or not config.auth.internal_users or not guest_has_default_password(broker):
         return
     risk = "may log in from this host only (loopback_users), but any local user can do so"
     if GUEST not in config.loopback_users:

@@ -55,8 +55,11 @@ class InvalidResponseError(Exception):
 class HttpBackend(Authenticator):
     """The back end for every user name that no other back end handles."""
 
-    def __init__(self, cache: DecisionCache, *, checks_topics: bool) -> None:
+    def __init__(
+        self, cache: DecisionCache, *, checks_topics: bool, allows_empty_passwords: bool = False
+    ) -> None:
         self._cache = cache
+        self._allows_empty_passwords = allows_empty_passwords
         self._checks_topics = checks_topics
 
     def handles(self, credentials: Credentials) -> bool:
@@ -67,6 +70,14 @@ class HttpBackend(Authenticator):
         return None if decision is None else self._user(credentials, decision)
 
     def create_check(self, credentials: Credentials, connection_id: int) -> PasswordCheck:
+        # An LDAP directory behind the service would treat an empty password as an anonymous bind,
+        # which succeeds. Libraries written in C see only the part before the first NUL.
+        is_empty = not credentials.is_certified and not credentials.password.partition(b"\0")[0]
+        if is_empty and not self._allows_empty_passwords:
+            refused = PasswordCheck(connection_id, None, credentials.password)
+            refused.refusal = "the password is empty (see auth.http.allow_empty_passwords)"
+            return refused
+
         async def request() -> User | None:
             query = login_query(credentials)
             decision = self._cache.request(self._cache.key_of(query), query)
@@ -114,9 +125,12 @@ class ServiceClient:
         self._cache = DecisionCache(
             float(settings.cache_s), os.urandom(KEY_BYTES), lambda: runner.now, self._send
         )
-        broker.authenticators.add(
-            SOURCE, HttpBackend(self._cache, checks_topics=bool(settings.topic_path))
+        backend = HttpBackend(
+            self._cache,
+            checks_topics=bool(settings.topic_path),
+            allows_empty_passwords=settings.allow_empty_passwords,
         )
+        broker.authenticators.add(SOURCE, backend)
 
     async def run(self) -> None:
         """Wait until cancelled, then cancel the running requests and close the connections."""

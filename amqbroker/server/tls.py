@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final, final
 
 from amqbroker.auth.certificates import validity_of
-from amqbroker.config import Tls
+from amqbroker.config import Config, Tls
+from amqbroker.config.model import ManagementTls
 from amqbroker.transfer.relay.uris import TlsOptions
 
 VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -43,8 +44,8 @@ logger = logging.getLogger("amqbroker")
 class TlsError(Exception):
     """The `tls` section is invalid. `problems` lists pairs of a setting and its error."""
 
-    def __init__(self, problems: list[tuple[str, str]]) -> None:
-        super().__init__("; ".join(f"tls.{key}: {text}" for key, text in problems))
+    def __init__(self, problems: list[tuple[str, str]], section: str = "tls") -> None:
+        super().__init__("; ".join(f"{section}.{key}: {text}" for key, text in problems))
         self.problems = problems
 
 
@@ -121,6 +122,15 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     if problems:
         raise TlsError(problems)
     return context
+
+
+def make_https_context(config: Config) -> ssl.SSLContext:
+    """Create the context of the HTTPS listeners. Raises TlsError."""
+    try:
+        return make_context(config.https())
+    except TlsError as error:
+        is_inherited = config.management.tls == ManagementTls()
+        raise TlsError(error.problems, "tls" if is_inherited else "management.tls") from None
 
 
 def make_node_contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 from pamqp.base import Frame
 
 from amqbroker import log
+from amqbroker.auth.backends import INTERNAL_USERS_OFF
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
-from amqbroker.auth.users import NO_LIMIT, User, is_loopback
+from amqbroker.auth.users import INTERNAL, NO_LIMIT, User, is_loopback
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
@@ -74,10 +75,15 @@ def _handle_start_ok(client: Client, frame: Frame) -> None:
         return
     credentials = read_response(mechanism, client.hello.response, decode_table)
     credentials.host = _host_for_access_control(client)
-    authenticators = client.broker.authenticators
-    if authenticators.is_token_login(credentials):
+    if client.broker.authenticators.is_token_login(credentials):
         # Many clients send their default name, `guest`, along with a token.
         credentials.user = ""
+    _check_credentials(client, credentials)
+
+
+def _check_credentials(client: Client, credentials: Credentials) -> None:
+    """Accept a login that is cached, or else start its check."""
+    authenticators = client.broker.authenticators
     # Skip the login cache if a loopback-only user connects from another host. A fast refusal would
     # otherwise reveal that the password was correct.
     if client.broker.users.may_connect_from(credentials.user, credentials.host):
@@ -104,17 +110,22 @@ def _log_in_by_certificate(client: Client) -> None:
     assert client.tls is not None
     assert client.tls.has_certificate
     credentials = Credentials(client.tls.user, b"", _host_for_access_control(client))
-    users = client.broker.users
-    user = users.get(credentials.user)
+    credentials.is_certified = True
+    client.login.expires_at = client.broker.now + client.tls.valid_s
+    users, authenticators = client.broker.users, client.broker.authenticators
+    user = authenticators.internal_login_user(credentials.user)
     if not credentials.user:
         _refuse_login(client, credentials, "the client's certificate contains no user name")
     elif not users.may_connect_from(credentials.user, credentials.host):
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
-    elif user is None:
-        _refuse_login(client, credentials, f"user '{credentials.user}' does not exist")
-    else:
-        client.login.expires_at = client.broker.now + client.tls.valid_s
+    elif user is not None:
         _accept_login(client, user)
+    elif authenticators.backend_name_for(credentials) != INTERNAL:
+        _check_credentials(client, credentials)
+    elif users.get(credentials.user) is not None:
+        _refuse_login(client, credentials, f"user '{credentials.user}' - {INTERNAL_USERS_OFF}")
+    else:
+        _refuse_login(client, credentials, f"user '{credentials.user}' does not exist")
 
 
 def _loopback_only_error(user: str) -> str:

@@ -2,7 +2,7 @@
 
 A lease competes with a queue's other consumers for a batch of messages, and then stops consuming.
 Its messages count as unacknowledged. If they are not settled before the lease expires, they are
-requeued at their original positions.
+requeued at their original positions. The same happens when the lease's user loses access.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from mypy_extensions import i64
 
 from amqbroker.core.cluster_api import require_leader
 from amqbroker.core.names import generate_name
+from amqbroker.core.requesters import Requester
 from amqbroker.core.streams import refuse_on_stream
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
@@ -25,7 +26,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.sessions.access import locked_error
 from amqbroker.sessions.tracing import trace_lease
-from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 # A lease stops taking messages at this total size. Its last message may take it over the limit.
 LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
+ACCESS_CHECK_INTERVAL_S: Final = 0.5
 
 
 @final
@@ -59,6 +61,7 @@ class Leases(ExternalHolder):
         # The number of leases that are waiting for messages.
         self.waiting_count = 0
         self._leases: dict[str, Lease] = {}
+        self.owners: dict[tuple[str, int, str, str], LeaseOwner] = {}
         broker.external_holders.append(self)
 
     def exists(self, name: str) -> bool:
@@ -66,12 +69,19 @@ class Leases(ExternalHolder):
         return name in self._leases
 
     def open(
-        self, name: str, vhost: VirtualHost, queue: Queue, count: int, on_ready: Callable[[], None]
+        self,
+        name: str,
+        vhost: VirtualHost,
+        queue: Queue,
+        count: int,
+        on_ready: Callable[[], None],
+        requester: Requester | None = None,
     ) -> Lease:
         """Open a lease for up to `count` messages from a queue.
 
         `on_ready` is called when the first message arrives, or when the lease ends without a
-        message. Raises AmqpError if the queue would refuse a consumer.
+        message. The lease ends if `requester` loses access to the queue. Raises AmqpError if the
+        queue would refuse a consumer.
         """
         if queue.owner != 0:
             raise locked_error(queue.name, vhost.name)
@@ -81,10 +91,21 @@ class Leases(ExternalHolder):
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")
         lease = Lease(self, name, vhost, queue, count, on_ready)
         self._leases[name] = lease
+        if requester is not None:
+            lease.owner = self._owner_for(requester)
+            lease.owner.leases[name] = lease
         queue.consumers.add(lease.consumer)
         # Deliver now, so that a caller that does not wait still gets the ready messages.
         queue.serve()
         return lease
+
+    def _owner_for(self, requester: Requester) -> LeaseOwner:
+        owner = self.owners.get(requester.key())
+        # The existing owner may be a deleted user of the same name.
+        if owner is None or not owner.check_access():
+            owner = LeaseOwner(self, requester)
+            self.owners[requester.key()] = owner
+        return owner
 
     def settle(self, queue: Queue, name: str, number: int, outcome: int) -> bool:
         """Settle one leased message, or the whole lease if `number` is 0.
@@ -111,6 +132,8 @@ class Leases(ExternalHolder):
         """Unregister an empty lease, unless a newer lease has taken over its name."""
         if self._leases.get(lease.name) is lease:
             del self._leases[lease.name]
+            if lease.owner is not None:
+                del lease.owner.leases[lease.name]
 
     def held_entries(self) -> list[QueueEntry]:
         return [entry for lease in self._leases.values() for entry in lease.entries.values()]
@@ -120,6 +143,38 @@ class Leases(ExternalHolder):
 
     def release_entries(self) -> None:
         self._leases = {}
+
+
+@final
+class LeaseOwner(TimerTarget):
+    """The leases of one login on one queue, which share a periodic check of its access."""
+
+    def __init__(self, registry: Leases, requester: Requester) -> None:
+        self.leases: dict[str, Lease] = {}
+        # Why the leases were ended, or "".
+        self.refusal = ""
+        self._registry = registry
+        self._requester = requester
+        self._schedule_check()
+
+    def check_access(self) -> bool:
+        """Return whether the user still has access. If not, requeue the leased messages."""
+        self.refusal = self.refusal or self._requester.refusal()
+        if self.refusal:
+            for lease in list(self.leases.values()):
+                lease.end(REQUEUE)
+        return not self.refusal
+
+    def on_timer(self, kind: int, now: float) -> None:
+        owners, key = self._registry.owners, self._requester.key()
+        if self.leases and self.check_access():
+            self._schedule_check()
+        elif owners.get(key) is self:
+            del owners[key]
+
+    def _schedule_check(self) -> None:
+        broker = self._registry.broker
+        broker.timers.set(broker.now + ACCESS_CHECK_INTERVAL_S, self, 0)
 
 
 @final
@@ -148,6 +203,8 @@ class Lease(TimerTarget):
         # The total size of the received messages.
         self.bytes: i64 = 0
         self.is_waiting = True
+        # None if the lease was opened through the control socket, without a user.
+        self.owner: LeaseOwner | None = None
         self._leases = leases
         self._on_ready = on_ready
         self._timer: Timer | None = None
@@ -192,6 +249,10 @@ class Lease(TimerTarget):
             return False
         is_eligible = not consumers.is_single_active or consumers.active_consumer is self.consumer
         return is_eligible and not queue.first_line().is_head_loaded()
+
+    def refusal(self) -> str:
+        """End the lease if its user has lost access, and return the reason. Otherwise return ""."""
+        return "" if self.owner is None or self.owner.check_access() else self.owner.refusal
 
     def start_expiry(self, seconds: float) -> list[LeasedMessage]:
         """Stop collecting, start the expiry timer, and return the unsettled messages."""

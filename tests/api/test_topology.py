@@ -1,5 +1,7 @@
 """Exchanges, bindings and consumers."""
 
+from urllib.parse import unquote, urljoin
+
 from tests.api.client import path
 
 
@@ -8,9 +10,10 @@ def test_exchanges_and_bindings(api):
     api.put("queues/%2F/bound", {})
     between = "bindings/%2F/e/x/q/bound"
     answer = api.open("POST", f"/api/{between}", {"routing_key": "a.#", "arguments": {"k": 1}})
-    key = answer.headers["Location"].rpartition("/")[2]
     assert answer.status == 201
     (found,) = api.get(between)
+    key = unquote(answer.headers["Location"].removeprefix("bound/"))
+    assert api.get(urljoin(between, answer.headers["Location"])) == found
     assert (found["routing_key"], found["arguments"], found["properties_key"]) == (
         "a.#",
         {"k": 1},

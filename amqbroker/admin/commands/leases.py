@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator, Sequence
-from typing import Final, final
+from typing import Annotated, Final, final
 
 import anyio
 
@@ -22,12 +22,15 @@ from amqbroker.admin.registry import (
     On,
     Result,
     Rows,
+    Since,
 )
 from amqbroker.core.broker import Broker
+from amqbroker.core.requesters import Requester
 from amqbroker.errors import AmqpError
 from amqbroker.management import actions
-from amqbroker.management.errors import REFUSED, refused_error
+from amqbroker.management.errors import ACCESS_REFUSED, REFUSED, ManagementError, refused_error
 from amqbroker.management.lookup import find_vhost
+from amqbroker.management.users import find_user
 from amqbroker.queues.queue import Queue
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
@@ -68,6 +71,8 @@ class LeaseCommands:
         return_after_s: int,
         body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         lease: str = "",
+        user: Annotated[str, Since(5)] = "",
+        expires_at_ms: Annotated[int, Since(5)] = 0,
     ) -> Rows:
         """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
         _check_range("count", count, 1, COUNT_MAX)
@@ -82,7 +87,11 @@ class LeaseCommands:
             raise CommandError(BAD_ARGUMENT, text)
         self._check_limits(wait_s)
         arrived = anyio.Event()
-        opened = self._open_lease(vhost, name, lease, count, arrived)
+        broker = self._runner.node.broker
+        requester = (
+            Requester(broker, find_user(broker, user), expires_at_ms, vhost, name) if user else None
+        )
+        opened = self._open_lease(vhost, name, lease, count, arrived, requester)
         is_started = False
         try:
             with anyio.move_on_after(wait_s):
@@ -90,7 +99,7 @@ class LeaseCommands:
             with anyio.fail_after(DISK_TIMEOUT_S):
                 while opened.is_awaiting_page_in():
                     await self._runner.wait_turn()
-            messages = self._runner.administer(lambda _broker: opened.start_expiry(return_after_s))
+            messages = self._runner.administer(lambda _: _start_lease(opened, return_after_s))
             is_started = True
         except TimeoutError:
             raise CommandError(FAILED, "timed out reading the messages from disk") from None
@@ -98,7 +107,7 @@ class LeaseCommands:
             if not is_started:
                 self._runner.administer(lambda _: opened.end(REQUEUE))
         if not messages and opened.queue.deleted:
-            actions.find_queue(self._runner.node.broker, vhost, name)
+            actions.find_queue(broker, vhost, name)
         return _leased_message_rows(lease, messages, max(0, body_bytes_max))
 
     def _check_limits(self, wait_s: int) -> None:
@@ -111,13 +120,19 @@ class LeaseCommands:
             raise CommandError(REFUSED, text)
 
     def _open_lease(
-        self, vhost: str, name: str, lease: str, count: int, arrived: anyio.Event
+        self,
+        vhost: str,
+        name: str,
+        lease: str,
+        count: int,
+        arrived: anyio.Event,
+        requester: Requester | None,
     ) -> Lease:
         def begin(broker: Broker) -> Lease:
             queue = actions.find_queue(broker, vhost, name)
             try:
                 return self._leases.open(
-                    lease, find_vhost(broker, vhost), queue, count, arrived.set
+                    lease, find_vhost(broker, vhost), queue, count, arrived.set, requester
                 )
             except AmqpError as error:
                 raise refused_error(error) from None
@@ -149,6 +164,14 @@ class LeaseCommands:
         if not (digits.isascii() and digits.isdigit() and len(digits) < 9 and int(digits) > 0):
             return False
         return self._leases.settle(queue, name, int(digits), outcome)
+
+
+def _start_lease(lease: Lease, seconds: int) -> list[LeasedMessage]:
+    """Hand out the messages that a lease has collected, unless its user has lost access."""
+    refusal = lease.refusal()
+    if refusal:
+        raise ManagementError(ACCESS_REFUSED, refusal)
+    return lease.start_expiry(seconds)
 
 
 def _check_range(name: str, number: int, smallest: int, largest: int) -> None:

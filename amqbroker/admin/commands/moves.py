@@ -14,9 +14,11 @@ import anyio
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
+from amqbroker.core.requesters import Requester
 from amqbroker.errors import AmqpError, DiskError
 from amqbroker.management.actions import find_queue
 from amqbroker.management.errors import (
+    ACCESS_REFUSED,
     BAD_ARGUMENT,
     NOT_FOUND,
     REFUSED,
@@ -70,13 +72,15 @@ class MoveRequest(NamedTuple):
     limit: int
     where: Mapping[str, object]
     user: str
+    expires_at_ms: int
 
 
 @final
 class MoveProgress:
     """The state of a running or finished move."""
 
-    def __init__(self, request: MoveRequest, move: Move) -> None:
+    def __init__(self, request: MoveRequest, move: Move, requester: Requester | None) -> None:
+        self.requester = requester
         self.vhost = request.vhost
         self.name = request.name
         self.destination = request.destination
@@ -137,9 +141,10 @@ class MoveCommands:
         where: Annotated[Mapping[str, object], Since(3, essential=True)] = {},
         wait: Annotated[bool, Since(3, essential=True)] = True,
         user: Annotated[str, Since(3)] = "",
+        expires_at_ms: Annotated[int, Since(5)] = 0,
     ) -> Result:
         """Move messages to another queue, or return dead letters to their original queues."""
-        request = MoveRequest(vhost, name, destination, rate, count, where, user)
+        request = MoveRequest(vhost, name, destination, rate, count, where, user, expires_at_ms)
         progress = self._runner.administer(lambda broker: self._register_move(broker, request))
         if wait:
             await self._run(progress, may_wait=False)
@@ -191,7 +196,10 @@ class MoveCommands:
             raise ManagementError(REFUSED, leader_changed_text(name))
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
-        progress = MoveProgress(request, move)
+        requester = user and Requester(
+            broker, user, request.expires_at_ms, vhost.name, name, bool(destination)
+        )
+        progress = MoveProgress(request, move, requester)
         self._moves.pop(progress.key(), None)
         self._moves[progress.key()] = progress
         return progress
@@ -235,6 +243,9 @@ class MoveCommands:
     async def _move_batches(self, progress: MoveProgress, *, may_wait: bool) -> None:
         move, runner = progress.move, self._runner
         while not progress.cancel_requested.is_set() and not runner.is_stopping:
+            if progress.rate:
+                await anyio.sleep(max(0.0, progress.next_batch_at - runner.now))
+            _check_access(progress)
             if runner.node.broker.alarm_reason:
                 reason = f"publishers are blocked: the broker is {runner.node.broker.alarm_reason}"
                 await self._back_off(progress, reason, may_wait=may_wait)
@@ -242,7 +253,6 @@ class MoveCommands:
             count = min(BATCH_SIZE, progress.message_limit - move.moved_count)
             if progress.rate:
                 count = min(count, max(1, progress.rate // BATCHES_PER_SECOND))
-                await anyio.sleep(max(0.0, progress.next_batch_at - runner.now))
             moved = move.moved_count
             runner.administer(partial(_send_batch, move, count))
             await self._wait_for_confirms(move)
@@ -277,6 +287,14 @@ class MoveCommands:
         with anyio.move_on_after(RETRY_S):
             await progress.cancel_requested.wait()
         progress.state, progress.reason = RUNNING, ""
+
+
+def _check_access(progress: MoveProgress) -> None:
+    """Raise ManagementError if the user who started the move may no longer do so."""
+    refusal = "" if progress.requester is None else progress.requester.refusal()
+    if refusal:
+        moved = progress.move.moved_count
+        raise ManagementError(ACCESS_REFUSED, f"{refusal} (moved so far: {moved})")
 
 
 def _send_batch(move: Move, count: int, _broker: Broker) -> int:

@@ -19,6 +19,7 @@ from amqbroker.admin.registry import (
     BAD_ARGUMENT,
     FAILED,
     REFUSED,
+    SHARED_LIMIT,
     CommandError,
     Commands,
     On,
@@ -153,7 +154,7 @@ class QueueCommands:
         return {}
 
     async def close_all_connections(
-        self, reason: str, vhost: str = "", user: str = "", limit: int = 0
+        self, reason: str, vhost: str = "", user: str = "", limit: Annotated[int, SHARED_LIMIT] = 0
     ) -> Result:
         """Close the connections that match `vhost` and `user`, in batches to keep turns short."""
         closed = 0

@@ -4,7 +4,7 @@ import { notice } from "./components/elements.js";
 import { form } from "./components/forms.js";
 import { logIn } from "./lib/api.js";
 import { h } from "./lib/dom.js";
-import { isSignOnEnabled, startSignOn } from "./lib/oauth.js";
+import { signOnSettings, startSignOn } from "./lib/oauth.js";
 
 const container = document.getElementById("login");
 const FIELDS = [
@@ -34,5 +34,7 @@ export function showLogin(reason, onSuccess) {
 }
 
 async function offerSignOn(card) {
-  if (await isSignOnEnabled()) card.append(form([], "Use single sign-on", startSignOn, { variant: "" }));
+  const { client_id, is_required } = await signOnSettings();
+  if (is_required) card.querySelector("form").remove();
+  if (client_id) card.append(form([], "Use single sign-on", startSignOn, { variant: "" }));
 }

@@ -42,8 +42,13 @@ class SigningKey(NamedTuple):
 class SigningKeys:
     """The usable keys of a JSON Web Key Set. All other entries are ignored."""
 
-    def __init__(self, entries: list[object]) -> None:
+    def __init__(
+        self, entries: list[object], algorithms: tuple[str, ...] = (), default_key: str = ""
+    ) -> None:
+        """`algorithms` and `default_key` have the meaning of the settings in `auth.oauth`."""
         self._keys = list(_signing_keys(entries))
+        self._algorithms = algorithms
+        self._default_key = default_key or None
 
     def __len__(self) -> int:
         return len(self._keys)
@@ -72,6 +77,10 @@ class SigningKeys:
         if not isinstance(header, dict) or "crit" in header:
             raise ValueError("unsupported header")
         key_id, algorithm = header.get("kid"), header.get("alg")
+        if self._algorithms and algorithm not in self._algorithms:
+            raise TokenError("the token's algorithm is not in auth.oauth.algorithms")
+        if key_id is None:
+            key_id = self._default_key
         keys = [key for key in self._keys if key_id in (None, key.id)]
         signed, signature = token.rpartition(b".")[0], base64url_decode(signature)
         for key in keys:

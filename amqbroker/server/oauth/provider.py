@@ -1,26 +1,27 @@
-"""Downloads the identity provider's keys and endpoints, and keeps them current.
+"""Obtains the identity provider's keys and endpoints, and keeps them current.
 
 The keys are downloaded at startup, then every hour, and whenever a token names an unknown key. If a
-download fails, the previous keys stay in use, so logins continue while the provider is down.
+download fails, the previous keys stay in use, so logins continue while the provider is down. Files
+of keys are read again every few seconds.
 
 Source: OpenID Connect Discovery 1.0.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 import math
-import ssl
 from collections.abc import Callable
 from typing import Final, final
 
-import aiohttp
 import anyio
+import anyio.to_thread
 
 from amqbroker.auth.tokens import ProviderEndpoints
 from amqbroker.config.auth import is_secure_url
 from amqbroker.config.model import OAuth
+from amqbroker.server.oauth.documents import DocumentClient, ProviderError
+from amqbroker.server.oauth.key_files import KeyFileError, read_key_files
 from amqbroker.server.oauth.keys import SigningKeys
 
 REFRESH_INTERVAL_S: Final = 3600.0
@@ -31,14 +32,10 @@ RETRY_INTERVAL_S: Final = 30.0
 FIRST_RETRY_INTERVAL_S: Final = 2.0
 # The time limit for one refresh. A login waits for it, so it is shorter than the handshake timeout.
 TIMEOUT_S: Final = 5.0
-DOCUMENT_BYTES_MAX: Final = 1_048_576
+FILES_INTERVAL_S: Final = 5.0
 DISCOVERY_PATH: Final = "/.well-known/openid-configuration"
 
 logger = logging.getLogger("amqbroker")
-
-
-class ProviderError(Exception):
-    """The provider is unreachable, or its response is unusable."""
 
 
 @final
@@ -46,19 +43,30 @@ class Provider:
     """The identity provider. `keys` and `endpoints` hold the results of the latest downloads."""
 
     def __init__(self, settings: OAuth, clock: Callable[[], float]) -> None:
-        """Create the provider. Raises OSError if `settings.ca_certificates` cannot be loaded."""
+        """Read the configured files. Raises KeyFileError, or OSError for `ca_certificates`."""
         self._settings = settings
         self._clock = clock
-        self._tls = ssl.create_default_context(cafile=settings.ca_certificates or None)
+        self._client = DocumentClient(settings)
         self._lock = anyio.Lock()
         self._demanded_at = -math.inf
         self._logged_at = -math.inf
         self._has_failed = False
-        self.keys = SigningKeys([])
+        # The JSON Web Keys from the files, and from the latest download.
+        self._file_keys = read_key_files(settings)
+        self._downloaded_keys: list[object] = []
+        # The error of the latest attempt to read the files, which is logged only once.
+        self._file_problem = ""
+        self.keys = self._current_keys()
         self.endpoints: ProviderEndpoints | None = None
 
     async def run(self) -> None:
         """Refresh the keys periodically, until cancelled."""
+        async with anyio.create_task_group() as tasks:
+            if self._settings.has_key_files():
+                tasks.start_soon(self._follow_files)
+            await self._follow_provider()
+
+    async def _follow_provider(self) -> None:
         while True:
             async with self._lock:
                 await self._refresh()
@@ -82,7 +90,7 @@ class Provider:
             self._log_failure(str(error) or f"no response within {TIMEOUT_S:.0f} s")
             return
         if not self.keys:
-            logger.warning("auth.oauth: the identity provider publishes no usable signing key")
+            logger.warning("auth.oauth: the identity provider has no usable signing key")
         elif self._has_failed:
             logger.info("auth.oauth: the identity provider is available again")
         self._has_failed = False
@@ -97,28 +105,53 @@ class Provider:
 
     async def _download(self) -> None:
         settings = self._settings
-        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=self._tls)) as session:
-            if settings.jwks_uri:
-                await self._download_keys(session, settings.jwks_uri)
-                if not settings.client_id:
-                    return
-            metadata = await _get_json(session, settings.issuer.rstrip("/") + DISCOVERY_PATH)
-            if metadata.get("issuer") != settings.issuer:
-                raise ProviderError(
-                    f"it calls itself {metadata.get('issuer')!r}, which is not auth.oauth.issuer"
-                )
-            if not settings.jwks_uri:
-                await self._download_keys(session, _url_in(metadata, "jwks_uri"))
-            if settings.client_id:
-                self.endpoints = ProviderEndpoints(
-                    _url_in(metadata, "authorization_endpoint"), _url_in(metadata, "token_endpoint")
-                )
+        if settings.jwks_uri:
+            await self._download_keys(settings.jwks_uri)
+        if not settings.needs_discovery():
+            return
+        url = settings.discovery_url or settings.issuer.rstrip("/") + DISCOVERY_PATH
+        metadata = await self._client.get(url)
+        if not settings.accepts_issuer(metadata.get("issuer")):
+            raise ProviderError(
+                f"it calls itself {metadata.get('issuer')!r}, which is neither auth.oauth.issuer "
+                "nor in auth.oauth.additional_issuers"
+            )
+        if settings.discovers_keys():
+            await self._download_keys(_url_in(metadata, "jwks_uri"))
+        if settings.client_id:
+            self.endpoints = ProviderEndpoints(
+                _url_in(metadata, "authorization_endpoint"), _url_in(metadata, "token_endpoint")
+            )
 
-    async def _download_keys(self, session: aiohttp.ClientSession, url: str) -> None:
-        entries = (await _get_json(session, url)).get("keys")
+    async def _download_keys(self, url: str) -> None:
+        entries = (await self._client.get(url)).get("keys")
         if not isinstance(entries, list):
             raise ProviderError(f"{url} is not a JSON Web Key Set")
-        self.keys = SigningKeys(entries)
+        self._downloaded_keys = entries
+        self.keys = self._current_keys()
+
+    async def _follow_files(self) -> None:
+        while True:
+            await anyio.sleep(FILES_INTERVAL_S)
+            await self._reread_files()
+
+    async def _reread_files(self) -> None:
+        try:
+            entries = await anyio.to_thread.run_sync(read_key_files, self._settings)
+        except KeyFileError as error:
+            if str(error) != self._file_problem:
+                logger.warning("%s (%d keys stay in use)", error, len(self.keys))
+            self._file_problem = str(error)
+            return
+        self._file_problem = ""
+        if entries != self._file_keys:
+            self._file_keys = entries
+            self.keys = self._current_keys()
+            logger.info("auth.oauth: the key files changed, and %d keys are in use", len(self.keys))
+
+    def _current_keys(self) -> SigningKeys:
+        entries = self._file_keys + self._downloaded_keys
+        return SigningKeys(entries, self._settings.algorithms, self._settings.default_key)
 
 
 def _url_in(metadata: dict[str, object], field: str) -> str:
@@ -126,26 +159,3 @@ def _url_in(metadata: dict[str, object], field: str) -> str:
     if not isinstance(url, str) or not is_secure_url(url):
         raise ProviderError(f"its {field} is missing or is not an https:// URL")
     return url
-
-
-async def _get_json(session: aiohttp.ClientSession, url: str) -> dict[str, object]:
-    """Return the JSON object at a URL, or raise ProviderError."""
-    body = bytearray()
-    try:
-        # A redirect could lead to a server without TLS.
-        async with session.get(url, allow_redirects=False) as response:
-            if response.status != 200:
-                raise ProviderError(f"{url} responds with status {response.status}")
-            async for chunk in response.content.iter_any():
-                body += chunk
-                if len(body) > DOCUMENT_BYTES_MAX:
-                    raise ProviderError(f"{url} is larger than {DOCUMENT_BYTES_MAX} bytes")
-    except (aiohttp.ClientError, OSError, UnicodeError) as error:
-        raise ProviderError(f"{url}: {error}") from None
-    try:
-        document = json.loads(body)
-    except (ValueError, RecursionError):
-        document = None
-    if not isinstance(document, dict):
-        raise ProviderError(f"{url} is not a JSON object")
-    return document

@@ -21,10 +21,13 @@ def create_provider(settings: OAuth) -> Provider:
         require_extra("oauth", "auth.oauth")
     except MissingExtraError as error:
         raise StartConfigError(str(error)) from None
+    from amqbroker.server.oauth.key_files import KeyFileError
     from amqbroker.server.oauth.provider import Provider
 
     try:
         return Provider(settings, time.monotonic)
+    except KeyFileError as error:
+        raise StartConfigError(str(error)) from None
     except OSError as error:
         raise StartConfigError(
             f"auth.oauth.ca_certificates: cannot load {settings.ca_certificates}: {error.strerror}"

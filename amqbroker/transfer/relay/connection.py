@@ -20,7 +20,6 @@ from librt.strings import BytesWriter
 
 from amqbroker import __version__
 from amqbroker.errors import REPLY_SUCCESS
-from amqbroker.redaction import HIDDEN
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.transfer.relay.uris import CHANNELS_NEEDED, Uri
@@ -28,7 +27,7 @@ from amqbroker.transfer.relay.window import MESSAGE_CHANNEL, OUTBOX_BYTES_MAX, W
 from amqbroker.wire import frames
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method
-from amqbroker.wire.handshake import PROTOCOL_HEADER
+from amqbroker.wire.handshake import PROTOCOL_HEADER, login_refused
 from amqbroker.wire.outbox import Outbox, Piece
 from amqbroker.wire.parser import Parser
 
@@ -236,9 +235,7 @@ class LinkConnection:
         self.abort()
 
     def _presentable(self, text: str) -> str:
-        """Sanitize text from the server for logging. The server might quote the password."""
-        if self._password and self._password != (self.uri.user or DEFAULT_LOGIN):
-            text = text.replace(self._password, HIDDEN)
+        """Sanitize text from the server for logging."""
         return "".join(c if c.isprintable() else "?" for c in text[:REASON_LENGTH_MAX])
 
     # Input.
@@ -257,7 +254,9 @@ class LinkConnection:
 
     def _handle_connection_method(self, frame: Frame) -> None:
         if isinstance(frame, m.ConnectionClose):
-            self._on_closed_by_server(RefusedError(frame.reply_code or 0, frame.reply_text))
+            code = frame.reply_code or 0
+            text = self._login_refusal(code) if self.state == TUNE_DUE else frame.reply_text
+            self._on_closed_by_server(RefusedError(code, text))
         elif self.state == CLOSING:
             if isinstance(frame, m.ConnectionCloseOk):
                 self.abort()
@@ -275,6 +274,14 @@ class LinkConnection:
             self.blocked_reason = ""
         else:
             self.fail(f"it sent an unexpected {_name(frame)}")
+
+    def _login_refusal(self, code: int) -> str:
+        """Describe a refused login without the server's own text, which might quote the password.
+
+        Blanking the password instead would reveal it whenever it equals another word of the text.
+        """
+        usual = login_refused(self.uri.mechanism)
+        return usual.reply_text if code == usual.code else f"it refused the login with code {code}"
 
     def _on_closed_by_server(self, error: RefusedError) -> None:
         if self._script is not None:

@@ -32,7 +32,7 @@ def connection_that_received(data, options=""):
         (TUNE, "it sent an unexpected connection.tune"),
         (START.replace(b"PLAIN", b"MAGIC"), "it does not offer the login mechanism PLAIN"),
         (START + encode_method(0, m.ConnectionTune(1, 0, 0)), "it allows only 1 channels"),
-        (START + encode_method(0, m.ConnectionClose(403, "bad\ns3cret", 0, 0)), "bad?***"),
+        (OPENED + encode_method(0, m.ConnectionClose(320, "bad\nline", 0, 0)), "bad?line"),
         (OPENED + b"\x01\0\0\xff\xff\xff\xff", "frame_too_large"),
         (OPENED + encode_method(2, m.BasicAck(1)), "it confirmed a message that was not sent"),
         (OPENED + encode_method(2, m.BasicNack(1)), "it rejected a message that was not sent"),
@@ -72,3 +72,17 @@ def test_a_name_that_is_too_long_fails_the_connection():
     connection = connection_that_received(OPENED)
     connection.run(check_queue("q" * 256))
     assert "queue.declare cannot be encoded" in connection.error
+
+
+@pytest.mark.parametrize(("code", "reason"), [(403, "Login was refused"), (502, "with code 502")])
+def test_a_refused_login_does_not_quote_the_server(code, reason):
+    refusal = encode_method(0, m.ConnectionClose(code, "invalid response ann s3cret", 0, 0))
+    error = connection_that_received(START + refusal).error
+    assert reason in error
+    assert "s3cret" not in error
+
+
+def test_a_word_that_equals_the_password_is_not_blanked():
+    text = "access to queue 's3cret' refused"
+    closed = encode_method(0, m.ConnectionClose(530, text, 0, 0))
+    assert connection_that_received(OPENED + closed).error == text

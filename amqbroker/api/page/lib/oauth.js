@@ -20,7 +20,8 @@ async function fetchSettings() {
   }
 }
 
-export const isSignOnEnabled = () => fetchSettings().then((settings) => Boolean(settings.client_id), () => false);
+// Resolves to an object without `client_id` if single sign-on is not available.
+export const signOnSettings = () => fetchSettings().catch(() => ({}));
 
 // Send the browser to the identity provider, which later redirects it back to this page.
 export async function startSignOn() {
