@@ -86,6 +86,7 @@ HOT = (
     "queues.consumers",
     "queues.entry",
     "queues.expiry",
+    "queues.ledger",
     "queues.line",
     "queues.memory",
     "queues.queue",

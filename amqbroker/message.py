@@ -19,6 +19,8 @@ MOVED: Final = 4
 WITHOUT_CC: Final = 8
 # Set by the parser if basic.publish need not validate or rewrite any property.
 PLAIN_PROPERTIES: Final = 16
+# Set if the message is a direct reply whose requester was found.
+REPLIED: Final = 32
 
 # Values of Entry.state, which tracks the entry's progress through the journal.
 VOLATILE: Final = 0  # never journaled: a transient message, or a queue that is not durable

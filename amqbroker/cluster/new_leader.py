@@ -26,12 +26,15 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues import reasons
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
+from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import attach
+from amqbroker.queues.states import held_count
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
@@ -472,6 +475,7 @@ class NewLeader:
                 held.setdefault(line_id, []).append(index)
         entries = _promote(queue, takeover.term, held) if queue.stream is None else {}
         queue.role = LEADER
+        open_ledger(queue, held_count(queue) + len(entries))
         self._queue_leaders.queues[queue.id].hold_inherited_messages()
         for claim in own:
             leader_changes.restore_claim(claim, entries)
@@ -623,7 +627,7 @@ def _take_available(
 def _apply_outcome(queue: Queue, entry: QueueEntry, outcome: int) -> None:
     """Apply a client's settlement outcome to a message."""
     if outcome == ACK:
-        entry.line.settle(entry)
+        entry.line.settle(entry, reasons.ACKNOWLEDGED)
     elif outcome == REJECT:
         queue.discard([entry], REJECTED)
     else:

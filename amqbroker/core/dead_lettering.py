@@ -35,9 +35,11 @@ from amqbroker import log
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
 from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.names import exchange_resource, queue_resource
+from amqbroker.core.unroutable import record_unroutable
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange
 from amqbroker.message import PENDING, Message
+from amqbroker.queues import reasons
 from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
@@ -52,6 +54,7 @@ from amqbroker.queues.dead_letters import (
 from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
+    DROP_REASONS,
     MAXLEN,
     NODE_UNROUTED_MAX,
     PENDING_DEAD_LETTER_BYTES_MAX,
@@ -61,8 +64,11 @@ from amqbroker.queues.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.ledger import record
+from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import may_have_link_id, without_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
+from amqbroker.queues.reasons import Reason
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
 from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
@@ -90,17 +96,35 @@ class PendingDeadLetter:
 
     `copies_pending` is the number of dead letters that have not reached their target queue yet.
     `position` is the journal position at which the enqueued dead letters are durable, or REMOVED
-    once the entry has left its source queue.
+    once the entry has left its source queue. `copies_accepted` counts the dead letters that a
+    target has not refused. If there are none, the entry leaves its queue for `drop_reason`.
     """
 
-    __slots__ = ("copies_pending", "entry", "position", "queue", "sent_letter_keys")
+    __slots__ = (
+        "copies_accepted",
+        "copies_pending",
+        "drop_reason",
+        "entry",
+        "position",
+        "queue",
+        "sent_letter_keys",
+    )
 
     def __init__(self, queue: Queue, entry: QueueEntry) -> None:
         self.queue = queue
         self.entry = entry
         self.copies_pending: i64 = 1
+        self.copies_accepted: i64 = 0
+        self.drop_reason = reasons.NO_DEAD_LETTER_TARGET
         self.position: i64 = 0
         self.sent_letter_keys: list[tuple[int, int]] = []
+
+    def removal_reason(self) -> Reason:
+        """Return the reason under which the source queue's ledger counts the entry."""
+        if self.queue.is_delay_queue:
+            # The exchange counts a delayed message that turns out to be unroutable.
+            return reasons.MOVED
+        return reasons.DEAD_LETTERED if self.copies_accepted > 0 else self.drop_reason
 
 
 @final
@@ -298,6 +322,7 @@ class DeadLettering(TimerTarget):
         vhost = queue.vhost
         name = queue.rules.dead_letter_exchange
         if not isinstance(vhost, VirtualHost) or name is None:
+            pending.drop_reason = DROP_REASONS[reason]
             self._copy_arrived(pending, 0)
             return 1
         exchange = vhost.exchanges.get(name)
@@ -324,8 +349,10 @@ class DeadLettering(TimerTarget):
             message = message.with_header(without_link_id(message.header))
         letter = self._builder.build(message, death)
         targets = self._route(vhost, exchange, letter)
-        if reason != REJECTED:
+        if reason != REJECTED and targets:
             targets = self._without_cycles(vhost, letter, targets)
+            if not targets:
+                pending.drop_reason = reasons.CYCLE
         position: i64 = 0
         for target in targets:
             if letter.has_bcc:
@@ -365,6 +392,8 @@ class DeadLettering(TimerTarget):
         header = without_bcc(header)
         result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
         queues = self._broker.target_queues(vhost, result)
+        if not queues:
+            record_unroutable(self._broker.turn, vhost, message, reasons.UNROUTABLE)
         for queue in queues:
             if bcc or may_have_link_id(header):
                 queue.enable_header_hiding()
@@ -439,11 +468,15 @@ class DeadLettering(TimerTarget):
         # `reject-publish-dlx` applies only if the target is really full. A missing leader or a
         # backlog of earlier dead letters does not trigger it.
         if dead_letters_overflow and (not may_wait or target.refuses(message)):
+            record(target, reasons.REFUSED, 1)
             pending.copies_pending += 1
             self._overflowed_letters.append(letter)
         elif may_wait:
             pending.copies_pending += 1
             self._warn_and_block(letter)
+        else:
+            record(target, reasons.REFUSED, 1)
+            pending.drop_reason = reasons.DEAD_LETTER_REFUSED
         return 0
 
     def _needs_grant(self, target: Queue) -> bool:
@@ -486,6 +519,10 @@ class DeadLettering(TimerTarget):
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
         position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)
+        if position == REFUSED:
+            pending.drop_reason = reasons.DEAD_LETTER_REFUSED
+        else:
+            pending.copies_accepted += 1
         if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
             self._sent_letters[key] = letter
@@ -518,7 +555,7 @@ class DeadLettering(TimerTarget):
     def _settle_source(self, pending: PendingDeadLetter) -> None:
         """Settle the original entry in its source queue, now that its dead letters are stored."""
         self._forget_sent(pending)
-        pending.entry.line.settle(pending.entry)
+        pending.entry.line.settle(pending.entry, pending.removal_reason())
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED
@@ -528,10 +565,15 @@ class DeadLettering(TimerTarget):
     def on_rejected(self, message: Message, target: Queue) -> None:
         """Hold a dead letter for a retry. Its target has rejected it, or lost a needed replica."""
         letter = self._sent_letters.pop((id(message), int(target.id)), None)
-        if letter is not None and letter.may_wait:
+        if letter is None:
+            return
+        letter.pending.copies_accepted -= 1
+        if letter.may_wait:
             letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
             self._warn_and_block(letter)
+        else:
+            letter.pending.drop_reason = reasons.DEAD_LETTER_REFUSED
 
     # Rejected dead letters.
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from amqbroker.message import Entry
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import restore_ready
+from amqbroker.queues.states import held_count
 
 
 def restore_messages(
@@ -28,6 +30,7 @@ def restore_messages(
             queue.stream.recover(entries, may_have_lost_messages and not has_other_source(queue))
         if queue.needs_message_checks:
             queue.wake()
+    open_ledger(queue, held_count(queue))
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))
 

@@ -31,6 +31,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
+from amqbroker.queues import ledger, reasons
 from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.queues.link_ids import may_be_returning, received_link_id
 from amqbroker.queues.message_ids import (
@@ -239,6 +240,7 @@ class DeduplicationCache(TimerTarget):
         if not self.is_duplicate(message):
             return False
         self.dropped_count += 1
+        ledger.record(self._queue, reasons.DUPLICATE, 1)
         if self._queue.turn.now >= self._next_duplicate_log_at:
             self._log_dropped()
         return True

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
+from amqbroker.queues import reasons
+
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
@@ -17,6 +19,8 @@ REJECTED: Final = 2
 DELIVERY_LIMIT: Final = 3
 # The names of the reasons in `x-death`.
 REASONS: Final = ("expired", "maxlen", "rejected", "delivery_limit")
+# The corresponding reasons in the ledger of a queue that has no dead-letter exchange.
+DROP_REASONS: Final = [reasons.EXPIRED, reasons.OVERFLOW, reasons.REJECTED, reasons.DELIVERY_LIMIT]
 
 # The maximum number of dead letters routed in one turn. A dead letter counts once per target queue.
 DEAD_LETTERS_PER_TURN: Final = 1024

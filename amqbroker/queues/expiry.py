@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
+from amqbroker.queues import reasons
 from amqbroker.queues.discard import EXPIRED
 from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.wire import properties
@@ -91,7 +92,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
             queue.ensure_pruner().is_overdue = True
             break
         if on_disk:
-            line.drop_segment()
+            line.drop_segment(reasons.EXPIRED)
         else:
             expired.append(ready.take())
         drops += 1

@@ -24,11 +24,12 @@ from typing import TYPE_CHECKING, Final
 from mypy_extensions import i64
 
 from amqbroker.message import MOVED
-from amqbroker.queues import delays
+from amqbroker.queues import delays, reasons
 from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
+from amqbroker.queues.ledger import record
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH_DLX
 
 if TYPE_CHECKING:
@@ -158,10 +159,17 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
 
 
 def _refuse(queue: Queue, line: Line, message: Message) -> None:
-    """Dead-letter a refused message if the overflow mode is `reject-publish-dlx`. A message that an
-    administrator is moving is not dead-lettered, because it stays in its source queue.
+    """Count a refused message, and dead-letter it if the overflow mode is `reject-publish-dlx`. A
+    message that an administrator is moving is not dead-lettered, because it stays in its source
+    queue.
     """
-    if queue.rules.overflow == REJECT_PUBLISH_DLX and message.bits & MOVED == 0:
+    record(queue, reasons.REFUSED, 1)
+    rules = queue.rules
+    if rules.overflow != REJECT_PUBLISH_DLX or rules.dead_letter_exchange is None:
+        return
+    if message.bits & MOVED == 0:
+        # The queue holds the message until its dead letter is stored.
+        queue.ledger.entered += 1
         line.memory.hold(message)
         entry = QueueEntry(message, line, line.next_index)
         entry.delivery_tag = NEVER_ENQUEUED
@@ -297,11 +305,11 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
         return False
     line.memory.outbox.replaced_segments[segment.name] = True
     if line.log is None:
-        line.drop_segment()
+        line.drop_segment(reasons.OVERFLOW)
         return True
     # Mirrors must also keep the segment until the messages that displaced it are written.
     journal = line.log.journal
     journal.begin_replacing()
-    line.drop_segment()
+    line.drop_segment(reasons.OVERFLOW)
     journal.end_replacing()
     return True

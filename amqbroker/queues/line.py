@@ -32,10 +32,13 @@ from amqbroker.message import (
     Message,
     index_of,
 )
+from amqbroker.queues import reasons
 from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.ledger import record
 from amqbroker.queues.memory import NOTHING_TO_SPILL, READ_BYTES, SMALL_READ_BYTES, ReadRequest
 from amqbroker.queues.ready import ReadyList
+from amqbroker.queues.reasons import Reason
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.watermark import ALL_COMMITTED
 from amqbroker.store.backlog import Backlog
@@ -138,6 +141,7 @@ class Line:
         entry.expires_at = expires_at
         queue = self.queue
         queue.traffic.published += 1
+        queue.ledger.entered += 1
         if (
             self.timed_index == NOT_TIMED
             and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
@@ -168,6 +172,7 @@ class Line:
         """
         queue = self.queue
         queue.traffic.published += 1
+        queue.ledger.entered += 1
         if (
             self.timed_index == NOT_TIMED
             and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
@@ -177,6 +182,7 @@ class Line:
         log = self.log
         is_logged = log is not None and (message.persistent or self.stores_transient)
         if consumer.no_ack and not is_logged and not queue.rewrites_headers:
+            record(queue, reasons.ACKNOWLEDGED, 1)
             consumer.send_direct(message)
             return 0
         entry = QueueEntry(message, self, self.next_index)
@@ -214,16 +220,25 @@ class Line:
         first = entries[0].index if entries else self.next_index
         return min(first, ready.first_disk_index) if ready.on_disk_count > 0 else first
 
-    def settle(self, entry: QueueEntry) -> None:
-        """Remove an entry permanently, releasing its memory and its storage."""
-        if entry.is_dead_lettering:
-            self._remove_dead_letter(entry)
-        if entry.file >= 0:
-            self.memory.release(entry.message)
-        elif entry.file == IN_STREAM:
+    def settle(self, entry: QueueEntry, reason: Reason) -> None:
+        """Remove an entry from the queue permanently, and count it in the ledger.
+
+        Settling a delivery from a stream only ends that delivery.
+        """
+        if entry.file == IN_STREAM:
             assert self.queue.stream is not None, self.id
             self.queue.stream.settle(entry)
-        elif entry.file == IN_SEGMENT and entry.message.is_evicted():
+            return
+        record(self.queue, reason, 1)
+        self.release(entry)
+
+    def release(self, entry: QueueEntry) -> None:
+        """Release an entry's memory and storage, without counting a removal. Only a replica may
+        call this directly, because the queue's leader accounts for the message.
+        """
+        if entry.is_dead_lettering:
+            self._remove_dead_letter(entry)
+        if entry.file == IN_SEGMENT and entry.message.is_evicted():
             self._settle_paged_out(entry)
         else:
             self.memory.release(entry.message)
@@ -302,8 +317,9 @@ class Line:
 
     def purge(self) -> None:
         """Drop every ready message."""
+        record(self.queue, reasons.PURGED, self.ready.count)
         for entry in self.ready.take_all():
-            self.settle(entry)
+            self.release(entry)
         if self.backlog is not None:
             for segment in self.backlog.unread_segments():
                 self._notify_unread_settled(segment)
@@ -313,6 +329,7 @@ class Line:
 
     def close(self) -> None:
         """Release all ready messages and the line's storage, because the queue is deleted."""
+        record(self.queue, reasons.QUEUE_DELETED, self.ready.count)
         for entry in self.ready.take_all():
             self.memory.release(entry.message)
         if self.log is not None:
@@ -622,7 +639,7 @@ class Line:
             return self.ready.body_bytes
         return self.ready.body_bytes + max(backlog.unread_bytes, 0)
 
-    def drop_segment(self) -> None:
+    def drop_segment(self, reason: Reason) -> None:
         """Drop the unread messages of the next segment."""
         backlog = self.backlog
         assert backlog is not None, self.id
@@ -630,6 +647,7 @@ class Line:
         dropped = backlog.drop_next_segment()
         self._settle_dropped(backlog)
         self.ready.load([], 0, 0, dropped, backlog.next_index)
+        record(self.queue, reason, dropped)
 
     def read_ahead(self, head_only: bool, drops: bool) -> None:
         """Request a read of the next paged-out messages if they will be needed soon.

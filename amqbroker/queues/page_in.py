@@ -16,6 +16,7 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import VOLATILE
+from amqbroker.queues import reasons
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX, DiscardBatch
 from amqbroker.queues.entry import QueueEntry
@@ -196,7 +197,7 @@ class DeadLetterLoader(ReadHandler):
         first = self._discards[0]
         entry = first.entries[first.position]
         first.position += 1
-        entry.line.settle(entry)
+        entry.line.settle(entry, reasons.DAMAGE)
         turn.damage.lost_message_count += 1
         turn.log(
             log.ERROR,

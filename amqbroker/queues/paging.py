@@ -15,9 +15,11 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
+from amqbroker.queues import reasons
 from amqbroker.queues.damage import has_other_source, report_damaged_segment
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
+from amqbroker.queues.ledger import record
 from amqbroker.queues.memory import ReadRequest
 from amqbroker.store.keyring import SKIP_ADVICE, TAMPERED_BLOCK
 from amqbroker.store.segments import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
@@ -227,6 +229,7 @@ def _report_loss(
     for offset, problem in problems:
         _log_problem(turn, queue, segment.name, offset, problem)
     if lost > 0:
+        record(queue, reasons.DAMAGE, lost)
         if not segment.is_loss_counted:
             turn.damage.lost_message_count += lost
         turn.log(

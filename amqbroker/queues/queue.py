@@ -17,18 +17,21 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
-from amqbroker.queues import delays, limits
+from amqbroker.queues import delays, limits, reasons
 from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import close_deduplication_log, create_deduplication_cache
+from amqbroker.queues.discard import DROP_REASONS
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import drop_expired, is_head_live
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.idle_timeout import IdleTimeout
+from amqbroker.queues.ledger import Ledger
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import SOLE_REPLICA, Placement
 from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
+from amqbroker.queues.reasons import Reason
 from amqbroker.queues.replicator import Replicator
 from amqbroker.queues.retries import has_shorter_delay, record_requeues
 from amqbroker.queues.rules import Rules
@@ -86,6 +89,7 @@ class Queue:
         "is_suspended",
         "last_served_sequence",
         "leader",
+        "ledger",
         "line",
         "name",
         "needs_message_checks",
@@ -147,6 +151,7 @@ class Queue:
         )
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
+        self.ledger = Ledger(turn.wall_ms(), 0)
         self.consumers = Consumers(is_single_active(arguments))
 
         # Whether the queue is scheduled for a delivery pass.
@@ -636,8 +641,9 @@ class Queue:
         if self.rules.dead_letter_exchange is not None and not self.deleted:
             self.ensure_dead_letters().add(entries, reason)
             return
+        drop_reason = reasons.QUEUE_DELETED if self.deleted else DROP_REASONS[reason]
         for entry in entries:
-            entry.line.settle(entry)
+            entry.line.settle(entry, drop_reason)
 
     def is_head_known(self, ignore_group_limits: bool = False) -> bool:
         """Return whether `take` can give a result now, without waiting for a disk read or pending
@@ -734,7 +740,7 @@ class Queue:
             return
         if self.deleted:
             for entry in entries:
-                entry.line.settle(entry)
+                entry.line.settle(entry, reasons.QUEUE_DELETED)
             return
         for entry in entries:
             entry.redelivered = True
@@ -803,7 +809,7 @@ class Queue:
             return 0
         if self.pruner is not None:
             self.pruner.clear_surplus()
-        self._drop_waiting_messages()
+        self._drop_waiting_messages(reasons.PURGED)
         for line in self.lines():
             line.purge()
         if self.consumers.waiting_gets or self.groups is not None:
@@ -821,9 +827,9 @@ class Queue:
             entries.extend(self.skipped.take_all())
         return entries
 
-    def _drop_waiting_messages(self) -> None:
+    def _drop_waiting_messages(self, reason: Reason) -> None:
         for entry in self.take_waiting():
-            entry.line.settle(entry)
+            entry.line.settle(entry, reason)
 
     def delete(self) -> int:
         """Delete the queue's contents, and return the number of ready, blocked and delayed
@@ -846,7 +852,7 @@ class Queue:
         journal = self._journal()
         for line in self.lines():
             line.close()
-        self._drop_waiting_messages()
+        self._drop_waiting_messages(reasons.QUEUE_DELETED)
         if self.deduplication is not None:
             self.deduplication.close()
         if journal is not None:

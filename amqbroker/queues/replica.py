@@ -131,7 +131,7 @@ class Replica(LogObserver):
         assert log is not None, line.id
         for entry in self._entries_between(first, last):
             self.journal_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
-            line.settle(entry)
+            line.release(entry)
         parts = log.backlog.stored_ranges(first, last)
         if parts:
             # Skip withdrawn messages, which must stay on disk until their deduplication ids are
@@ -154,9 +154,9 @@ class Replica(LogObserver):
             entry = self.entries.get(index)
             if entry is not None:
                 self.journal_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
-                line.settle(entry)
+                line.release(entry)
             elif segment is not None and not segment.settled.contains(index):
-                line.settle(self._paged_out_entry(index))
+                line.release(self._paged_out_entry(index))
         log.journal.end_replacing()
 
     def set_delivery_count(self, index: i64, deliveries: i64) -> None:
@@ -428,7 +428,7 @@ class Replica(LogObserver):
         if log is None:
             return
         for entry in list(self.entries.values()):
-            line.settle(entry)
+            line.release(entry)
         log.backlog.close()
         log.observer = None
 

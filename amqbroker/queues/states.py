@@ -51,6 +51,11 @@ def count_in(queue: Queue, state: str) -> int:
     return sum([int(entries.count) for entries in _entry_lists(queue, state)])
 
 
+def held_count(queue: Queue) -> int:
+    """Count the messages in all states."""
+    return int(queue.waiting_count() + queue.unacked_messages()) + count_in(queue, DEAD_LETTERING)
+
+
 def bytes_in(queue: Queue, state: str) -> int:
     """Return the total body size of the messages in this state."""
     if state == READY:

@@ -18,6 +18,8 @@ from pamqp.base import Frame
 from amqbroker.core.cluster_api import ClusterApi, CommitPart, Committer
 from amqbroker.errors import partial_commit_error, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE, Message
+from amqbroker.queues import reasons
+from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import has_capacity_for
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
@@ -59,7 +61,7 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
         raise partial_commit_error()
     parts = _group_publishes(channel, transaction)
     for part in parts:
-        if part.queue.role != REMOTE_LEADER and not can_accept_all(part.queue, part.messages):
+        if part.queue.role != REMOTE_LEADER and not check_capacity(part.queue, part.messages):
             raise partial_commit_error()
     cluster = channel.client.broker.cluster
     if cluster is None or transaction.verdict == ACCEPTED:
@@ -92,11 +94,18 @@ def current_targets(channel: Channel, publish: BufferedPublish) -> list[Queue]:
     ]
 
 
-def can_accept_all(queue: Queue, messages: list[Message]) -> bool:
-    """Return whether a queue led by this node has capacity for all the messages.
-
-    Messages that deduplication would drop need no capacity.
+def check_capacity(queue: Queue, messages: list[Message]) -> bool:
+    """Return whether a queue led by this node has capacity for all the messages of a commit. If
+    not, they are counted as refused.
     """
+    if _has_capacity_for_new(queue, messages):
+        return True
+    record(queue, reasons.REFUSED, len(messages))
+    return False
+
+
+def _has_capacity_for_new(queue: Queue, messages: list[Message]) -> bool:
+    """Return whether the queue has capacity for the messages that are not duplicates."""
     if not messages or not _rejects_when_full(queue):
         return True
     cache = queue.deduplication

@@ -9,7 +9,7 @@ from mypy_extensions import i64
 from amqbroker.core.homes import consumer_refusal
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
-from amqbroker.queues import link_ids
+from amqbroker.queues import link_ids, reasons
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.sessions import events
@@ -100,7 +100,7 @@ class ChannelConsumer(Consumer):
             write_position(channel.client.output, channel.number, entry.queue_id, entry.index)
         tag = self.write(message, entry.redelivered)
         if self.no_ack:
-            entry.line.settle(entry)
+            entry.line.settle(entry, reasons.ACKNOWLEDGED)
         else:
             entry.delivery_tag = tag
             entry.consumer = self

@@ -18,6 +18,7 @@ from amqbroker.errors import access_refused, not_allowed, not_implemented, preco
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queue_options import ARGUMENTS
+from amqbroker.queues import reasons
 from amqbroker.queues.arguments import check_consumer_arguments, value_error
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.sessions import access, leader_changes, remote_sessions, stream_consumers
@@ -282,7 +283,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     )
     client.mark_output()
     if no_ack:
-        entry.line.settle(entry)
+        entry.line.settle(entry, reasons.ACKNOWLEDGED)
     else:
         entry.delivery_tag = tag
         entry.consumer = None

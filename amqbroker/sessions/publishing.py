@@ -20,13 +20,15 @@ from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker.core.names import REPLY_QUEUE, decode_name, exchange_resource
+from amqbroker.core.unroutable import record_unroutable
 from amqbroker.core.vhost import Route
 from amqbroker.errors import NO_ROUTE, access_refused, not_implemented, precondition_failed
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.exchanges.terms import field_type
-from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
+from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, REPLIED, WITHOUT_CC, Message
 from amqbroker.queue_options import TIME_MS_MAX
+from amqbroker.queues import reasons
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
@@ -116,11 +118,15 @@ def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64)
 
 def _handle_unroutable(channel: Channel, message: Message) -> None:
     """Send an unroutable message back to its publisher if `mandatory` is set, or else drop it."""
+    client = channel.client
+    if message.bits & REPLIED != 0:
+        return
     if message.bits & MANDATORY == 0:
         channel.traffic.dropped += 1
+        record_unroutable(client.broker.turn, channel.vhost, message, reasons.UNROUTABLE)
         return
     channel.traffic.returned += 1
-    client = channel.client
+    record_unroutable(client.broker.turn, channel.vhost, message, reasons.RETURNED)
     write_return(
         client.output, channel.number, NO_ROUTE, NO_ROUTE_TEXT, message, client.payload_size_max
     )

@@ -16,9 +16,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.names import REPLY_PREFIX
+from amqbroker.core.unroutable import record_unroutable
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
-from amqbroker.message import MANDATORY, Message
+from amqbroker.message import REPLIED, Message
+from amqbroker.queues import reasons
 from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.wire.writer import write_deliver
 
@@ -56,8 +58,7 @@ def own_reply_address(channel: Channel) -> str:
 def reply(channel: Channel, exchange: str, keys: list[str], message: Message) -> None:
     """Deliver a message to every requester whose reply address is among `keys`.
 
-    If a requester is found, the `mandatory` flag is cleared, so that the message is not returned to
-    its publisher as unroutable.
+    If a requester is found, the message is flagged as REPLIED, so that it is not unroutable.
     """
     if exchange != DEFAULT_EXCHANGE:
         return
@@ -70,7 +71,7 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
         node = "" if requester is not None else requester_node(broker, key)
         if requester is None and not node:
             continue
-        message.bits &= ~MANDATORY
+        message.bits |= REPLIED
         header = without_hidden_headers(message.header)
         if header is not message.header:
             message = Message(0, message.address, 0, header, message.body, False)
@@ -105,3 +106,5 @@ def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
             client.payload_size_max,
         )
         client.mark_output()
+    else:
+        record_unroutable(client.broker.turn, channel.vhost, message, reasons.UNROUTABLE)

@@ -13,6 +13,7 @@ from pamqp.base import Frame
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import AmqpError, not_implemented, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues import reasons
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import clear_global_prefetch_flags
@@ -48,7 +49,7 @@ def ack(channel: Channel, command: Ack) -> None:
         if entry.file == ON_REMOTE_NODE:
             remote_sessions.settle(channel, [entry], ACK)
             return
-        entry.line.settle(entry)
+        entry.line.settle(entry, reasons.ACKNOWLEDGED)
         channel.on_settled(entry)
 
 
@@ -141,7 +142,7 @@ def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> 
         if outcome == REJECT:
             entry.line.queue.discard([entry], REJECTED)
         else:
-            entry.line.settle(entry)
+            entry.line.settle(entry, reasons.ACKNOWLEDGED)
         channel.on_settled(entry)
 
 
@@ -168,7 +169,7 @@ def _ack_by_consumer(channel: Channel, entries: list[QueueEntry]) -> None:
         channel.release_prefetch(counted)
     for key in sorted(by_consumer):
         for entry in by_consumer[key]:
-            entry.line.settle(entry)
+            entry.line.settle(entry, reasons.ACKNOWLEDGED)
             channel.release_delivery(entry)
         by_consumer[key][0].line.queue.serve()
     if was_stalled:

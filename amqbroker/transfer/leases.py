@@ -19,6 +19,7 @@ from amqbroker.core.streams import refuse_on_stream
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
+from amqbroker.queues import reasons
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
@@ -334,7 +335,7 @@ class Lease(TimerTarget):
             for entry in entries:
                 queue.traffic.acknowledged += 1
                 self.vhost.traffic.acknowledged += 1
-                entry.line.settle(entry)
+                entry.line.settle(entry, reasons.ACKNOWLEDGED)
         elif outcome == REJECT:
             queue.discard(entries, REJECTED)
         elif entries:

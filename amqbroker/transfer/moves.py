@@ -17,6 +17,7 @@ from amqbroker.auth.permissions import QUEUE, WRITE
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
+from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, has_bcc, origin_of
 from amqbroker.queues.entry import QueueEntry
@@ -378,7 +379,7 @@ class Move(ExternalHolder):
         self._publisher = MovePublisher()
         self._release(done)
         for entry in done:
-            entry.line.settle(entry)
+            entry.line.settle(entry, reasons.MOVED)
         for traffic in (self.queue.traffic, self.vhost.traffic):
             traffic.gets += len(done)
             traffic.acknowledged += len(done)
@@ -401,7 +402,7 @@ class Move(ExternalHolder):
         self._release(entries)
         if self.queue.deleted:
             for entry in entries:
-                entry.line.settle(entry)
+                entry.line.settle(entry, reasons.QUEUE_DELETED)
         elif entries:
             self.scan.put_back(taken)
             self.is_done = False

@@ -12,6 +12,7 @@ from amqbroker.cluster.definitions.log import (
     Version,
     pack_changes,
 )
+from amqbroker.queues import reasons
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 
@@ -206,5 +207,5 @@ def test_no_segment_goes_around_a_message_that_is_in_the_journal(cluster):
     line = queue(cluster, "b").line
     first, second, third, fourth = line.ready.entries()
     assert line._segment_run_length([first, second, fourth]) == 2
-    line.settle(third)
+    line.settle(third, reasons.ACKNOWLEDGED)
     assert line._segment_run_length([first, second, fourth]) == 3

@@ -9,12 +9,14 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.page_in import any_paged_out
 from amqbroker.queues.replica import sole_owner
+from tests.semantics.balance import check_balance
 from tests.semantics.transports import NodeBroker
 
 
 def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
     assert broker.journal.replacing_depth == 0
+    check_balance(broker)
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     entries = [entry for entry in held if entry.file not in (ON_REMOTE_NODE, IN_STREAM)]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"

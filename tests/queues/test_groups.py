@@ -625,8 +625,10 @@ def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(ho
     # A filtered move takes a3 out of order, and requeues it if the target refuses it.
     later = groups.held_entries()[1]
     groups.take(later)
+    house.queue("q").add_unacked(later)
     if ack_first:
         ch.ack(tag)
+    house.queue("q").remove_unacked(later)
     house.queue("q").make_ready([later])
     if not ack_first:
         ch.ack(tag)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amqbroker.management.listing import QUEUES
 from amqbroker.message import PENDING
+from amqbroker.queues import reasons
 from amqbroker.store.journal import Journal
 from tests.core.house import House, core, make_message, make_queue
 from tests.semantics.peer import Channel
@@ -72,7 +73,7 @@ def test_the_first_message_of_a_line_on_disk_is_the_oldest_that_waits() -> None:
     line = make_queue().line
     for _ in range(5):
         line.append(make_message(), 0)
-    line.settle(line.ready.take())
+    line.settle(line.ready.take(), reasons.ACKNOWLEDGED)
     line.spill_target_bytes = 0
     line.spill(1 << 20, 100)
     assert (line.ready.on_disk_count, line.first_index(), line.next_index) == (4, 1, 5)

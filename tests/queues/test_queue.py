@@ -7,6 +7,7 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
+from amqbroker.queues import reasons
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
 from amqbroker.queues.rules import Rules
@@ -193,7 +194,7 @@ def test_a_deleted_queue_takes_nothing_back() -> None:
     entry = queue.line.ready.take()
     assert queue.delete() == 1
     queue.requeue([entry], False)
-    entry.line.settle(entry)
+    entry.line.settle(entry, reasons.ACKNOWLEDGED)
     assert queue.line.ready.count == 0
 
 

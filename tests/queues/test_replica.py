@@ -7,7 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, TERM_BITS
+from amqbroker.queues import reasons
+from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.replica import Replica
+from amqbroker.queues.states import held_count
 from amqbroker.sessions.leader_changes import release_queue
 from tests.core.house import PERSISTENT, core, make_message
 from tests.queues.test_paging_model import SmallHouse
@@ -38,6 +41,7 @@ class Mirror:
         self.copy.start_replicating([])
         queue.step_down()
         self.copy.step_down([])
+        open_ledger(queue, 0)
 
     def put(self, index: int, *, deliveries: int = 0) -> None:
         """The leader sends a message."""
@@ -79,10 +83,11 @@ class Mirror:
         """The node leads the queue, and clients hold these messages; those that it has. The clients
         are done with the first so many, and give the others back."""
         found = self.copy.promote(1, held)
+        open_ledger(self.line.queue, held_count(self.line.queue) + len(found))
         for index, entry in found.items():
             assert entry.index == index
         for index in sorted(found)[:done]:
-            self.line.settle(found[index])
+            self.line.settle(found[index], reasons.ACKNOWLEDGED)
             del self.expected[index]
         self.line.put_back([entry for index, entry in found.items() if index in self.expected])
         return sorted(found)

@@ -97,15 +97,19 @@ def test_a_message_whose_client_has_it_after_all_waits_no_longer(house, ch):
     first = retries.take_by_index(line_id, 0)
     assert (first.message.body, first.outstanding, queue.retrying_count()) == (b"0", False, 1)
     assert retries.take_by_index(line_id, 0) is None
+    queue.add_unacked(first)
     house.advance(0.5)
     ch.publish(b"2", key="q")
     ch.nack(ch.must_get("q").tag)
     house.run()
     third = retries.take_by_index(line_id, 2)
     assert third.message.body == b"2"
+    queue.add_unacked(third)
     house.advance(0.6)
     assert (queue.ready_count(), queue.retries) == (1, None)
     assert retries.take_by_index(line_id, 1) is None
+    queue.remove_unacked(first)
+    queue.remove_unacked(third)
     queue.make_ready([first, third])
     assert ch.get_bodies("q") == [b"0", b"1", b"2"]
 

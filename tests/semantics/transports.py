@@ -21,6 +21,7 @@ from amqbroker.store.journal import Batch, Journal
 from amqbroker.store.mark import MARK_NAME, Mark
 from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAMES, journal_name, journal_number
 from amqbroker.store.recovery import Recovered, recover_from_bytes
+from tests.semantics.balance import check_balance_after_turn
 from tests.store.keys import DiskKeys
 
 from .peer import Transport
@@ -312,6 +313,7 @@ class NodeBroker(Broker):
         node.end_turn(self.now)
         # As in the real runner, no input may come between `end_turn` and `take_batch`.
         busy = self._write_journal() or busy
+        check_balance_after_turn(node.broker)
         for check in node.take_password_checks(PASSWORD_CHECKS):
             node.password_checked(check, verify(check.stored_hash, check.password), self.now)
             busy = True

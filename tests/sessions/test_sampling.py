@@ -68,7 +68,10 @@ def test_every_way_of_a_message_is_counted(house, ch):
         **{"return_unroutable": 1, "drop_unroutable": 1},
     }
     assert figures(house.core_channel(ch).current_traffic()) == came_in
-    assert figures(house.vhost().exchanges[""].traffic) == {"publish": 8, "publish_out": 6}
+    assert figures(house.vhost().exchanges[""].traffic) == {
+        **{"publish": 8, "publish_out": 6},
+        **{"return_unroutable": 1, "drop_unroutable": 1},
+    }
     # What a channel did stays when it is gone, and counts once while its client has yet to hear.
     ch.send(Basic.Ack(delivery_tag=99))
     house.run()

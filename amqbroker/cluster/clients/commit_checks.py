@@ -23,7 +23,7 @@ from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.commit_checks import can_accept_all, exempt_from_timeout
+from amqbroker.sessions.commit_checks import check_capacity, exempt_from_timeout
 from amqbroker.sessions.remote_sessions import term_of
 from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
 
@@ -142,7 +142,7 @@ class CommitChecks:
             messages = _read_messages(unpacker)
             if queue is None or queue.role == REMOTE_LEADER or term_of(queue) != term:
                 return UNDECIDED
-            if not can_accept_all(queue, messages):
+            if not check_capacity(queue, messages):
                 return QUEUE_FULL
         is_held = not tags or (channel is not None and exempt_from_timeout(channel, tags))
         return ACCEPTED if is_held else DELIVERY_REVOKED

@@ -30,8 +30,10 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.delay_queues import is_shared
 from amqbroker.message import Message
+from amqbroker.queues import reasons
 from amqbroker.queues.admission import CAPACITY_CHECKED, IGNORE_LIMITS, RESENT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
+from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
@@ -97,6 +99,7 @@ class Forwarding(ReplicaCountListener):
         for, or REFUSED.
         """
         if not self.can_have_leader(queue):
+            record(queue, reasons.REFUSED, 1)
             return REFUSED
         position = self._broker.journal.position
         self._last_publish_number += 1
@@ -213,6 +216,7 @@ class Forwarding(ReplicaCountListener):
                     continue
                 if not pending.is_refused and not self.can_have_leader(pending.queue):
                     pending.is_refused = True
+                    record(pending.queue, reasons.REFUSED, 1)
                     self._refuse(pending)
             # Free refused publishes now, because this leader may be absent for a long time.
             buffer.drop_refused()
@@ -433,6 +437,7 @@ class Forwarding(ReplicaCountListener):
         elif (
             publish.queue_id in started and publish.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0
         ):
+            record(queue, reasons.REFUSED, 1)
             self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
         else:
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
@@ -509,6 +514,7 @@ class Forwarding(ReplicaCountListener):
             if led.is_below_min_in_sync:
                 # Refuse even a duplicate, because the original message may be on fewer replicas
                 # than a confirm guarantees.
+                record(queue, reasons.REFUSED, 1)
                 return REFUSED
         if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
             return _handle_duplicate(led)

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues import reasons
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.storage import Location
 
@@ -64,5 +65,7 @@ class Reissue:
         if self.reader.offset < self._end or line.first_uncommitted_index < self._copies_end:
             return False
         self.reader.close()
-        stream.remove(self._first_index, self._last_index)
+        stream.storage.settle(self._first_index, self._last_index, reasons.MOVED)
+        # No crash may leave only some of the originals.
+        stream.storage.journal().make_atomic()
         return True

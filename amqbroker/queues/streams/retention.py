@@ -11,6 +11,7 @@ from typing import Final
 
 from mypy_extensions import i64
 
+from amqbroker.queues import reasons
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.queues.streams.storage import Storage, live_bytes, offset_in
@@ -66,5 +67,5 @@ def remove_oldest(storage: Storage, end: i64, uncommitted_bytes: i64) -> i64:
             due_ms = now_ms
             break
     if removed_index >= 0:
-        storage.remove(0, removed_index)
+        storage.settle(0, removed_index, reasons.RETENTION)
     return due_ms

@@ -15,7 +15,9 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.ledger import record
 from amqbroker.queues.line import Line
+from amqbroker.queues.reasons import Reason
 from amqbroker.queues.replica import Replica, attach
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.store.journal import Journal
@@ -81,6 +83,12 @@ class Storage:
         self.replica().drop(first_index, last_index)
         if self.line.log is not None:
             self.line.log.apply_pending_settlements()
+
+    def settle(self, first_index: i64, last_index: i64, reason: Reason) -> None:
+        """Remove the messages in an index range on the leader, and count them in the ledger."""
+        before = self.count()
+        self.remove(first_index, last_index)
+        record(self.line.queue, reason, before - self.count())
 
     def count(self) -> i64:
         """Return the number of messages."""

@@ -17,8 +17,10 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.message import Message
+from amqbroker.queues import reasons
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.ledger import record
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
 from amqbroker.queues.streams import retention
 from amqbroker.queues.streams.checkpoint import NAMES_MAX, Bookmark, Checkpoint
@@ -182,6 +184,8 @@ class Stream(TimerTarget):
         self._stop()
         line = self.storage.line
         if line.log is not None:
+            if self._queue.role != REMOTE_LEADER:
+                record(self._queue, reasons.QUEUE_DELETED, self.storage.count())
             self.checkpoint.delete()
             for entry in self.storage.entries().values():
                 line.memory.release(entry.message)
@@ -223,6 +227,7 @@ class Stream(TimerTarget):
         position = self.storage.replica().put(stamped, index, 0, 0)
         self.watermark().withhold(line, index, 1, len(message.body), position)
         queue.traffic.published += 1
+        queue.ledger.entered += 1
         return position
 
     def remove(self, first_index: i64, last_index: i64) -> None:

@@ -54,7 +54,9 @@ class Watched(dict):
         return super().__iter__()
 
 
-def test_a_new_queue_costs_no_look_at_all_others():
+def test_a_new_queue_costs_no_look_at_all_others(monkeypatch):
+    # The harness's own check of the ledgers iterates over all queues.
+    monkeypatch.setattr("tests.semantics.balance.QUEUES_CHECKED_PER_TURN_MAX", -1)
     cluster = MemoryCluster()
     ch = channel(cluster, "c")
     ch.declare_queue("first", durable=True, arguments=QUORUM)

@@ -1,0 +1,123 @@
+"""Recent drops that nobody configured, for the log and the findings.
+
+Such drops can happen thousands of times a second, and in some applications forever. The first one
+of each queue or exchange is logged at once. Later ones are summarised at growing intervals.
+
+Disk damage has its own log lines and findings (damage.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker import log
+from amqbroker.queues import reasons
+from amqbroker.queues.reasons import Reason
+
+if TYPE_CHECKING:
+    from amqbroker.queues.turn import Turn
+
+# A series of drops ends when this long has passed without one.
+SERIES_END_S: Final = 3600.0
+# The maximum number of series that a node remembers. A new series displaces the oldest.
+SERIES_MAX: Final = 1000
+# The interval between two lines about one series grows by this factor, within these bounds.
+INTERVAL_FACTOR: Final = 4
+INTERVAL_MIN_S: Final = 5.0
+INTERVAL_MAX_S: Final = 1800.0
+LINES_PER_MINUTE_MAX: Final = 10
+
+
+@final
+class DropSeries:
+    """The drops of one queue or exchange for one reason.
+
+    `detail` is the routing key of the latest unroutable message, or the queue's dead-letter
+    exchange.
+    """
+
+    def __init__(self, reason: Reason, vhost: str, name: str) -> None:
+        self.reason = reason
+        self.vhost = vhost
+        self.name = name
+        self.detail = ""
+        self.count: i64 = 0
+        self.latest_at = 0.0
+        self.logged_count: i64 = 0
+        self.next_line_at = 0.0
+        self.interval_s = INTERVAL_MIN_S
+
+    def describe(self) -> str:
+        """Return the log line for the drops that have not been logged yet."""
+        count = self.count - self.logged_count
+        place = f"'{self.name}' in vhost '{self.vhost}'"
+        more = "more " if self.logged_count > 0 else ""
+        plural = "" if count == 1 else "s"
+        if self.reason is reasons.UNROUTABLE:
+            return (
+                f"exchange {place} dropped {count} {more}unroutable message{plural} (latest "
+                f"routing key: '{self.detail}'). Bind a queue, or set an alternate exchange"
+            )
+        dropped = f"queue {place} dropped {count} {more}dead letter{plural}"
+        if self.reason is reasons.CYCLE:
+            return (
+                f"{dropped} in a cycle through exchange '{self.detail}', with no rejection by a "
+                "consumer. Change the dead-letter exchange of a queue in the cycle"
+            )
+        return (
+            f"{dropped}, because exchange '{self.detail}' is missing or routes to no queue. Bind a "
+            "queue, or set dead-letter-strategy to at-least-once"
+        )
+
+
+@final
+class Drops:
+    """The series of drops on one node."""
+
+    def __init__(self) -> None:
+        self._series: dict[tuple[str, str, str], DropSeries] = {}
+        self._minute_ends_at = 0.0
+        self._lines_left = 0
+
+    def add(
+        self, turn: Turn, reason: Reason, vhost: str, name: str, detail: str, count: i64
+    ) -> None:
+        """Record that the queue or exchange `name` has dropped messages."""
+        key = (reason.name, vhost, name)
+        series = self._series.get(key)
+        if series is None:
+            if len(self._series) >= SERIES_MAX:
+                del self._series[next(iter(self._series))]
+            series = DropSeries(reason, vhost, name)
+            self._series[key] = series
+        series.detail = detail
+        series.count += count
+        series.latest_at = turn.now
+        if series.logged_count == 0:
+            self._log(turn, series)
+
+    def review(self, turn: Turn) -> None:
+        """Log the summaries that are due, and forget the series that have ended."""
+        for key, series in list(self._series.items()):
+            if turn.now >= series.latest_at + SERIES_END_S:
+                del self._series[key]
+            elif series.count > series.logged_count and turn.now >= series.next_line_at:
+                self._log(turn, series)
+
+    def current(self) -> list[DropSeries]:
+        """Return the series that have not ended."""
+        return list(self._series.values())
+
+    def _log(self, turn: Turn, series: DropSeries) -> None:
+        if turn.now >= self._minute_ends_at:
+            self._minute_ends_at = turn.now + 60
+            self._lines_left = LINES_PER_MINUTE_MAX
+        if self._lines_left == 0:
+            return
+        self._lines_left -= 1
+        turn.log(log.WARNING, series.describe(), vhost=series.vhost, reason=series.reason.name)
+        series.logged_count = series.count
+        series.next_line_at = turn.now + series.interval_s
+        series.interval_s = min(series.interval_s * INTERVAL_FACTOR, INTERVAL_MAX_S)

@@ -1,0 +1,41 @@
+"""Counting the messages that reach no queue."""
+
+from pamqp.commands import Basic
+
+from amqbroker.queues import reasons
+from tests.core.house import core
+
+
+def counted(house, name=""):
+    traffic = house.vhost().exchanges[name].traffic
+    return traffic.dropped, traffic.returned
+
+
+def test_only_a_dropped_message_is_logged(house, ch):
+    ch.publish(b"m", key="returned", mandatory=True)
+    ch.publish(b"m", key="dropped")
+    assert counted(house) == (1, 1)
+    (line,) = [line for line in house.log_lines if "unroutable" in line]
+    assert "routing key: 'dropped'" in line
+
+
+def test_a_direct_reply_is_unroutable_only_without_its_requester(house, ch):
+    ch.declare_queue("requests")
+    ch.consume("amq.rabbitmq.reply-to", "replies", no_ack=True)
+    ch.publish(b"m", key="requests", properties=Basic.Properties(reply_to="amq.rabbitmq.reply-to"))
+    server = house.channel()
+    address = server.must_get("requests", no_ack=True).properties.reply_to
+    server.publish(b"reply", key=address)
+    assert (ch.expect_delivery().body, counted(house)) == (b"reply", (0, 0))
+    ch.cancel("replies")
+    server.publish(b"late", key=address)
+    assert counted(house) == (1, 0)
+
+
+def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
+    ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+    ch.publish(b"m", exchange="later", properties=Basic.Properties(headers={"x-delay": 1000}))
+    assert counted(house, "later") == (0, 0)
+    house.advance(2)
+    assert counted(house, "later") == (1, 0)
+    assert core(house.node).turn.totals.count(reasons.UNROUTABLE) == 1

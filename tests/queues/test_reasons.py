@@ -1,0 +1,9 @@
+"""The declaration of the ledger's reasons."""
+
+from amqbroker.queues import reasons
+
+
+def test_every_reason_belongs_to_one_group():
+    groups = (*reasons.REMOVALS, *reasons.REFUSALS, *reasons.ROUTING_FAILURES)
+    assert [each.index for each in groups] == list(range(len(reasons.ALL)))
+    assert len({each.name for each in groups}) == len(groups)

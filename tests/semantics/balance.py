@@ -1,0 +1,26 @@
+"""The balance of the ledgers, which every in-memory node checks after each turn."""
+
+from amqbroker.queues import reasons
+from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.states import held_count
+
+# With more queues, a check after every turn would make a test quadratic.
+QUEUES_CHECKED_PER_TURN_MAX = 50
+
+
+def check_balance(broker):
+    """Assert that every queue that the broker serves holds what its ledger says."""
+    for queue in broker.all_queues():
+        ledger = queue.ledger
+        if queue.role != REMOTE_LEADER:
+            assert held_count(queue) == ledger.expected_count(), (
+                f"the ledger of {queue.name} on {broker.name} is out of balance: "
+                f"{ledger.at_start} at the start, {ledger.entered} entered, "
+                f"{held_count(queue)} held, removed: {ledger.counts(reasons.REMOVALS)}"
+            )
+
+
+def check_balance_after_turn(broker):
+    """Check the balance, unless the broker has too many queues for a check after every turn."""
+    if len(broker.queues_by_id) <= QUEUES_CHECKED_PER_TURN_MAX:
+        check_balance(broker)
