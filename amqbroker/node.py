@@ -136,6 +136,7 @@ class Node:
         self._batch_block: i64 = 0
         self._alarm_notifier = AlarmNotifier(self._broker)
         self._broker.turn.damage.node_id = "" if identity is None else identity.member.id
+        self._broker.turn.wall_clock.history.load(journal, self._broker.wall_ms(), now)
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
@@ -371,14 +372,21 @@ class Node:
             else turn.wall_clock.source() - now - self._clock_offset
         )
         if abs(step) < CLOCK_STEP_S:
-            return
+            step = 0.0
         self._clock_offset += step
         if self._broker.cluster is not None:
             # Cluster time must not follow a step of a single node's clock.
             turn.wall_clock.offset -= step
-            return
-        for queue in self._broker.all_queues():
-            handle_clock_jump(queue, step)
+            step = 0.0
+        history, wall_ms = turn.wall_clock.history, turn.wall_ms()
+        if self._broker.cluster is not None:
+            # A mirror stores the stamps of other nodes, which must not go unnoticed at a step.
+            wall_ms = turn.wall_clock.stamp_ms(now)
+        if history.observe(wall_ms, now) or step != 0:
+            for queue in self._broker.all_queues():
+                handle_clock_jump(queue, step)
+        if not self._journal.broken:
+            history.save(self._journal, wall_ms, now, is_stopping=False)
 
     def disk_measured(self, free_bytes: int, now: float) -> None:
         """Update the disk alarm from the measured free space."""
@@ -592,6 +600,8 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
+        history = self._broker.turn.wall_clock.history
+        history.save(self._journal, self._broker.wall_ms(), now, is_stopping=True)
         if self.verifier is not None:
             self.verifier.stop()
         if self.cluster is not None:

@@ -7,6 +7,8 @@ from typing import final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.clock_history import ClockHistory
+
 
 @final
 class WallClock:
@@ -20,6 +22,7 @@ class WallClock:
         self.source: Callable[[], float] | None = None
         # The number of seconds by which `source` lags the cluster's time.
         self.offset = 0.0
+        self.history = ClockHistory()
         self._arrival_ms: i64 = 0
         self._arrival_read_at = -1.0
 
@@ -32,6 +35,13 @@ class WallClock:
         source = self.source
         return i64(((now if source is None else source()) + self.offset) * 1000)
 
+    def stamp_ms(self, now: float) -> i64:
+        """Return the time in Unix milliseconds, for a stamp or a deadline that will be stored."""
+        time_ms = self.read_ms(now)
+        if time_ms > self.history.latest_ms:
+            self.history.latest_ms = time_ms
+        return time_ms
+
     def arrival_ms(self, now: float) -> i64:
         """Return the time at which the current input arrived, in Unix milliseconds.
 
@@ -39,5 +49,5 @@ class WallClock:
         """
         if self.source is None or self._arrival_read_at != now:
             self._arrival_read_at = now
-            self._arrival_ms = self.read_ms(now)
+            self._arrival_ms = self.stamp_ms(now)
         return self._arrival_ms

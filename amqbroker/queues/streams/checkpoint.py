@@ -54,6 +54,10 @@ class Checkpoint:
         # The offset that follows the last message that a catch-up could not read. A replica may
         # have confirmed messages after a gap below this offset.
         self.unreadable_until: i64 = 0
+        # If not 0, the stamps decreased from `set_back_from_ms` because the clock was set back. The
+        # stamps from `set_back_offset` onward are too old if the earlier clock was right.
+        self.set_back_from_ms: i64 = 0
+        self.set_back_offset: i64 = 0
         # Counts the saved changes of a replicated stream, so that two replicas can be compared.
         self.serial = 0
         # (journal position, progress, offset) of the acknowledgements of transactions whose
@@ -132,6 +136,9 @@ class Checkpoint:
         table: FieldTable = {"committed": int(self.committed_offset), "names": names}
         if self.unreadable_until > 0:
             table["unreadable_until"] = int(self.unreadable_until)
+        if self.set_back_from_ms > 0:
+            table["set_back_from"] = int(self.set_back_from_ms)
+            table["set_back_offset"] = int(self.set_back_offset)
         if self.serial > 0:
             table["serial"] = self.serial
         return encode_table(table)
@@ -149,6 +156,10 @@ class Checkpoint:
         self.committed_offset = max(self.committed_offset, committed)
         self.unreadable_until = max(self.unreadable_until, unreadable_until)
         self.serial = serial
+        from_ms, from_offset = table.get("set_back_from", 0), table.get("set_back_offset", 0)
+        assert isinstance(from_ms, int), from_ms
+        assert isinstance(from_offset, int), from_offset
+        self.set_back_from_ms, self.set_back_offset = from_ms, from_offset
         self.bookmarks = {}
         for row in names:
             assert isinstance(row, list), row

@@ -132,7 +132,7 @@ class Cursor:
         if progress.since_ms != 0:
             if time_of(message) < progress.since_ms:
                 return False
-            # Arrival times never decrease, so the offset is now a sufficient position.
+            # All later messages arrived later, so the offset is now a sufficient position.
             progress.since_ms = self.reader.since_ms = 0
         return not self.subscription.has_filter or self.subscription.matches(message)
 

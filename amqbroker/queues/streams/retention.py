@@ -12,7 +12,9 @@ from typing import Final
 from mypy_extensions import i64
 
 from amqbroker.queues import reasons
+from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.streams.checkpoint import Checkpoint
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.queues.streams.storage import Storage, live_bytes, offset_in
 
@@ -26,7 +28,9 @@ def has_limits(rules: Rules) -> bool:
     return rules.max_length_bytes != NO_LIMIT or rules.max_age_ms != NO_LIMIT
 
 
-def remove_oldest(storage: Storage, end: i64, uncommitted_bytes: i64) -> i64:
+def remove_oldest(
+    storage: Storage, checkpoint: Checkpoint, end: i64, uncommitted_bytes: i64
+) -> i64:
     """Remove the messages below offset `end` that exceed the stream's limits.
 
     Return the time, in Unix milliseconds, at which another pass is due even if nothing is
@@ -57,10 +61,18 @@ def remove_oldest(storage: Storage, end: i64, uncommitted_bytes: i64) -> i64:
             message = entries[index].message
             offset, size, time_ms = offset_of(message), len(message.body), time_of(message)
             entry_count += 1
+        time_ms = queue.turn.wall_clock.history.arrival_ms(time_ms, now_ms, queue.turn.now)
+        follows_step = checkpoint.set_back_from_ms > 0 and offset >= checkpoint.set_back_offset
+        if follows_step and checkpoint.set_back_from_ms <= now_ms + TOLERANCE_MS:
+            # The clock has returned, so the stamps that it made meanwhile may be too old.
+            time_ms = max(time_ms, checkpoint.set_back_from_ms)
         is_excess = excess > 0 and size <= excess
         if offset >= end or not (is_excess or time_ms + lifetime_ms <= now_ms):
             due_ms = NEVER if rules.max_age_ms == NO_LIMIT else time_ms + lifetime_ms
             break
+        if follows_step and not is_excess:
+            # The step is older than the age limit, so it no longer protects any message.
+            checkpoint.set_back_from_ms = 0
         excess -= size
         removed_index = max(removed_index, index)
         if segment_count == SEGMENTS_PER_PASS:

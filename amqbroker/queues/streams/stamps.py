@@ -89,12 +89,22 @@ def time_in(header: bytes) -> i64:
 
 
 def consecutive_prefix(entries: list[Entry]) -> list[Entry]:
-    """Return the leading entries whose indexes and offsets are both consecutive.
+    """Return the leading entries whose indexes and offsets are both consecutive, and whose arrival
+    times do not decrease.
 
-    A stream's segment holds only such entries, so its first offset determines all the others.
+    A stream's segment holds only such entries, so its first offset determines all the others, and
+    its last message is its newest.
     """
     first_index, first_offset = entries[0].index, offset_of(entries[0].message)
+    previous_ms: i64 = 0
     for count, entry in enumerate(entries):
-        if entry.index != first_index + count or offset_of(entry.message) != first_offset + count:
+        header = entry.message.header
+        table = properties.offset_of(header, properties.HEADERS)
+        offset = read_i64_be(header, table + _OFFSET_AT)
+        time_ms = read_i64_be(header, table + _TIME_AT)
+        if entry.index != first_index + count or offset != first_offset + count:
             return entries[:count]
+        if time_ms < previous_ms:
+            return entries[:count]
+        previous_ms = time_ms
     return entries

@@ -109,7 +109,7 @@ class Storage:
             while position > 0 and segments[position - 1].first_offset >= offset:
                 position -= 1
                 later_count += segments[position].live()
-            count = later_count + len(indexes) - self._bisect_journal(indexes, offset, False)
+            count = later_count + len(indexes) - self._bisect_journal(indexes, offset)
             if position > 0:
                 for first, last in _live_ranges(segments[position - 1], offset):
                     count += last - first + 1
@@ -145,10 +145,11 @@ class Storage:
         return offset
 
     def newest_ms(self) -> i64:
-        """Return the latest arrival time, or 0 if there is no message."""
+        """Return the arrival time of the last message, or 0 if there is none."""
         entries, segments = self.entries(), self.segments()
-        time_ms: i64 = time_of(entries[max(entries)].message) if entries else 0
-        return max(time_ms, segments[-1].newest_ms) if segments else time_ms
+        if entries and not (segments and segments[-1].last > max(entries)):
+            return time_of(entries[max(entries)].message)
+        return segments[-1].newest_ms if segments else 0
 
     def locate(self, offset: i64) -> Location | None:
         """Return the location of the first message whose offset is at least `offset`, if any."""
@@ -184,22 +185,25 @@ class Storage:
 
         If the message is in a segment, the result is the first offset of that segment.
         """
+        turn = self.line.queue.turn
+        history, wall_ms = turn.wall_clock.history, turn.wall_ms()
         entries = self.entries()
-        indexes = sorted(entries)
-        position = self._bisect_journal(indexes, time_ms, True)
         offset: i64 = NO_OFFSET
-        if position < len(indexes):
-            offset = offset_of(entries[indexes[position]].message)
-        segments = self.segments()
-        position = _bisect_segments(segments, time_ms, True)
-        if position < len(segments) and not 0 <= offset < segments[position].first_offset:
-            return segments[position].first_offset
+        # Bisection would not work, because the stamps decrease where the clock was set back.
+        for index in sorted(entries):
+            message = entries[index].message
+            if history.arrival_ms(time_of(message), wall_ms, turn.now) >= time_ms:
+                offset = offset_of(message)
+                break
+        for segment in self.segments():
+            if history.arrival_ms(segment.newest_ms, wall_ms, turn.now) >= time_ms:
+                return offset if 0 <= offset < segment.first_offset else segment.first_offset
         return offset
 
     def _locate_in_segments(self, offset: i64) -> Location | None:
         segments = self.segments()
         # Start at the last segment that begins at or before the offset.
-        position = max(_bisect_segments(segments, offset + 1, False) - 1, 0)
+        position = max(_bisect_segments(segments, offset + 1) - 1, 0)
         while position < len(segments):
             segment = segments[position]
             ranges = _live_ranges(segment, offset)
@@ -218,23 +222,20 @@ class Storage:
             if guess is not None and offset_of(guess.message) == offset:
                 return Location(offset, guess.index, None, guess.index)
         indexes = sorted(entries)
-        position = self._bisect_journal(indexes, offset, False)
+        position = self._bisect_journal(indexes, offset)
         if position == len(indexes):
             return None
         index = indexes[position]
         return Location(offset_of(entries[index].message), index, None, index)
 
-    def _bisect_journal(self, indexes: list[int], value: i64, by_time: bool) -> i64:
-        """Return the position in `indexes` of the first message whose offset, or arrival time, is
-        at least `value`.
-        """
+    def _bisect_journal(self, indexes: list[int], offset: i64) -> i64:
+        """Return the position in `indexes` of the first message from `offset` onward."""
         entries = self.entries()
         low: i64 = 0
         high: i64 = len(indexes)
         while low < high:
             middle = (low + high) // 2
-            message = entries[indexes[middle]].message
-            if (time_of(message) if by_time else offset_of(message)) < value:
+            if offset_of(entries[indexes[middle]].message) < offset:
                 low = middle + 1
             else:
                 high = middle
@@ -259,16 +260,13 @@ def _live_ranges(segment: Segment, offset: i64) -> list[tuple[int, int]]:
     return difference([(int(first), int(segment.last))], segment.settled.items())
 
 
-def _bisect_segments(segments: list[Segment], value: i64, by_time: bool) -> i64:
-    """Return the position of the first segment whose first offset, or newest arrival time, is at
-    least `value`.
-    """
+def _bisect_segments(segments: list[Segment], offset: i64) -> i64:
+    """Return the position of the first segment whose first offset is at least `offset`."""
     low: i64 = 0
     high: i64 = len(segments)
     while low < high:
         middle = (low + high) // 2
-        segment = segments[middle]
-        if (segment.newest_ms if by_time else segment.first_offset) < value:
+        if segments[middle].first_offset < offset:
             low = middle + 1
         else:
             high = middle

@@ -18,6 +18,7 @@ from mypy_extensions import i64
 from amqbroker import log
 from amqbroker.message import Message
 from amqbroker.queues import reasons
+from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.ledger import record
@@ -221,7 +222,11 @@ class Stream(TimerTarget):
         queue = self._queue
         line = queue.line
         index = line.next_index
-        self._newest_ms = max(self._newest_ms, queue.turn.wall_clock.arrival_ms(queue.turn.now))
+        arrival_ms = queue.turn.wall_clock.arrival_ms(queue.turn.now)
+        if arrival_ms >= self._newest_ms:
+            self._newest_ms = arrival_ms
+        elif arrival_ms + TOLERANCE_MS < self._newest_ms:
+            self._follow_clock_back(arrival_ms)
         stamped = stamp(message, self._next_offset, self._newest_ms, queue.rules.has_link_ids)
         self._next_offset += 1
         position = self.storage.replica().put(stamped, index, 0, 0)
@@ -229,6 +234,20 @@ class Stream(TimerTarget):
         queue.traffic.published += 1
         queue.ledger.entered += 1
         return position
+
+    def _follow_clock_back(self, arrival_ms: i64) -> None:
+        """Let the stamps decrease, because the clock is far behind the previous one."""
+        checkpoint, turn = self.checkpoint, self._queue.turn
+        if checkpoint.set_back_from_ms == 0:
+            checkpoint.set_back_offset = self._next_offset
+        checkpoint.set_back_from_ms = self._newest_ms
+        checkpoint.save()
+        turn.wall_clock.history.arrival_ms(self._newest_ms, arrival_ms, turn.now)
+        self._log(
+            f"has a message that is stamped {(self._newest_ms - arrival_ms) // 1000} s in the "
+            f"future, so arrival times go back at offset {self._next_offset}. Check the clock"
+        )
+        self._newest_ms = arrival_ms
 
     def remove(self, first_index: i64, last_index: i64) -> None:
         """Remove a range of messages, whose offsets may now belong to other messages.
@@ -465,7 +484,7 @@ class Stream(TimerTarget):
         queue = self._queue
         if retention.has_limits(queue.rules):
             end, uncommitted_bytes = self._visible_end(), self.watermark().body_bytes
-            due_ms = retention.remove_oldest(self.storage, end, uncommitted_bytes)
+            due_ms = retention.remove_oldest(self.storage, self.checkpoint, end, uncommitted_bytes)
             if due_ms != retention.NEVER:
                 delay_s = max(due_ms - queue.turn.wall_ms(), 0) / 1000
                 self._schedule_upkeep(min(delay_s, SLEEP_MAX_S))

@@ -34,10 +34,10 @@ def test_a_message_is_delivered_once_it_is_on_disk(house):
     assert (reader.numbers(), house.queue("s").stream.last_offset()) == ([0], 0)
 
 
-def test_arrival_times_never_decrease(house):
+def test_arrival_times_do_not_follow_a_small_step_back(house):
     ch = declare(house.channel())
     publish(ch, [0])
-    house.clock_set_s = -3600.0
+    house.clock_set_s = -50.0
     house.restart(clean=False)
     publish(house.channel(), [1])
     first, second = Reader(house.channel()).receive()
