@@ -1,6 +1,9 @@
 """The same HTTP service behind amqbroker and RabbitMQ, which must send it the same requests."""
 
+import json
 from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 from pika.exceptions import (
@@ -119,3 +122,17 @@ def test_only_rabbitmq_accepts_a_word_that_starts_with_allow(server, service):
     else:
         with pytest.raises(ProbableAuthenticationError):
             server.connect("frank", "frank")
+
+
+def test_the_challenge_and_a_bindings_location(server):
+    connection = HTTPConnection("127.0.0.1", server.http_port, timeout=20)
+    with closing(connection):
+        connection.request("GET", "/api/overview")
+        with connection.getresponse() as response:
+            assert response.headers["WWW-Authenticate"] == 'Basic realm="RabbitMQ Management"'
+    headers = {"Authorization": f"Basic {b64encode(b'guest:guest').decode()}"}
+    for key, location in (("new", "new"), ("", "~"), ("a.#/", "a.%2523%252F")):
+        with closing(connection):
+            path, body = "/api/bindings/%2F/e/amq.topic/e/amq.fanout", {"routing_key": key}
+            connection.request("POST", path, json.dumps(body), headers)
+            assert connection.getresponse().headers["Location"] == f"amq.fanout/{location}"

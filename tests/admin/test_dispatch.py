@@ -16,6 +16,7 @@ from amqbroker.admin.dispatch import (
 )
 from amqbroker.admin.registry import (
     RESOLVE_NODE,
+    SHARED_LIMIT,
     SLICE_S,
     CommandError,
     Commands,
@@ -143,8 +144,8 @@ def pair():
         async def list_connections():
             return Rows(["pid"], iter([[home]]))
 
-        async def close_all_connections():
-            return {"connections": 2}
+        async def close_all_connections(limit: Annotated[int, SHARED_LIMIT] = 0):
+            return {"connections": min(2, limit or 2)}
 
         async def status():
             return {"node": home}
@@ -396,3 +397,11 @@ def test_a_0_4_node_receives_a_later_argument_only_if_it_is_essential():
     assert asyncio.run(call("0.4.0", add_user_0_4, note="n")) == ["ann"]
     with pytest.raises(CommandError, match="add_user takes no argument"):
         asyncio.run(call("0.4.0", add_user_0_4, dry_run=True))
+
+
+@pytest.mark.parametrize(("limit", "closed"), [(1, 1), (2, 2), (3, 3), (5, 4)])
+def test_a_limit_counts_across_the_cluster(limit, closed):
+    async def test():
+        return await pair()[0].run("close_all_connections", {"limit": limit})
+
+    assert asyncio.run(test()) == {"connections": closed}

@@ -109,3 +109,8 @@ def test_new_tags_leave_the_password(api):
     api.put("users/lasting", {"password": "lasting", "tags": ""})
     api.put("users/lasting", {"tags": "management"})
     assert api.as_user("lasting").get("whoami")["tags"] == ["management"]
+
+
+def test_the_realm_is_rabbitmqs(api):
+    challenge = api.open("GET", "/api/overview", Authorization="").headers["WWW-Authenticate"]
+    assert challenge == 'Basic realm="RabbitMQ Management"'

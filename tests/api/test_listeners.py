@@ -3,7 +3,15 @@
 import socket
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPSConnection
 
+import pytest
+
+from amqbroker.testing import broker
+from tests.api.client import Api
+from tests.auth.provider import API_ONLY
+from tests.server.certificates import Authority
 from tests.server.process import broker_process
 
 
@@ -29,3 +37,32 @@ def test_a_start_imports_nothing_of_http():
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True)
     assert done.stdout.strip() == "[]"
+
+
+@pytest.mark.parametrize(
+    ("amqp", "https", "admits_browsers"),
+    [("required", "none", True), ("required", "inherit", False), ("none", "required", False)],
+)
+def test_https_has_its_own_certificate_settings(tmp_path, amqp, https, admits_browsers):
+    clients, web = Authority(tmp_path, "clients"), Authority(tmp_path, "web")
+    certificate, key = web.issue("web-ui")
+    management = {
+        **API_ONLY,
+        "tls_listeners": ["127.0.0.1:0"],
+        "tls": {"certificate": certificate, "key": key, "client_certificates": https},
+    }
+    tls = clients.tls(ca_certificates=clients.file, client_certificates=amqp)
+
+    def is_served(context):
+        listeners = Api(running).get("overview")["listeners"]
+        (port,) = (each["port"] for each in listeners if each["protocol"] == "https")
+        with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=10)) as browser:
+            try:
+                browser.request("GET", "/")
+                return browser.getresponse().status == 200
+            except OSError:
+                return False
+
+    with broker(tls=tls, tls_listeners=["127.0.0.1:0"], management=management) as running:
+        assert is_served(web.client(clients.issue("ann")))
+        assert is_served(web.client()) == admits_browsers

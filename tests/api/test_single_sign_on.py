@@ -34,3 +34,19 @@ def test_the_ui_may_connect_to_the_token_endpoint():
     assert settings["client_id"] == "ui"
     assert settings["token_endpoint"] == f"{issuer.url}/token_endpoint"
     assert policy.endswith(f"; connect-src 'self' {issuer.url}")
+
+
+def test_without_basic_auth_only_bearer_tokens_log_in():
+    with (
+        Issuer().serving() as issuer,
+        broker(
+            auth={"oauth": issuer.settings(client_id="ui")},
+            management=API_ONLY | {"basic_auth": False},
+        ) as running,
+    ):
+        api = Api(running)
+        header = f"Bearer {issuer.token('tag:management')}"
+        assert api.ask("GET", "whoami", Authorization=header)[0] == 200
+        assert api.ask("GET", "whoami")[0] == 401
+        assert api.ask("POST", "login", b"username=guest&password=guest")[0] == 401
+        assert settings_and_policy(api)[0]["is_required"]

@@ -92,3 +92,9 @@ def test_an_external_user_reaches_a_queue_on_another_node():
     assert (
         open_proxy(broker(cluster, "a"), "c", 1, "", "", proxy.user.qualified_name(), "/") is None
     )
+
+
+def test_without_internal_logins_no_stored_hash_is_checked(store):
+    check = Authenticators(store, False).create_check(Credentials("ann", b"secret"))
+    assert check.stored_hash is None
+    assert "auth.internal_users is false" in check.refusal

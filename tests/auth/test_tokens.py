@@ -2,6 +2,7 @@
 
 import pytest
 
+from amqbroker.auth.scopes import ScopeGrants
 from amqbroker.auth.tokens import TokenError, is_token, user_from_claims
 from amqbroker.config.model import OAuth
 from tests.auth.provider import Issuer
@@ -22,7 +23,10 @@ def user(claims, **settings):
         *[("exp", value) for value in (None, str(NOW + 9), True, NOW * 1000, float("nan"))],
         ("nbf", NOW + 61),
         ("iat", NOW + 61),
-        *[("sub", value) for value in (None, "", 7, "a\nb", "\ud800", "x" * 256)],
+        *[
+            ("sub", value)
+            for value in (None, "", 7, "a\nb", "a\u2028b", "a\u202eb", "\ud800", "x" * 256)
+        ],
     ],
 )
 def test_a_token_with_a_bad_claim_is_refused(claim, value):
@@ -51,6 +55,8 @@ def test_the_name_is_the_first_preferred_claim_that_exists():
         ({"scope": ["rabbitmq.tag:a", 7, None]}, {}),
         ({"scope": "api://tag:a rabbitmq.tag:b"}, {"scope_prefix": "api://"}),
         ({"scope": "tag:a"}, {"scope_prefix": ""}),
+        ({"authorization": {"permissions": [{"scopes": ["rabbitmq.tag:a"]}, {}]}}, {}),
+        ({"scope": "ops"}, {"scope_aliases": {"ops": ("openid rabbitmq.tag:a",)}}),
         ({"scope": "ops"}, {"scope_aliases": {"ops": ("rabbitmq.tag:a",)}}),
         ({"x": {"y": [{"z": ["rabbitmq.tag:a"]}, 1]}}, {"additional_scopes_key": ("x.y.z",)}),
         ({"https://a.b/c": "rabbitmq.tag:a"}, {"additional_scopes_key": ("https://a.b/c",)}),
@@ -71,3 +77,56 @@ def test_a_claim_in_a_scope_matches_literally(name):
 def test_an_ordinary_password_is_not_a_token():
     assert is_token(ISSUER.token().encode())
     assert not any(map(is_token, [b"", b"my.dotted.password", b"eyJ.a", b"eyJ.a.b.c"]))
+
+
+@pytest.mark.parametrize(
+    ("groups", "tags"),
+    [
+        (["billing admin"], ()),
+        ([["billing admin"]], ()),
+        (["billing rabbitmq.tag:administrator"], ()),
+        ({"rabbitmq": ["billing tag:administrator"]}, ()),
+        ("billing\u3000admin", ()),
+        (["Broker Operators"], ("monitoring",)),
+        ("billing admin", ("administrator",)),
+    ],
+)
+def test_an_item_of_a_list_is_one_name(groups, tags):
+    aliases = {
+        "admin": ("rabbitmq.tag:administrator",),
+        "Broker Operators": ("rabbitmq.tag:monitoring",),
+    }
+    claims = ISSUER.claims("", groups=groups)
+    assert user(claims, additional_scopes_key=("groups",), scope_aliases=aliases).tags == tags
+
+
+@pytest.mark.parametrize("space", [" ", "\t", "\u3000"])
+def test_a_scope_with_a_space_stays_one_scope_on_another_node(space):
+    name = f"q{space}write:*"
+    encoded = user(ISSUER.claims(scope=[f"rabbitmq.read:*/{name}/*"])).grants.encode()
+    grants = ScopeGrants(encoded.split())
+    assert grants.has_permission("read", "queue", name, "/")
+    assert not grants.has_permission("write", "queue", "q", "/")
+
+
+@pytest.mark.parametrize("name", ["山田\u3000太郎", "First\u00a0Last", "نیک\u200cپی"])
+def test_a_name_may_contain_special_spaces_and_joiners(name):
+    assert user(ISSUER.claims(sub=name)).name == name
+
+
+@pytest.mark.parametrize(
+    ("claims", "settings"),
+    [
+        ({"aud": None}, {"verify_aud": False}),
+        ({"aud": ["x", "api://app"]}, {"additional_audiences": ("api://app",)}),
+        ({"iss": None}, {"verify_iss": False}),
+        ({"iss": "https://v1.test/"}, {"additional_issuers": ("https://v1.test/",)}),
+    ],
+)
+def test_a_setting_relaxes_only_its_own_check(claims, settings):
+    assert user(ISSUER.claims(**claims), **settings).name == "svc"
+    with pytest.raises(TokenError):
+        user(ISSUER.claims(**claims))
+    other = "iss" if "aud" in claims else "aud"
+    with pytest.raises(TokenError, match=f"{other} claim .* it is 'other'"):
+        user(ISSUER.claims(**claims, **{other: "other"}), **settings)

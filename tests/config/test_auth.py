@@ -64,3 +64,35 @@ def test_invalid_oauth_settings_are_reported(key, value):
         load(options={"auth": {"oauth": OAUTH | {key: value}}})
     (problem,) = caught.value.problems
     assert problem.text.startswith(f"auth.oauth.{key}: ")
+
+
+@pytest.mark.parametrize(
+    ("options", "key"),
+    [
+        ({"auth": {"internal_users": False}}, "auth.internal_users"),
+        ({"auth": {"internal_users": "maybe"}}, "auth.internal_users"),
+        ({"auth": {"oauth": OAUTH | {"verify_aud": None}}}, "auth.oauth.verify_aud"),
+        ({"auth": {"oauth": OAUTH | {"algorithms": ["HS256"]}}}, "auth.oauth.algorithms[0]"),
+        ({"auth": {"oauth": OAUTH | {"proxy": "socks5://proxy"}}}, "auth.oauth.proxy"),
+        ({"auth": {"oauth": OAUTH | {"discovery_url": "http://a/"}}}, "auth.oauth.discovery_url"),
+        ({"auth": {"oauth": OAUTH | {"issuer": "", "jwks_file": "k"}}}, "auth.oauth.issuer"),
+        ({"listeners": [{"address": "127.0.0.1", "mechanisms": []}]}, "listeners[0].mechanisms"),
+        ({"management": {"basic_auth": False}}, "management.basic_auth"),
+        ({"management": {"tls": {"key": "web.key"}}}, "management.tls.certificate"),
+        (
+            {"management": {"tls": {"client_certificates": "required"}}},
+            "management.tls.ca_certificates",
+        ),
+    ],
+)
+def test_ambiguous_login_settings_are_refused(options, key):
+    with pytest.raises(ConfigError) as caught:
+        load(options=options)
+    assert [problem.text.partition(":")[0] for problem in caught.value.problems] == [key]
+
+
+def test_key_files_need_no_issuer_if_it_is_not_verified():
+    text = "auth: {oauth: {resource_server_id: rabbitmq, jwks_file: keys.json}}"
+    oauth = load(text, environ={"AMQBROKER_AUTH_OAUTH_VERIFY_ISS": "False"}).auth.oauth
+    assert oauth.is_enabled()
+    assert not oauth.needs_discovery()

@@ -58,3 +58,9 @@ def test_the_query_of_an_authentication_service_is_hidden() -> None:
     names = ("user_path", "vhost_path", "resource_path", "topic_path")
     config = load(options={"auth": {"http": dict.fromkeys(names, "https://auth/a?key=s3cret")}})
     assert json.dumps(redacted_settings(config)).count('"https://auth/a?***"') == len(names)
+
+
+def test_the_login_of_a_proxy_is_hidden() -> None:
+    oauth = {"issuer": "https://id.test", "resource_server_id": "a", "proxy": "http://t0ken@p:3128"}
+    tree = redacted_settings(load(options={"auth": {"oauth": oauth}}))
+    assert '"proxy": "http://***@p:3128"' in json.dumps(tree)

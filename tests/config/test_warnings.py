@@ -38,3 +38,20 @@ def test_the_published_cluster_secret() -> None:
     (warning,) = said(text)
     assert "cluster.secret is the published example" in warning
     assert said(text.replace("change me", "8c1f3e0a")) == []
+
+
+def test_a_plain_listener_beside_certificate_only_logins() -> None:
+    text = (
+        "tls_listeners: [127.0.0.1]\n"
+        "tls: {certificate: a, ca_certificates: b, client_certificates: required,"
+        " mechanisms: [EXTERNAL]}\n"
+    )
+    (warning,) = said(text)
+    assert "the listener 127.0.0.1:5672 accepts passwords" in warning
+    assert said(text + "listeners: []") == []
+
+
+def test_tokens_with_neither_issuer_nor_audience_checked() -> None:
+    oauth = "resource_server_id: a, jwks_file: b, verify_iss: false, verify_aud: false"
+    (warning,) = said(f"auth: {{oauth: {{{oauth}}}}}")
+    assert "neither the issuer nor the audience" in warning

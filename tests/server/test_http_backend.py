@@ -4,8 +4,10 @@ import json
 import re
 import ssl
 import sys
+from base64 import b64encode
 from pathlib import Path
 
+import pika
 import pytest
 from click.testing import CliRunner
 from msgspec import structs
@@ -16,6 +18,8 @@ from amqbroker.cli.serve import check_config
 from amqbroker.config import load
 from amqbroker.server.http_backend import RESPONSE_BYTES_MAX
 from amqbroker.testing import broker
+from tests.api.client import Api
+from tests.auth.provider import API_ONLY
 from tests.auth.service import http_service, usual_response
 from tests.semantics.peer import Peer
 from tests.semantics.transports import SocketTransport
@@ -222,3 +226,64 @@ def test_the_example_in_the_manual():
             ch.fails(Queue.Bind(queue="ann.jobs", exchange="ann.events", routing_key="#"), 403)
             ch.fails(Queue.Declare(queue="bob.jobs"), 403)
             ch.peer.close()
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_an_empty_password_reaches_the_service_only_with_a_setting(service, is_allowed):
+    service.respond = lambda kind, fields: "allow management"
+    auth = {"http": service.settings(allow_empty_passwords=is_allowed)}
+    with broker(auth=auth, management=API_ONLY) as started:
+        assert logs_in(started, "ann", "") == is_allowed
+        for login in (b"bob:", b"bob:\0x"):
+            header = f"Basic {b64encode(login).decode()}"
+            status, _ = Api(started).ask("GET", "whoami", Authorization=header)
+            assert status == (200 if is_allowed else 401)
+    assert len(service.requests) == (3 if is_allowed else 0)
+
+
+def logs_in_by_certificate(running, authority, name):
+    options = pika.SSLOptions(authority.client(authority.issue(name)), "localhost")
+    credentials = pika.credentials.ExternalCredentials()
+    try:
+        pika.BlockingConnection(
+            pika.ConnectionParameters(
+                running.host, running.tls_port, credentials=credentials, ssl_options=options
+            )
+        ).close()
+    except pika.exceptions.ProbableAuthenticationError:
+        return False
+    return True
+
+
+def certificate_settings(authority):
+    tls = authority.tls(
+        ca_certificates=authority.file, client_certificates="required", mechanisms=["EXTERNAL"]
+    )
+    return {"tls": tls, "tls_listeners": ["127.0.0.1:0"]}
+
+
+def test_the_service_decides_about_the_name_in_a_certificate(service, tmp_path):
+    service.respond = lambda kind, fields: (
+        "allow" if fields["username"] == "device" and "password" not in fields else "deny"
+    )
+    authority = Authority(tmp_path)
+    auth = {"http": service.settings(allow_empty_passwords=True)}
+    with broker(auth=auth, **certificate_settings(authority)) as started:
+        assert logs_in_by_certificate(started, authority, "device")
+        assert service.requests[0] == ("POST", "user", {"username": "device"})
+        assert not logs_in_by_certificate(started, authority, "stranger")
+        # The cached decision is for the certificate only.
+        assert not logs_in(started, "device", "")
+
+
+def test_internal_users_can_be_switched_off(service, tmp_path):
+    service.respond = lambda kind, fields: (
+        "allow" if kind != "user" or fields.get("password") == "external" else "deny"
+    )
+    authority = Authority(tmp_path)
+    auth = {"internal_users": False, "http": service.settings()}
+    with broker(auth=auth, management=API_ONLY, **certificate_settings(authority)) as started:
+        assert not logs_in(started, "guest", "guest")
+        assert not logs_in_by_certificate(started, authority, "guest")
+        assert Api(started).ask("GET", "whoami")[0] == 401
+        assert logs_in(started, "guest", "external")

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 import pytest
 
 from amqbroker.node import PeerInfo
-from amqbroker.server.proxy_protocol import read_header
+from amqbroker.server.proxy_protocol import _crc32c, read_header
 
 BALANCER = PeerInfo("127.0.0.1", 40000, "127.0.0.1", 5672)
 SIGNATURE = b"\r\n\r\n\x00\r\nQUIT\n"
@@ -90,3 +90,19 @@ def test_an_invalid_header_is_refused(data, problem):
 def test_a_truncated_header_is_a_disconnect():
     with pytest.raises(ConnectionResetError):
         read(version_2("203.0.113.7")[:-1])
+
+
+def test_the_checksum_is_crc32c():
+    # The check value in the catalogues of CRC algorithms.
+    assert _crc32c(b"123456789") == 0xE3069283
+
+
+def test_the_checksum_covers_the_extensions_in_the_order_received():
+    """AWS PrivateLink sends the checksum, an endpoint id and padding, which are not sorted."""
+    body = version_2("203.0.113.7")[16:] + b"\x03\0\x04\0\0\0\0\xea\0\x02id\x04\0\x01\0"
+    header = bytearray(SIGNATURE + struct.pack("!BBH", 0x21, 0x11, len(body)) + body)
+    header[31:35] = struct.pack("!I", _crc32c(header))
+    assert read(header + b"AMQP")[0].host == "203.0.113.7"
+    header[-1] ^= 1
+    with pytest.raises(ValueError, match="its checksum is wrong"):
+        read(header)

@@ -9,8 +9,10 @@ from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from jwt import PyJWTError, get_algorithm_by_name
+from jwt.algorithms import Algorithm
 
 from amqbroker.config.model import OAuth
 from amqbroker.server.oauth.keys import RSA_BITS_MIN, SigningKeys
@@ -45,20 +47,24 @@ def _read_key_set(file: str) -> list[object]:
 def _read_pem(key_id: str, file: str) -> object:
     setting = f"auth.oauth.signing_keys[{key_id!r}]"
     pem = _read(setting, file)
-    with suppress(ValueError, UnsupportedAlgorithm):
+    with suppress(ValueError, UnsupportedAlgorithm, PyJWTError):
         is_certificate = b"-----BEGIN CERTIFICATE-----" in pem
         key = (
             x509.load_pem_x509_certificate(pem).public_key()
             if is_certificate
             else load_pem_public_key(pem)
         )
-        # Each of PyJWT's algorithm families converts only its own type of key.
-        for family in ("RS256", "ES256", "EdDSA"):
-            with suppress(PyJWTError):
-                entry = {**get_algorithm_by_name(family).to_jwk(key, as_dict=True), "kid": key_id}
-                if SigningKeys([entry]):
-                    return entry
+        entry = {**_converter_for(key).to_jwk(key, as_dict=True), "kid": key_id}
+        if SigningKeys([entry]):
+            return entry
     raise KeyFileError(f"{setting}: {file} is not a PEM file with a certificate or a {USABLE_KEY}")
+
+
+def _converter_for(key: object) -> Algorithm:
+    """Return an algorithm of the key's family. That of EdDSA refuses keys of all other types."""
+    if isinstance(key, rsa.RSAPublicKey):
+        return get_algorithm_by_name("RS256")
+    return get_algorithm_by_name("ES256" if isinstance(key, ec.EllipticCurvePublicKey) else "EdDSA")
 
 
 def _read(setting: str, file: str) -> bytes:

@@ -96,3 +96,17 @@ def test_unsafe_and_malformed_keys_are_ignored():
         *({"kty": "RSA"}, {"kty": []}, {}, "key", None),
     ]
     assert len(SigningKeys([*entries, published(RSA)])) == 1
+
+
+def test_the_algorithms_can_be_restricted():
+    keys = SigningKeys([published(RSA)], algorithms=("PS256",))
+    assert keys.verify(signed(RSA, "PS256")) == CLAIMS
+    with pytest.raises(TokenError, match=r"not in auth\.oauth\.algorithms"):
+        keys.verify(signed(RSA, "RS256"))
+
+
+def test_only_the_default_key_verifies_a_token_without_a_key_id():
+    keys = SigningKeys([published(RSA), published(EC, "ES256", kid="ec")], default_key="k")
+    assert keys.verify(signed(RSA)) == keys.verify(signed(EC, "ES256", kid="ec")) == CLAIMS
+    with pytest.raises(TokenError):
+        keys.verify(signed(EC, "ES256"))

@@ -121,3 +121,38 @@ def test_keys_from_an_untrusted_server_are_refused(tmp_path):
     with Issuer().serving(context) as issuer:
         assert len(Follower(issuer).refresh()) == 0
         assert len(Follower(issuer, ca_certificates=str(tmp_path / "ca.pem")).refresh()) == 1
+
+
+def test_the_discovery_document_may_be_elsewhere_and_name_an_additional_issuer(issuer):
+    metadata = issuer.metadata() | {"issuer": "https://v1.test/"}
+    issuer.overrides["/other?appid=1"] = (200, json.dumps(metadata))
+    url = f"{issuer.url}/other?appid=1"
+    assert len(Follower(issuer, discovery_url=url).refresh()) == 0
+    follower = Follower(issuer, discovery_url=url, additional_issuers=("https://v1.test/",))
+    assert len(follower.refresh()) == 1
+
+
+def test_a_key_file_is_followed_without_contacting_the_provider(
+    issuer, tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr(provider_module, "FILES_INTERVAL_S", 0.001)
+    file = tmp_path / "keys.json"
+    file.write_text(json.dumps({"keys": issuer.public_keys()}))
+    provider = Follower(issuer, jwks_file=str(file)).provider
+
+    async def replace_file(text, is_noticed):
+        file.write_text(text)
+        with anyio.fail_after(10):
+            while not is_noticed():  # noqa: ASYNC110 - the provider signals no event
+                await anyio.sleep(0.001)
+
+    async def follow():
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(provider.run)
+            await replace_file("{", lambda: "1 keys stay in use" in caplog.text)
+            assert provider.keys.verify(issuer.token().encode())
+            await replace_file('{"keys": []}', lambda: not provider.keys)
+            tasks.cancel_scope.cancel()
+
+    anyio.run(follow)
+    assert issuer.requested_paths == []
