@@ -46,6 +46,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost data to disk damage"
           description: "No other replica could supply the data. The log names the files, which are kept with the suffix .damaged."
+      - alert: MessagesUnroutable
+        expr: increase(rabbitmq_ledger_messages_total{reason="unroutable"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is dropping messages that no binding matches"
+          description: "`amqbroker ctl list_unroutable` shows the exchanges. Bind a queue, or set an alternate exchange."
+      - alert: DeadLettersDropped
+        expr: increase(rabbitmq_ledger_messages_total{reason=~"no_dead_letter_target|cycle"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }})"
+          description: "The log and the web UI name the queues. Correct their dead-letter routes."
       - alert: DataSetAside
         expr: rabbitmq_disk_set_aside_directories > 0
         labels: {severity: critical}

@@ -7,6 +7,7 @@ from amqbroker.api.http import Item, Request, Response
 from amqbroker.api.links import link_findings
 from amqbroker.management.findings import BEHIND, LISTED_QUEUES_MAX, rank, severity
 from amqbroker.management.idle import PAUSED
+from amqbroker.queues.reasons import UNROUTABLE
 
 
 async def attention(api: Api, request: Request) -> Response:
@@ -16,8 +17,18 @@ async def attention(api: Api, request: Request) -> Response:
     counts: dict[str, int] = {}
     nodes: dict[tuple[str, str, str], Item] = {}
     queues: list[Item] = []
+    exchanges: dict[tuple[str, str], Item] = {}
     for row in rows:
-        if row["vhost"]:
+        if row["vhost"] and row["kind"] == UNROUTABLE.name:
+            # Each node reports the messages of its own publishers.
+            known = exchanges.setdefault((row["vhost"], row["name"]), row)
+            if known is row:
+                queues.append(row)
+            else:
+                known["count"] += row["count"]
+                known["oldest_message_s"] = min(known["oldest_message_s"], row["oldest_message_s"])
+                counts[row["kind"]] = counts.get(row["kind"], 0) - 1
+        elif row["vhost"]:
             queues.append(row)
         elif row["name"]:
             # This row is about a node, and may be repeated for each virtual host. Several queue

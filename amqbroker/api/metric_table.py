@@ -339,6 +339,24 @@ OBJECT_METRICS: Final = (
     ("list_channels", CHANNEL_METRIC_SPECS, {"channel": "name"}),
     ("list_connections", CONNECTION_METRIC_SPECS, {"connection": "name"}),
 )
+_LEDGER_SPECS: Final = tuple(
+    MetricSpec("ledger_metrics", name, COUNTER, help_text, _column_source(column))
+    for name, help_text, column in (
+        ("queue_messages_removed", "Messages that left a queue", "removed"),
+        ("queue_messages_refused", "Messages that a queue did not accept", "refused"),
+        ("exchange_messages_unroutable", "Messages dropped as unroutable", "unroutable"),
+        ("exchange_messages_returned", "Messages returned as unroutable", "returned"),
+    )
+)
+# These are not aggregated, because the node keeps its own totals.
+LEDGER_METRICS: Final = (
+    (
+        "list_ledger_entries",
+        _LEDGER_SPECS[:2],
+        {"vhost": "vhost", "queue": "queue", "reason": "reason"},
+    ),
+    ("list_unroutable", _LEDGER_SPECS[2:], {"vhost": "vhost", "exchange": "exchange"}),
+)
 # Family names that /metrics/detailed accepts as aliases for other families.
 FAMILY_ALIASES: Final = {
     "connection_metrics": _CONNECTION_FAMILY,

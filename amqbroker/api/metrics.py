@@ -30,6 +30,7 @@ from amqbroker.api.metric_table import (
     EXCHANGE_METRIC_SPECS,
     FAMILY_ALIASES,
     GAUGE,
+    LEDGER_METRICS,
     NODE_METRIC_SPECS,
     OBJECT_METRICS,
     VHOST_METRIC_SPECS,
@@ -115,6 +116,7 @@ class Metrics:
             found.append(_metric(name, COUNTER, help_text, [(labels, total)]))
         return [
             *found,
+            _ledger_metric(facts),
             *_login_metrics(facts),
             *await self._link_counts(),
             *self._info_metrics(endpoint),
@@ -226,7 +228,7 @@ class Metrics:
         """
         pieces: list[bytes] = []
         wanted = {FAMILY_ALIASES.get(each, each) for each in families}
-        for command, specs, labels in OBJECT_METRICS:
+        for command, specs, labels in (*OBJECT_METRICS, *LEDGER_METRICS):
             chosen = [each for each in specs if prefix == PREFIX or each.family in wanted]
             if not chosen:
                 continue
@@ -263,6 +265,12 @@ def _churn_metrics(facts: Item, prefix: str = PREFIX) -> list[Metric]:
         )
         for name, key in CHURN_COUNTER_BY_METRIC.items()
     ]
+
+
+def _ledger_metric(facts: Item) -> Metric:
+    samples: list[Sample] = [({"reason": name}, count) for name, count in facts["ledger"].items()]
+    help_text = "Messages removed, refused or not routed, by reason, without acknowledgements"
+    return _metric("ledger_messages", COUNTER, help_text, samples)
 
 
 def _login_metrics(facts: Item) -> list[Metric]:

@@ -231,6 +231,7 @@ def _format_node(name: str, facts: Item) -> Item:
         "os_pid": facts["os_pid"],
         "uptime": int(facts["uptime_s"] * 1000),
         "processors": facts["processors"],
+        "ledger": facts.get("ledger"),
         "mem_used": facts["memory_bytes"],
         "mem_limit": facts["memory_limit_bytes"],
         "mem_alarm": facts["memory_alarm"],

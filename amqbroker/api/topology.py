@@ -23,6 +23,7 @@ from amqbroker.api.http import (
     not_found,
 )
 from amqbroker.api.lists import render_list
+from amqbroker.queues.reasons import ROUTING_FAILURES
 
 # The name of the default exchange in URLs, where a name cannot be empty.
 DEFAULT_EXCHANGE_ALIAS: Final = "amq.default"
@@ -31,6 +32,7 @@ EXCHANGE_FIELDS: Final = (
     *("name", "vhost", "type", "durable", "auto_delete", "internal", "arguments", "policy"),
     "message_stats",
 )
+NO_UNROUTABLE: Final = {each.name: 0 for each in ROUTING_FAILURES}
 BINDING_FIELDS: Final = (
     *("source_name", "vhost", "destination_name", "destination_kind", "routing_key", "arguments"),
 )
@@ -61,8 +63,19 @@ def normalize_row(row: Item) -> Item:
 # Exchanges.
 
 
-def _format_exchange(row: Item) -> Item:
+async def _unroutable_counts(api: Api, request: Request) -> dict[tuple[str, str], Item]:
+    """Return the unroutable messages of all nodes, by virtual host and exchange."""
+    counts: dict[tuple[str, str], Item] = {}
+    for row in await api.pacer.collect(await api.iter_visible_rows("list_unroutable", request)):
+        total = counts.setdefault((row["vhost"], row["exchange"]), dict(NO_UNROUTABLE))
+        for name in total:
+            total[name] += row[name]
+    return counts
+
+
+def _format_exchange(row: Item, unroutable: dict[tuple[str, str], Item]) -> Item:
     row = normalize_row(row)
+    row["ledger"] = unroutable.get((row["vhost"], row["name"]), NO_UNROUTABLE)
     if row["policy"] is None:
         del row["policy"]
     return row
@@ -70,8 +83,10 @@ def _format_exchange(row: Item) -> Item:
 
 async def exchanges(api: Api, request: Request) -> Response:
     """List all exchanges, or those of one virtual host."""
+    unroutable = await _unroutable_counts(api, request)
     rows = await api.iter_visible_rows("list_exchanges", request, columns=list(EXCHANGE_FIELDS))
-    return Response(await render_list(api.pacer, map(_format_exchange, rows), request))
+    items = (_format_exchange(row, unroutable) for row in rows)
+    return Response(await render_list(api.pacer, items, request))
 
 
 def exchange_name(request: Request, part: str = "name") -> str:
@@ -86,7 +101,7 @@ async def exchange(api: Api, request: Request) -> Response:
     rows = await api.rows("list_exchanges", columns=list(EXCHANGE_FIELDS), vhost=vhost, name=name)
     if not rows:
         raise not_found()
-    found = _format_exchange(rows[0])
+    found = _format_exchange(rows[0], await _unroutable_counts(api, request))
     found["incoming"] = found["outgoing"] = []
     return Response(select_columns(found, request))
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from heapq import nsmallest
+from heapq import nlargest, nsmallest
 from typing import Final, final
 
 from amqbroker.core.broker import Broker
@@ -16,6 +16,7 @@ from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, 
 from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.dead_letters import has_dead_letter_marker
+from amqbroker.queues.drops import DropSeries
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -183,6 +184,27 @@ class Findings:
                 reason = SLOW_DISK_REASON if cluster.has_slow_disk(node) else ""
                 found.append([BEHIND, "", cluster.name_of(node), count, 0.0, 0.0, reason, "", ""])
         return found
+
+
+def drop_findings(broker: Broker, vhost: str) -> list[Row]:
+    """Return the findings about recent drops that nobody configured.
+
+    A finding's kind is the name of the ledger's reason, its age is that of the latest drop, and its
+    `reason` is `DropSeries.detail`. An empty `vhost` selects all virtual hosts.
+    """
+    by_kind: dict[str, list[DropSeries]] = {}
+    for series in broker.turn.drops.current():
+        if vhost in ("", series.vhost):
+            by_kind.setdefault(series.reason.name, []).append(series)
+    rows: list[Row] = []
+    for kind, found in by_kind.items():
+        for each in nlargest(LISTED_QUEUES_MAX, found, key=lambda series: series.count):
+            age_s = round(broker.turn.now - each.latest_at, 1)
+            rows.append(
+                [kind, each.vhost, each.name, int(each.count), 0.0, age_s, each.detail, "", ""]
+            )
+        rows.append([kind, "", "", len(found), *NO_DETAILS])
+    return rows
 
 
 def _rank_of(row: Row) -> tuple[int, int]:

@@ -27,6 +27,7 @@ from amqbroker.management import queue_nodes
 from amqbroker.management.columns import Column
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.idle import idle_reason
+from amqbroker.management.ledgers import queue_ledger
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.policies import policy_of_exchange, policy_of_queue
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
@@ -216,6 +217,10 @@ class QueueItem(NamedTuple):
         if self.queue.role == REMOTE_LEADER:
             return "down"
         return "paused" if self.queue.consumers.is_paused else "running"
+
+    def ledger(self) -> dict[str, object]:
+        """Return the counts that say where the queue's messages went."""
+        return queue_ledger(self.queue)
 
     def count_in(self, state: str) -> int:
         """Return the number of the queue's messages that are in `state`."""

@@ -151,6 +151,7 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         since=3,
         leader_only=True,
     ),
+    Column("ledger", lambda row: row.ledger(), since=5, leader_only=True),
     *STREAM_COLUMNS,
     Column("messages_grouped", lambda row: row.count_in(BLOCKED), since=3, leader_only=True),
     Column(

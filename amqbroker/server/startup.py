@@ -37,6 +37,7 @@ from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import HealthCommands
 from amqbroker.admin.commands.leases import LeaseCommands
+from amqbroker.admin.commands.ledgers import LedgerCommands
 from amqbroker.admin.commands.links import LinkCommands
 from amqbroker.admin.commands.maintenance import MaintenanceCommands, set_draining
 from amqbroker.admin.commands.moves import MoveCommands
@@ -326,6 +327,7 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     DefinitionsCommands(runner, admin.commands)
     MoveCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
+    LedgerCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
     StreamCommands(runner, admin.commands)
     LinkCommands(runner, admin.commands)

@@ -7,6 +7,7 @@ import re
 from amqbroker.admin.commands.access import AccessCommands
 from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
+from amqbroker.admin.commands.ledgers import LedgerCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.streams import StreamCommands
@@ -48,6 +49,7 @@ class Node:
             DefinitionsCommands,
             MoveCommands,
             DiagnosticCommands,
+            LedgerCommands,
             StreamCommands,
         ):
             part(self, self._commands)

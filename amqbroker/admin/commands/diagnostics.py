@@ -57,8 +57,10 @@ class DiagnosticCommands:
             found.inspect(queue)
             if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
                 await anyio.lowlevel.checkpoint()
-        disk_rows = DiskHealth(broker).finding_rows(queues) if disk else []
-        return Rows(list(findings.COLUMNS), iter(found.rows() + disk_rows))
+        rows = found.rows()
+        if disk:
+            rows += DiskHealth(broker).finding_rows(queues) + findings.drop_findings(broker, vhost)
+        return Rows(list(findings.COLUMNS), iter(rows))
 
     async def _should_report_unreplicated(self) -> bool:
         """Return whether to report unreplicated queues.

@@ -16,6 +16,7 @@ from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
+from amqbroker.management.ledgers import node_totals
 from amqbroker.management.state_columns import TOTALS
 from amqbroker.management.statistics import (
     COUNTER_INDEXES,
@@ -95,6 +96,7 @@ class Statistics:
             "disk_free_limit_bytes": status["disk_free_limit_bytes"],
             "disk_alarm": bool(broker.alarms.is_disk_low_or_full()),
             "disk_health": status["disk_health"],
+            "ledger": node_totals(broker),
             "disk_is_slow": cluster is not None and cluster.has_slow_disk(cluster.node_id),
             "fault": status["fault"],
             "files_open": files,

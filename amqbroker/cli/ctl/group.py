@@ -23,6 +23,7 @@ from amqbroker.cli.ctl.access import ACCESS_COMMANDS
 from amqbroker.cli.ctl.cluster import CLUSTER_COMMANDS
 from amqbroker.cli.ctl.definitions import DEFINITION_COMMANDS
 from amqbroker.cli.ctl.health import HEALTH_COMMANDS
+from amqbroker.cli.ctl.ledgers import LEDGER_COMMANDS
 from amqbroker.cli.ctl.links import LINK_COMMANDS
 from amqbroker.cli.ctl.lists import LIST_COMMANDS, list_feature_flags
 from amqbroker.cli.ctl.messages import MESSAGE_COMMANDS
@@ -138,6 +139,7 @@ for _command in (
     *MESSAGE_COMMANDS,
     *MOVE_COMMANDS,
     *ACCESS_COMMANDS,
+    *LEDGER_COMMANDS,
     *STREAM_COMMANDS,
     *LINK_COMMANDS,
     *DEFINITION_COMMANDS,

@@ -17,6 +17,8 @@ SECTIONS: Final = {
         "purge_queue",
         "retry_now",
         "list_blocked_groups",
+        "ledger",
+        "list_unroutable",
         "change_queue",
         "pause_queue",
         "resume_queue",

@@ -111,6 +111,11 @@ export async function exchange([vhost, name]) {
         ["Incoming rate", rate(rateOf(data, "publish_in"))],
         ["Outgoing rate", rate(rateOf(data, "publish_out"))],
         ["Bindings", number(bindings.length)],
+        [
+          "Dropped as unroutable",
+          number(data.ledger.unroutable),
+          data.ledger.returned > 0 && `${number(data.ledger.returned)} more returned`,
+        ],
       ]),
       bindingsCard(bindings),
       Object.keys(data.arguments).length > 0 &&

@@ -34,6 +34,16 @@ const linkProblem = (problem) => ({
   ],
 });
 
+const latest = ({ oldest_message_s: age }) => (age >= 1 ? `Last seen ${duration(age)} ago. ` : "");
+
+const droppedDeadLetters = (cause, remedy) => ({
+  describe: (finding) => [
+    [queueLink(finding), ` has dropped ${plural(finding.count, "dead letter")} ${cause}.`],
+    latest(finding) + remedy(finding.reason ? `exchange ${finding.reason}` : "the default exchange"),
+  ],
+  more: `with dead letters dropped ${cause}`,
+});
+
 // For each kind: `describe` returns [headline, detail], and `more` describes the unlisted queues.
 const KINDS = {
   idle: {
@@ -80,6 +90,22 @@ const KINDS = {
     ],
     more: "without replication",
   },
+  unroutable: {
+    describe: (finding) => [
+      [
+        "Exchange ",
+        link(["exchanges", finding.vhost, finding.name || "amq.default"], finding.name || "amq.default"),
+        finding.vhost !== "/" && ` (virtual host ${finding.vhost})`,
+        ` has dropped ${plural(finding.count, "unroutable message")}.`,
+      ],
+      `${latest(finding)}No queue is bound for the routing key "${finding.reason}".`,
+    ],
+  },
+  no_dead_letter_target: droppedDeadLetters(
+    "without a target",
+    (exchange) => `Check that ${exchange} exists and routes them to a queue.`,
+  ),
+  cycle: droppedDeadLetters("in a cycle", (exchange) => `The route through ${exchange} leads back to a queue.`),
   link_failed: linkProblem("has failed"),
   link_blocked: linkProblem("is blocked"),
   damaged_queue: {

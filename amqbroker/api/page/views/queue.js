@@ -11,6 +11,7 @@ import { path } from "../lib/paths.js";
 import { navigate, url } from "../lib/router.js";
 import { queueBindings } from "./bindings.js";
 import { consumersTab } from "./consumers.js";
+import { ledgerCard } from "./ledger.js";
 import { inFlightCount, inFlightWarning, stateStats, waitingCount } from "./message-states.js";
 import { moveButton, movesCard } from "./moves.js";
 import { publishButton } from "./publish.js";
@@ -26,7 +27,11 @@ const TABS = [
   {
     id: "overview",
     label: "Overview",
-    render: (data, _resource, query) => trafficCharts(data.message_stats, data, query, { isQueue: true }),
+    // A queue has no ledger while it is down, or while its leader runs an older version.
+    render: (data, _resource, query) => [
+      trafficCharts(data.message_stats, data, query, { isQueue: true }),
+      data.ledger && ledgerCard(data.ledger),
+    ],
     showsNames: true,
   },
   { id: "messages", label: "Messages", render: messagesTab, total: (data) => data.messages },
