@@ -53,7 +53,9 @@ groups:
           summary: "{{ $labels.instance }} is dropping messages that no binding matches"
           description: "`amqbroker ctl list_unroutable` shows the exchanges. Bind a queue, or set an alternate exchange."
       - alert: DeadLettersDropped
-        expr: increase(rabbitmq_ledger_messages_total{reason=~"no_dead_letter_target|cycle"}[15m]) > 0
+        expr: >-
+          increase(rabbitmq_ledger_messages_total{reason="no_dead_letter_target"}[15m]) > 0
+          or increase(rabbitmq_ledger_messages_total{reason="cycle"}[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }})"

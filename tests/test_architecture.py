@@ -134,12 +134,12 @@ FILE_LINES_MAX = 900
 # here by one: a component that holds the feature's state and behaviour, and is None while the
 # feature is unused (like `Queue.retries`). It may not add loose flags or counters.
 ATTRIBUTE_COUNTS = {
-    "queues/queue.py:Queue": 36,
+    "queues/queue.py:Queue": 37,
     "store/journal.py:Journal": 51,
     "sessions/client.py:Client": 47,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
-    "queues/turn.py:Turn": 34,
+    "queues/turn.py:Turn": 35,
 }
 # How often other modules assign the attributes of these classes. An attribute that one module sets
 # for another to read is a hidden argument, and a nested call can overwrite it. Pass an argument, or

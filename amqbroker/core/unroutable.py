@@ -17,11 +17,11 @@ def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: 
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
-    turn.totals.add(reason, 1)
+    turn.ledger.totals.add(reason, 1)
     if reason is reasons.RETURNED:
         if exchange is not None:
             exchange.traffic.returned += 1
         return
     if exchange is not None:
         exchange.traffic.dropped += 1
-    turn.drops.add(turn, reason, vhost.name, name, routing_key, 1)
+    turn.ledger.drops.add(turn, reason, vhost.name, name, routing_key, 1)

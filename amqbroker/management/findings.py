@@ -193,7 +193,7 @@ def drop_findings(broker: Broker, vhost: str) -> list[Row]:
     `reason` is `DropSeries.detail`. An empty `vhost` selects all virtual hosts.
     """
     by_kind: dict[str, list[DropSeries]] = {}
-    for series in broker.turn.drops.current():
+    for series in broker.turn.ledger.drops.current():
         if vhost in ("", series.vhost):
             by_kind.setdefault(series.reason.name, []).append(series)
     rows: list[Row] = []

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 
 from amqbroker.queues import reasons
+from amqbroker.queues.drops import Drops
 from amqbroker.queues.reasons import Reason
 
 if TYPE_CHECKING:
@@ -43,14 +44,24 @@ class Tally:
 
 
 @final
+class NodeLedger:
+    """What a node has counted since its start, including deleted queues and exchanges."""
+
+    def __init__(self) -> None:
+        # Acknowledgements are omitted, to keep the hot path short.
+        self.totals = Tally()
+        self.drops = Drops()
+
+
+@final
 class Ledger:
     """The message counts of one queue since `since_ms`, a Unix time in milliseconds."""
 
     __slots__ = ("_acknowledged", "_tally", "at_start", "entered", "since_ms")
 
-    def __init__(self, since_ms: i64, at_start: i64) -> None:
+    def __init__(self, since_ms: i64) -> None:
         self.since_ms: i64 = since_ms
-        self.at_start: i64 = at_start
+        self.at_start: i64 = 0
         self.entered: i64 = 0
         # Acknowledgements are on the hot path, and most queues never see another reason.
         self._acknowledged: i64 = 0
@@ -75,7 +86,12 @@ class Ledger:
 
 def open_ledger(queue: Queue, held: i64) -> None:
     """Start a new ledger, because this node begins to serve a queue that has `held` messages."""
-    queue.ledger = Ledger(queue.turn.wall_ms(), held)
+    ledger = queue.ledger
+    ledger.since_ms = queue.turn.wall_ms()
+    ledger.at_start = held
+    ledger.entered = 0
+    ledger._acknowledged = 0
+    ledger._tally = None
 
 
 def record(queue: Queue, reason: Reason, count: i64) -> None:
@@ -91,8 +107,8 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
     if ledger._tally is None:
         ledger._tally = Tally()
     ledger._tally.add(reason, count)
-    turn.totals.add(reason, count)
+    turn.ledger.totals.add(reason, count)
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
     if is_unexpected and queue.vhost is not None:
         exchange = queue.rules.dead_letter_exchange or ""
-        turn.drops.add(turn, reason, queue.vhost.name, queue.name, exchange, count)
+        turn.ledger.drops.add(turn, reason, queue.vhost.name, queue.name, exchange, count)

@@ -151,12 +151,11 @@ class Queue:
         )
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
-        self.ledger = Ledger(turn.wall_ms(), 0)
+        self.ledger = Ledger(turn.wall_ms())
         self.consumers = Consumers(is_single_active(arguments))
 
-        # Whether the queue is scheduled for a delivery pass.
+        # Whether a delivery pass is scheduled, and whether one is running.
         self.is_scheduled = False
-        # Whether a delivery pass is running.
         self.is_delivering = False
         # The value of the node's delivery counter at this queue's last delivery or drop.
         self.last_served_sequence: i64 = 0

@@ -20,8 +20,7 @@ from amqbroker.queues.discard import (
     PENDING_DEAD_LETTERS_MAX,
     REASONS,
 )
-from amqbroker.queues.drops import Drops
-from amqbroker.queues.ledger import Tally
+from amqbroker.queues.ledger import NodeLedger
 from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.waiting import Quota
@@ -133,9 +132,7 @@ class Turn:
         self.minute: i64 = 0
         self.queueing_latency = WaitHistogram()
         self.damage = DiskDamage()
-        # The counts of all ledgers since the node started, without acknowledgements (ledger.py).
-        self.totals = Tally()
-        self.drops = Drops()
+        self.ledger = NodeLedger()
         # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0
         # The work budget of a turn. Input processing and deliveries each get this budget.

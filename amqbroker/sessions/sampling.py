@@ -51,7 +51,7 @@ class SamplingPass:
             turn.sample_number + 1, broker.wall_ms() // (SAMPLE_INTERVAL_S * 1000)
         )
         turn.sampled_at = broker.now
-        turn.drops.review(turn)
+        turn.ledger.drops.review(turn)
         self._sample_number = turn.sample_number
         self._queues = [queue for queue in broker.all_queues() if queue.role != REMOTE_LEADER]
         self._clients = list(broker.clients.values())

@@ -117,6 +117,8 @@ class Run:
                 self.load.record.wrong(f"{fault.kind} {fault.what}: {who} waited {pause:.1f} s")
         whole_s = time.monotonic() - mended_at
         lasted_s = mended_at - started_at
+        for problem in self.machines.unbalanced():
+            self.load.record.wrong(problem)
         self.say(
             f"{number:3} {fault.kind} {fault.what}: {lasted_s:.1f} s, whole {whole_s:.1f} s later; "
             f"longest pause {pause:.2f} s ({who}); refused {self.load.record.refused - refused}, "

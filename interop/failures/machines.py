@@ -17,6 +17,7 @@ from typing import Any, Final
 from amqbroker.cli.client import ControlClient
 from interop.failures.network import BROKERS, KEEPERS, Network, mount_memory
 from tests.cluster.real_zookeeper import JARS, MAIN, QUICK, SETTINGS
+from tests.semantics.balance import describe_unbalanced
 
 CLIENT_PORT: Final = 17672
 PEER_PORT: Final = 17673
@@ -259,6 +260,14 @@ class Machines:
                 lasting = [row for row in rows if row[3] and not row[0].startswith(PASSING)]
                 return {row[0]: (row[1], row[2]) for row in lasting}
         return {}
+
+    def unbalanced(self) -> list[str]:
+        """Describe the ledgers that do not balance, as the first node that has any lists them."""
+        for name in self.brokers:
+            _, rows = self.ask(name, "list_queues", columns=["name", "ledger"])
+            if rows:
+                return describe_unbalanced(rows)
+        return []
 
     def names(self, name: str) -> set[str]:
         """Return the names of all queues that this broker knows."""

@@ -21,15 +21,21 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="ne
 
 
 def scrape(url):
-    """Return the samples that have no label except `status`."""
+    """Return the samples that have no label except `status` or `reason`."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
         text = answer.read().decode()
-    return dict(re.findall(r'^(rabbitmq_\w+(?:\{status="\w+"\})?) (\S+)$', text, re.MULTILINE))
+    return dict(re.findall(r'^(rabbitmq_\w+(?:\{(?:status|reason)="\w+"\})?) (\S+)$', text, re.M))
 
 
-def assert_firing(folder, samples, *alerts):
-    """These alerts fire, and no others, if the samples stay as they are for 20 minutes."""
-    series = [{"series": name, "values": f"{value}x20"} for name, value in samples.items()]
+def assert_firing(folder, samples, *alerts, earlier=None):
+    """These alerts fire, and no others, if the samples stay as they are for 20 minutes.
+
+    With `earlier`, the first ten minutes have those samples instead.
+    """
+    first = earlier or samples
+    series = [
+        {"series": name, "values": f"{first[name]}x10 {value}x9"} for name, value in samples.items()
+    ]
     check = {
         "expr": f'count by (alertname) (ALERTS{{alertstate="firing", alertname!~"{IGNORED}"}})',
         "eval_time": "20m",
@@ -73,6 +79,22 @@ def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_pa
         assert_firing(tmp_path, scrape(metrics_url))
         channel.basic_publish("", "forgotten", b"m")
         assert_firing(tmp_path, scrape(metrics_url), "NobodyConsumes")
+
+
+@needs_promtool
+def test_drops_that_nobody_configured_raise_alerts_until_they_stop(tmp_path):
+    with testing.broker(management={"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}) as node:
+        url = f"http://127.0.0.1:{node.wait().http_listeners[0]['port']}"
+        earlier = scrape(url)
+        with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("q", arguments={"x-max-length": 0, "x-dead-letter-exchange": "x"})
+            for key in ("q", "nowhere"):
+                channel.basic_publish("", key, b"m")
+        samples = scrape(url)
+    assert_firing(tmp_path, samples, "MessagesUnroutable", "DeadLettersDropped", earlier=earlier)
+    assert_firing(tmp_path, samples)
 
 
 @needs_promtool

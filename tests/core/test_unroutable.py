@@ -38,4 +38,4 @@ def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
     assert counted(house, "later") == (0, 0)
     house.advance(2)
     assert counted(house, "later") == (1, 0)
-    assert core(house.node).turn.totals.count(reasons.UNROUTABLE) == 1
+    assert core(house.node).turn.ledger.totals.count(reasons.UNROUTABLE) == 1

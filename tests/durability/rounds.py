@@ -13,7 +13,9 @@ from typing import NamedTuple
 
 from pamqp import commands
 
-from tests.server.process import BrokerProcess
+from amqbroker.cli.client import ControlClient
+from tests.semantics.balance import describe_unbalanced
+from tests.server.process import WAIT_S, BrokerProcess
 
 from .client import Client, Delivery, Lost, ack_frame, publish_frames
 from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, read_body
@@ -130,11 +132,12 @@ class Rounds:
         for loader in loaders:
             loader.start()
         self._keep_under_load(load_s)
+        unbalanced = self._unbalanced()
         ended_at = time.monotonic()
         self._broker.send_signal(signal.SIGTERM if ending == "stopped" else signal.SIGKILL)
         for loader in loaders:
             loader.join()
-        problems = [loader.fault for loader in loaders if loader.fault]
+        problems = unbalanced + [loader.fault for loader in loaders if loader.fault]
         code = self._broker.wait()
         if ending == "stopped" and code != 0:
             problems.append(f"exit code {code} after SIGTERM")
@@ -150,6 +153,7 @@ class Rounds:
         self._update_ledgers(publishers, consumers)
         acks_until = ended_at if ending.startswith("stopped") else ended_at - ACK_S
         found = self._check_queues(acks_until, problems)
+        problems += self._unbalanced()
         self._check_definitions(loaders, problems)
         return Report(
             number,
@@ -161,6 +165,14 @@ class Rounds:
             self._broker.start_s,
             problems,
         )
+
+    def _unbalanced(self) -> list[str]:
+        """Describe the broker's own ledgers that do not balance."""
+        rows = []
+        with ControlClient(self._directory, WAIT_S) as client:
+            answer = client.ask("list_queues", {"columns": ["name", "ledger"]}, rows.extend)
+        assert "error" not in answer, answer
+        return describe_unbalanced(rows)
 
     def _kill_during_startup(self) -> None:
         broker = BrokerProcess(self._directory, wait=False, **self._settings())

@@ -5,7 +5,7 @@ from amqbroker.queues.turn import Turn
 
 
 def drop(turn, exchange="x", count=1):
-    turn.drops.add(turn, reasons.UNROUTABLE, "/", exchange, "key", count)
+    turn.ledger.drops.add(turn, reasons.UNROUTABLE, "/", exchange, "key", count)
 
 
 def lines(turn):
@@ -17,7 +17,7 @@ def test_the_first_drop_is_logged_at_once_and_a_burst_is_summarised():
     for _ in range(4160):
         drop(turn)
     turn.now += drops.INTERVAL_MIN_S
-    turn.drops.review(turn)
+    turn.ledger.drops.review(turn)
     first, summary = lines(turn)
     assert first.startswith("exchange 'x' in vhost '/' dropped 1 unroutable message (")
     assert "dropped 4159 more unroutable messages (latest routing key: 'key')" in summary
@@ -28,7 +28,7 @@ def test_a_day_of_constant_drops_logs_few_lines():
     for second in range(0, 86_400, 5):
         turn.now = second
         drop(turn)
-        turn.drops.review(turn)
+        turn.ledger.drops.review(turn)
     assert 48 <= len(lines(turn)) <= 55
 
 
@@ -37,12 +37,12 @@ def test_many_exchanges_share_one_limit_on_lines_and_series():
     for number in range(2 * drops.SERIES_MAX):
         drop(turn, f"x{number}")
     assert len(lines(turn)) == drops.LINES_PER_MINUTE_MAX
-    assert len(turn.drops.current()) == drops.SERIES_MAX
+    assert len(turn.ledger.drops.current()) == drops.SERIES_MAX
 
 
 def test_a_series_ends_after_an_hour_without_drops():
     turn = Turn()
     drop(turn)
     turn.now += drops.SERIES_END_S
-    turn.drops.review(turn)
-    assert turn.drops.current() == []
+    turn.ledger.drops.review(turn)
+    assert turn.ledger.drops.current() == []

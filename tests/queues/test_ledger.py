@@ -138,7 +138,7 @@ def test_the_node_counts_the_messages_of_a_deleted_queue(house, ch, queue_type):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": queue_type})
     publish(ch, 3)
     ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
-    assert core(house.node).turn.totals.count(reasons.QUEUE_DELETED) == 3
+    assert core(house.node).turn.ledger.totals.count(reasons.QUEUE_DELETED) == 3
 
 
 def test_retention_is_counted(house, ch):

@@ -24,3 +24,15 @@ def check_balance_after_turn(broker):
     """Check the balance, unless the broker has too many queues for a check after every turn."""
     if len(broker.queues_by_id) <= QUEUES_CHECKED_PER_TURN_MAX:
         check_balance(broker)
+
+
+def describe_unbalanced(rows):
+    """Describe the ledgers that do not balance, in rows of `list_queues name ledger`."""
+    return [
+        f"the ledger of {name} is out of balance: {ledger}"
+        for name, ledger in rows
+        # A queue has no ledger while it is down, or while its leader runs an older release.
+        if ledger
+        and ledger["at_start"] + ledger["entered"]
+        != ledger["held"] + sum(ledger["removed"].values())
+    ]
