@@ -54,6 +54,7 @@ COMPILED = (
     "transfer/leases.py",
     "transfer/moves.py",
     "transfer/relay/rewriter.py",
+    "transfer/relay/screening.py",
     "transfer/relay/window.py",
     "transfer/selection.py",
     "transfer/shovels/rewriter.py",

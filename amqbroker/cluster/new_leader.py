@@ -550,6 +550,8 @@ class NewLeader:
                 queue.groups.assign_slot(entry, claim.group_keys.get(key, NO_KEY))
             if consumer is not None:
                 consumer.unacked += 1
+        if consumer is not None and consumer.link_name:
+            queue.consumers.choose_link_consumer(consumer.link_name)
         watch_restored_deliveries(channel, queue, consumer)
         if refused:
             # A claim can be repeated, so do not revoke messages that the channel already holds.
@@ -635,10 +637,13 @@ def _apply_outcome(queue: Queue, entry: QueueEntry, outcome: int) -> None:
 
 
 def _restore_active_consumer(queue: Queue) -> None:
-    """Restore the single active consumer after a failover, by choosing the consumer that has
-    unacknowledged messages.
+    """Restore the single active consumer, and that of each link, after a failover, by choosing
+    the consumer that has unacknowledged messages.
     """
     consumers = queue.consumers
+    for each in consumers.all:
+        if each.link_name:
+            consumers.choose_link_consumer(each.link_name)
     if consumers.is_single_active:
         for consumer in consumers.all:
             if consumer.unacked > 0:

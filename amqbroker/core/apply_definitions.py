@@ -82,9 +82,9 @@ def apply_definition(
             return
         if reader.kind == definitions.PARAMETER_KIND:
             component, name = name, reader.name()
-            vhost.parameters.pop((component, name), None)
-            if table is not None:
-                vhost.parameters[(component, name)] = read_parameter(table)
+            if not _apply_parameter(vhost, (component, name), table) and value is not None:
+                broker.journal.define(key, value)
+                return
         else:
             _apply_policy(broker, vhost, name, table, reader.kind)
             return
@@ -95,6 +95,19 @@ def apply_definition(
         broker.journal.undefine(key)
     else:
         broker.journal.define(key, value)
+
+
+def _apply_parameter(vhost: VirtualHost, key: tuple[str, str], table: Table | None) -> bool:
+    """Set or remove a parameter, and return whether more than its progress has changed."""
+    old = vhost.parameters.pop(key, None)
+    if table is None:
+        return True
+    new = read_parameter(table)
+    if old is not None and old.differs_only_in_progress(new):
+        old.progress = new.progress
+        new = old
+    vhost.parameters[key] = new
+    return new is not old
 
 
 def _apply_user(broker: Broker, name: str, table: Table | None) -> None:

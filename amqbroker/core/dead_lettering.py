@@ -64,13 +64,15 @@ from amqbroker.queues.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.link_ids import may_have_link_id, without_link_id
+from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
+from amqbroker.wire.escaped_headers import may_have_escaped_headers
 from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
 
 if TYPE_CHECKING:
@@ -355,7 +357,7 @@ class DeadLettering(TimerTarget):
                 pending.drop_reason = reasons.CYCLE
         position: i64 = 0
         for target in targets:
-            if letter.has_bcc:
+            if letter.has_bcc or may_have_escaped_headers(message.header):
                 target.enable_header_hiding()
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
         self._copy_arrived(pending, position)
@@ -395,7 +397,7 @@ class DeadLettering(TimerTarget):
         if not queues:
             record_unroutable(self._broker.turn, vhost, message, reasons.UNROUTABLE)
         for queue in queues:
-            if bcc or may_have_link_id(header):
+            if bcc or may_have_hidden_headers(header):
                 queue.enable_header_hiding()
             if flags_of(header) & EXPIRATION != 0:
                 queue.enable_expiry_checks()

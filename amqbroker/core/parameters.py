@@ -25,6 +25,10 @@ class Parameter:
     A parameter that `is_legacy` was stored by a release without links, or while such a release was
     in the cluster. It is paused and may be invalid. It probably came with imported definitions, and
     starting it after an upgrade would take messages from the broker that they came from.
+
+    `token` is random, and distinguishes the parameter from one with the same name in another
+    cluster or at another time. `progress` is written by its link (transfer/relay/progress.py). Both
+    outlast changes of the value, and are not exported.
     """
 
     def __init__(
@@ -34,6 +38,14 @@ class Parameter:
         self.author = author
         self.is_paused = is_paused or is_legacy
         self.is_legacy = is_legacy
+        self.token = ""
+        self.progress: Table = {}
+
+    def differs_only_in_progress(self, other: Parameter) -> bool:
+        """Return whether both parameters define the same links."""
+        return (self.text, self.author, self.token) == (other.text, other.author, other.token) and (
+            self.is_paused == other.is_paused and self.is_legacy == other.is_legacy
+        )
 
     def encode(self) -> bytes:
         """Return the parameter's value in the journal."""
@@ -41,18 +53,25 @@ class Parameter:
         if not self.is_legacy:
             table["user"] = self.author
             table["paused"] = self.is_paused
+            table["token"] = self.token
+            table["progress"] = self.progress
             table[REQUIRED_RELEASE_FIELD] = LINKS_RELEASE
         return encode(table)
 
 
 def read_parameter(table: Table) -> Parameter:
     """Decode a parameter from its value in the journal."""
-    return Parameter(
+    parameter = Parameter(
         str(table["json"]),
         str(table.get("user", "")),
         table.get("paused") is True,
         REQUIRED_RELEASE_FIELD not in table,
     )
+    parameter.token = str(table.get("token", ""))
+    progress = table.get("progress")
+    if isinstance(progress, dict):
+        parameter.progress = progress
+    return parameter
 
 
 def remove_parameter(broker: Broker, vhost: VirtualHost, component: str, name: str) -> int:

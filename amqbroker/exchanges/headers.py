@@ -32,6 +32,8 @@ from amqbroker.exchanges.terms import field_type, term
 from amqbroker.values import LateTimestamp
 
 MATCH: Final = "x-match"
+# The argument that federation adds to the bindings that it copies. It is never a condition.
+BOUND_FROM: Final = "x-bound-from"
 X_PREFIX: Final = "x-"
 MATCH_VALUES: Final = ("all", "any", "all-with-x", "any-with-x")
 
@@ -64,7 +66,7 @@ class _Pattern:
         self.conditions: list[_Condition] = []
         self.indexed: list[_Condition] = []
         for name, value in binding.arguments.items():
-            if name != MATCH and (with_x or not name.startswith(X_PREFIX)):
+            if name not in (MATCH, BOUND_FROM) and (with_x or not name.startswith(X_PREFIX)):
                 self.conditions.append(_Condition(name, _comparable_value(value)))
 
 

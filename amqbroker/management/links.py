@@ -26,7 +26,6 @@ from amqbroker.transfer.relay.status import (
     STARTING,
     TERMINATED,
     LinkStatus,
-    idle_status,
 )
 
 Row = dict[str, Any]
@@ -115,7 +114,7 @@ def restart(relay: Relay, spec: LinkSpec) -> bool:
 
 
 def _unreported_status(broker: Broker, relay: Relay, spec: LinkSpec) -> LinkStatus:
-    status = idle_status(spec)
+    status = relay.idle_status(spec)
     cluster = broker.cluster
     if status.state == STARTING and cluster is not None:
         node = relay.node_for(spec)
@@ -137,5 +136,9 @@ def _row(status: LinkStatus, node: str) -> Row:
         "component": spec.parameter[0],
         "parameter": spec.parameter[1],
         "connection": spec.connection_name,
-        "details": dict(spec.details),
+        "details": {
+            **spec.details,
+            **({"offset_checksum": status.offset_checksum} if status.offset_checksum else {}),
+            **({"refused": True} if status.is_refused else {}),
+        },
     }

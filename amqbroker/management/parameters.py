@@ -180,6 +180,10 @@ def _store(
 ) -> int:
     if component == UPSTREAM and not parameter.is_paused:
         _ensure_unique_cluster_name(broker)
+    old = vhost.parameters.get((component, name))
+    if old is not None:
+        parameter.token, parameter.progress = old.token, old.progress
+    parameter.token = parameter.token or broker.random.randbytes(8).hex()
     vhost.parameters[(component, name)] = parameter
     broker.link_definitions_version += 1
     event: Table = {"component": component, "name": name, "vhost": vhost.name}

@@ -16,3 +16,5 @@ RESENT: Final = 2
 IGNORE_LIMITS: Final = 8
 # The length limits were already checked for the transaction that contains the message.
 CAPACITY_CHECKED: Final = 64
+# A link publishes the message. It keeps a refused message, and later ones must not overtake that.
+FROM_LINK: Final = 128

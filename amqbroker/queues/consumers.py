@@ -8,6 +8,10 @@ while all higher-priority consumers are blocked by their prefetch limit or a ful
 blocked consumer leaves the rotation until it has capacity again, so a queue with a thousand busy
 consumers polls none of them.
 
+A link names itself with LINK_ARGUMENT. Its requeues are not delivery attempts. After a broken
+connection, its new consumer is a *standby* until the old one has left and returned its messages,
+which later messages would otherwise overtake.
+
 Source: RabbitMQ's `rabbit_queue_consumers`. Consumer priorities and single active consumer are
 RabbitMQ extensions.
 """
@@ -29,6 +33,8 @@ if TYPE_CHECKING:
 
 # The capacity of a consumer without a prefetch limit.
 UNLIMITED: Final = 1 << 40
+# The argument of basic.consume with the unique name of a link.
+LINK_ARGUMENT: Final = "x-link"
 
 
 class Consumer:
@@ -44,6 +50,8 @@ class Consumer:
         "arguments",
         "blocked",
         "exclusive",
+        "is_standby",
+        "link_name",
         "no_ack",
         "prefetch",
         "priority",
@@ -70,6 +78,9 @@ class Consumer:
         self.priority = priority
         self.prefetch: i64 = prefetch
         self.arguments = arguments
+        name = arguments.get(LINK_ARGUMENT)
+        self.link_name = name if isinstance(name, str) else ""
+        self.is_standby = False
         self.unacked: i64 = 0
         # The queue skips a blocked consumer until `unblock` is called.
         self.blocked = False
@@ -253,6 +264,8 @@ class Consumers:
         if self.active_consumer is None:
             self.active_consumer = consumer
         self.add_to_rotation(consumer)
+        if consumer.link_name:
+            self.choose_link_consumer(consumer.link_name)
         if consumer.queue.stream is not None:
             consumer.queue.stream.add_consumer(consumer)
 
@@ -275,6 +288,18 @@ class Consumers:
                     or candidate.priority > self.active_consumer.priority
                 ):
                     self.active_consumer = candidate
+        if consumer.link_name:
+            self.choose_link_consumer(consumer.link_name)
+
+    def choose_link_consumer(self, name: str) -> None:
+        """Serve one consumer of a link: the one that holds messages, or else the oldest."""
+        rivals = [each for each in self.all if each.link_name == name]
+        holders = [each for each in rivals if each.unacked > 0] or rivals
+        for each in rivals:
+            # With a single active consumer, a standby that is active would stop the queue.
+            each.is_standby = each is not holders[0] and not self.is_single_active
+            if not each.is_standby:
+                each.unblock()
 
     def rules_changed(self) -> None:
         """Notify all consumers that the queue's effective options have changed."""

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import TERM_BITS, Entry, Message
-from amqbroker.queues.dead_letters import without_bcc
-from amqbroker.queues.hidden_headers import without_hidden_headers
-from amqbroker.queues.link_ids import with_outgoing_link_id
+from amqbroker.queues.hidden_headers import as_seen_by_links, without_hidden_headers
+from amqbroker.queues.link_ids import was_delivered_elsewhere, with_outgoing_link_id
 from amqbroker.wire.properties import with_edited_headers
 
 if TYPE_CHECKING:
@@ -73,14 +72,15 @@ class QueueEntry(Entry):
 
     def message_to_send(self, wants_link_id: bool = False) -> Message:
         """Return the message to send to a client. Hidden headers are removed, and a redelivery gets
-        delivery-count headers if the queue counts deliveries.
+        delivery-count headers if the queue counts deliveries. Read `redelivered` afterwards.
         """
         message = self.message
         header = message.header
         queue = self.line.queue
         if queue.has_hidden_headers:
+            self.redelivered = self.redelivered or was_delivered_elsewhere(header)
             if wants_link_id:
-                header = with_outgoing_link_id(without_bcc(header), queue.id)
+                header = with_outgoing_link_id(as_seen_by_links(header), queue.id)
             else:
                 header = without_hidden_headers(header)
         if self.deliveries != 0 and queue.rules.counts_deliveries:

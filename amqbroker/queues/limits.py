@@ -25,7 +25,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import MOVED
 from amqbroker.queues import delays, reasons
-from amqbroker.queues.admission import CAPACITY_CHECKED
+from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
@@ -53,7 +53,7 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if refuses(queue, message):
-            _refuse(queue, line, message)
+            _refuse(queue, line, message, flags)
             return REFUSED
     return append(queue, line, message)
 
@@ -158,16 +158,16 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
     return True
 
 
-def _refuse(queue: Queue, line: Line, message: Message) -> None:
+def _refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
     """Count a refused message, and dead-letter it if the overflow mode is `reject-publish-dlx`. A
-    message that an administrator is moving is not dead-lettered, because it stays in its source
-    queue.
+    message that an administrator or a link is moving is not dead-lettered, because it stays in its
+    source queue.
     """
     record(queue, reasons.REFUSED, 1)
     rules = queue.rules
     if rules.overflow != REJECT_PUBLISH_DLX or rules.dead_letter_exchange is None:
         return
-    if message.bits & MOVED == 0:
+    if message.bits & MOVED == 0 and flags & FROM_LINK == 0:
         # The queue holds the message until its dead letter is stored.
         queue.ledger.entered += 1
         line.memory.hold(message)

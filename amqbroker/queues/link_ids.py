@@ -46,10 +46,12 @@ ENTRY_BYTES: Final = 32
 RECEIVED: Final = 1
 # Set if the message was published without a headers table, so that consumers receive none.
 TABLE_ADDED: Final = 2
-# Set by the link of a federated queue or a home, for one hop. Such links move messages in both
-# directions, so the destination may remember the publisher's id of a message that it no longer has.
+# Set by the link of a federated queue or a home, and by a local shovel, for one hop. Such links can
+# bring a message back, so the destination may remember the publisher's id of one that has left it.
 # To carry this flag, the link adds an id even if neither queue has the option `link-ids`.
 FEDERATED: Final = 4
+# Set by a shovel that keeps the `redelivered` flag of its messages, for one hop.
+REDELIVERED: Final = 8
 
 
 @final
@@ -75,10 +77,17 @@ class LinkIdGenerator:
         if properties.flags_of(header) & properties.HEADERS == 0:
             # The message has no publisher's id, so no queue can mistake it for a duplicate.
             return header
+        return self._with_flag(header, FEDERATED)
+
+    def mark_as_redelivered(self, header: bytes) -> bytes:
+        """Return the header with the flag REDELIVERED in its link id, adding one if necessary."""
+        return self._with_flag(header, REDELIVERED)
+
+    def _with_flag(self, header: bytes, flag: i64) -> bytes:
         start = _find_entry(header)
         if start < 0:
-            return self._with_new_id(header, FEDERATED)
-        flags = i64(header[start + FLAGS_OFFSET]) | FEDERATED
+            return self._with_new_id(header, flag)
+        flags = i64(header[start + FLAGS_OFFSET]) | flag
         return header[: start + FLAGS_OFFSET] + bytes([flags]) + header[start + ID_OFFSET :]
 
     def _with_new_id(self, header: bytes, flags: i64) -> bytes:
@@ -106,6 +115,10 @@ def received_link_id(header: bytes) -> bytes:
     start = _find_entry(header)
     if start < 0 or i64(header[start + FLAGS_OFFSET]) & RECEIVED == 0:
         return b""
+    flags = i64(header[start + FLAGS_OFFSET])
+    if flags & REDELIVERED != 0:
+        # A duplicate differs from its original in this flag.
+        return _encode_entry(flags ^ REDELIVERED, header[start + ID_OFFSET : start + ENTRY_BYTES])
     return header[start : start + ENTRY_BYTES]
 
 
@@ -125,6 +138,12 @@ def may_be_returning(header: bytes) -> bool:
     """Return whether federation may have brought the message back to a queue that it has left."""
     start = _find_entry(header)
     return start >= 0 and i64(header[start + FLAGS_OFFSET]) & FEDERATED != 0
+
+
+def was_delivered_elsewhere(header: bytes) -> bool:
+    """Return whether the message had the `redelivered` flag in the source of its shovel."""
+    start = _find_entry(header)
+    return start >= 0 and i64(header[start + FLAGS_OFFSET]) & REDELIVERED != 0
 
 
 def without_link_id(header: bytes) -> bytes:

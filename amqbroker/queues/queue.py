@@ -33,7 +33,7 @@ from amqbroker.queues.placement import SOLE_REPLICA, Placement
 from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.retries import has_shorter_delay, record_requeues
+from amqbroker.queues.retries import count_attempts, has_shorter_delay
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.settings import Settings
 from amqbroker.queues.types import QueueType, type_of
@@ -741,13 +741,7 @@ class Queue:
             for entry in entries:
                 entry.line.settle(entry, reasons.QUEUE_DELETED)
             return
-        for entry in entries:
-            entry.redelivered = True
-            entry.deliveries += 1
-            entry.consumer = None
-        if self.rules.counts_deliveries:
-            entries = record_requeues(self, entries, failed)
-        self.make_ready(entries)
+        self.make_ready(count_attempts(self, entries, failed))
 
     def make_ready(self, entries: list[QueueEntry]) -> None:
         """Return entries to their original positions, apply the length limits and wake the

@@ -43,6 +43,26 @@ MICROSECONDS_PER_SECOND: Final = 1_000_000
 COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
 
 
+def count_attempts(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
+    """Mark requeued entries as redelivered, and return those that become ready at once.
+
+    A delivery to a link is not an attempt, because a link does not process its messages.
+    """
+    attempted: list[QueueEntry] = []
+    from_links: list[QueueEntry] = []
+    for entry in entries:
+        entry.redelivered = True
+        if entry.consumer is not None and entry.consumer.link_name:
+            from_links.append(entry)
+        else:
+            entry.deliveries += 1
+            attempted.append(entry)
+        entry.consumer = None
+    if queue.rules.counts_deliveries and attempted:
+        attempted = record_requeues(queue, attempted, failed)
+    return from_links + attempted if from_links else attempted
+
+
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
     """Persist the delivery counts of requeued entries, and return the entries that can be
     redelivered immediately.

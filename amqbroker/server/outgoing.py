@@ -108,6 +108,8 @@ class LinkSocket(asyncio.BufferedProtocol):
     async def _open(self, addresses: list[str], context: ssl.SSLContext | None) -> None:
         uri = self._connection.uri
         server_name = None if uri.tls is None else uri.tls.server_name or uri.host
+        if uri.tls is not None and not uri.tls.uses_server_name:
+            server_name = ""
         for address in addresses:
             try:
                 with lost_if_cancelled(self):

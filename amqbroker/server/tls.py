@@ -169,8 +169,8 @@ def make_link_context(options: TlsOptions) -> ssl.SSLContext:
             key_password=options.key_password,
         )
         problems += _load_certificate(context, files)
+    context.check_hostname = options.verifies_peer and options.uses_server_name
     if not options.verifies_peer:
-        context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     elif options.ca_file:
         problems += _load_authorities(context, options.ca_file)

@@ -53,7 +53,7 @@ from amqbroker.sessions.heartbeat import Heartbeat
 from amqbroker.sessions.login import Login
 from amqbroker.sessions.pending_commands import PendingCommands
 from amqbroker.sessions.publish_limits import throttle_if_needed
-from amqbroker.sessions.publishing import publish
+from amqbroker.sessions.publishing import postpone_error, publish
 from amqbroker.sessions.read_ahead import ReadAhead, ensure_read_ahead
 from amqbroker.sessions.remote_sessions import RemoteSession
 from amqbroker.sessions.settling import ack
@@ -527,8 +527,8 @@ class Client(TimerTarget):
         channel = self.channels.get(channel_of(command))
         if channel is None or self.state != RUNNING:
             self._handle_connection_error(error, CLOSE_OK_TIMEOUT_S)
-            return
-        self.fail_channel(channel, error)
+        elif not (isinstance(command, Message) and postpone_error(channel)):
+            self.fail_channel(channel, error)
 
     def fail_channel(self, channel: Channel, error: ChannelException) -> None:
         """Log a channel error and close the channel."""

@@ -10,6 +10,9 @@ In a cluster, a publish may be waiting for a slow or unreachable node. Such a pu
 is confirmed individually and does not delay later ones. While any publish is held, the channel does
 not use `multiple`.
 
+A link's channel keeps the order of its messages. After a nack it is *halted*: it nacks all further
+publishes, until the link sends confirm.select again.
+
 Source: RabbitMQ's `rabbit_channel` (confirms may be batched, and `multiple` never covers a pending
 tag).
 """
@@ -50,10 +53,14 @@ class Confirms:
         "_refused_seqs",
         "_runs",
         "first_nacked_seq",
+        "is_halted",
+        "keeps_order",
         "publish_seq",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, keeps_order: bool = False) -> None:
+        self.keeps_order = keeps_order
+        self.is_halted = False
         # The sequence number of the last publish.
         self.publish_seq: i64 = 0
         # All publishes up to this sequence number have been acked or nacked, except for publishes
@@ -79,6 +86,7 @@ class Confirms:
         self.publish_seq = seq
         if position < 0:
             position = 0
+            self.is_halted = self.keeps_order
             self._refused_seqs.append(seq)
             self._held_publishes.pop(seq, None)
         runs = self._runs
@@ -91,12 +99,17 @@ class Confirms:
 
     def refuse(self, seq: i64) -> None:
         """Nack a publish that another node has rejected."""
+        self.is_halted = self.keeps_order
         is_held = self._held_publishes.pop(seq, 0) > 0
         if seq > self._last_confirmed_seq:
             if seq not in self._refused_seqs:
                 insort(self._refused_seqs, int(seq))
         elif is_held:
             self._late_results[seq] = False
+
+    def resume(self) -> None:
+        """Accept publishes again."""
+        self.is_halted = False
 
     def hold(self, seq: i64) -> None:
         """Withhold the confirm for publish `seq` until one more queue has accepted the message.

@@ -60,7 +60,7 @@ class ChannelConsumer(Consumer):
 
     def can_take(self) -> bool:
         channel = self.channel
-        if not channel.client.has_buffer_space():
+        if self.is_standby or not channel.client.has_buffer_space():
             return False
         # The channel's prefetch limit applies even to a no-ack consumer, because other consumers on
         # the channel may have reached it.

@@ -29,6 +29,7 @@ from amqbroker.exchanges.terms import field_type
 from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, REPLIED, WITHOUT_CC, Message
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues import reasons
+from amqbroker.queues.admission import FROM_LINK
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
@@ -47,6 +48,7 @@ from amqbroker.sessions.tracing import trace_publish
 from amqbroker.sessions.transaction_buffer import BufferedPublish
 from amqbroker.wire import methods as m
 from amqbroker.wire import properties
+from amqbroker.wire.escaped_headers import may_have_escaped_headers, unescape_headers
 from amqbroker.wire.writer import write_return
 
 if TYPE_CHECKING:
@@ -86,8 +88,12 @@ def publish(channel: Channel, message: Message) -> None:
     message.address = route.address
     if channel.transaction is not None:
         channel.transaction.publishes.append(BufferedPublish(message, queues))
-    else:
+    elif channel.confirms is None or not channel.confirms.keeps_order:
         channel.confirm(deliver(channel, message, queues, 0))
+    elif channel.confirms.is_halted:
+        channel.confirm(REFUSED)
+    else:
+        channel.confirm(deliver(channel, message, queues, FROM_LINK))
 
 
 def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64) -> i64:
@@ -127,6 +133,7 @@ def _handle_unroutable(channel: Channel, message: Message) -> None:
         return
     channel.traffic.returned += 1
     record_unroutable(client.broker.turn, channel.vhost, message, reasons.RETURNED)
+    message = message.with_header(unescape_headers(message.header))
     write_return(
         client.output, channel.number, NO_ROUTE, NO_ROUTE_TEXT, message, client.payload_size_max
     )
@@ -215,7 +222,7 @@ def _process_properties(
     if flags & properties.HEADERS != 0:
         if has_dead_letter_marker(message.header):
             message.header = demote_marker(message.header)
-        if may_have_link_id(message.header):
+        if may_have_link_id(message.header) or may_have_escaped_headers(message.header):
             for queue in queues:
                 queue.enable_header_hiding()
     if flags & properties.USER_ID != 0:
@@ -318,11 +325,26 @@ def _check_user_id(channel: Channel, user_id: str) -> None:
         )
 
 
+def postpone_error(channel: Channel) -> bool:
+    """Nack a link's invalid publish if earlier ones are unconfirmed, and return whether it was.
+
+    Closing the channel would lose their confirms, and the link would repeat them. The link sends
+    the nacked message again on its own, and gets the error then.
+    """
+    confirms = channel.confirms
+    if confirms is None or not confirms.keeps_order or not confirms.has_pending():
+        return False
+    channel.confirm(REFUSED)
+    return True
+
+
 def confirm_select(channel: Channel, frame: Frame) -> None:
     """Handle confirm.select."""
     if channel.transaction is not None:
         raise precondition_failed("cannot switch from tx to confirm mode")
     if channel.confirms is None:
-        channel.confirms = Confirms()
+        hello = channel.client.hello
+        channel.confirms = Confirms(hello is not None and hello.is_link)
+    channel.confirms.resume()
     if not cast("m.ConfirmSelect", frame).nowait:
         channel.send(m.ConfirmSelectOk())

@@ -19,8 +19,9 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, has_bcc, origin_of
+from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, origin_of
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
@@ -341,7 +342,7 @@ class Move(ExternalHolder):
             return
         if flags_of(message.header) & EXPIRATION != 0:
             target.enable_expiry_checks()
-        if has_bcc(message.header):
+        if may_have_hidden_headers(message.header):
             target.enable_header_hiding()
         if target.role == SOLE_REPLICA:
             sent.position = target.publish(message, 0, 0)

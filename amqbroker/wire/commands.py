@@ -28,7 +28,10 @@ class Ack:
 @final
 @mypyc_attr(acyclic=True)
 class Delivery:
-    """A basic.deliver with its content. `address` and `header` are encoded as in `Message`."""
+    """A basic.deliver with its content. `address` and `header` are encoded as in `Message`.
+
+    `header` is empty if the properties are malformed.
+    """
 
     __slots__ = ("address", "body", "header", "redelivered", "tag")
 

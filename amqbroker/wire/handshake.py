@@ -73,6 +73,9 @@ PROXY_PREFIXES: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
 
 # Announces that this broker hides link ids from consumers (queues/link_ids.py).
 LINK_IDS_CAPABILITY: Final = "link_ids"
+# From a server, announces the consumer argument `x-link` (queues/consumers.py) and ordered
+# publishing (sessions/confirms.py). From a client, requests ordered publishing.
+ORDERED_LINKS_CAPABILITY: Final = "ordered_links"
 CAPABILITIES: Final = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -85,6 +88,7 @@ CAPABILITIES: Final = (
     "direct_reply_to",
     "accept_consumer_cancel_ok",
     LINK_IDS_CAPABILITY,
+    ORDERED_LINKS_CAPABILITY,
 )
 
 CONNECTION_CLASS: Final = 10
@@ -156,6 +160,7 @@ class ClientHello:
         self.version = string_field(properties, "version")
         self.platform = string_field(properties, "platform")
         self.consumer_cancel_notify = capabilities.get("consumer_cancel_notify") is True
+        self.is_link = capabilities.get(ORDERED_LINKS_CAPABILITY) is True
         self.connection_blocked = capabilities.get("connection.blocked") is True
         self.authentication_failure_close = capabilities.get("authentication_failure_close") is True
 

@@ -41,6 +41,7 @@ from amqbroker.errors import (
 from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, WITHOUT_CC, Message
 from amqbroker.wire import frames
 from amqbroker.wire.commands import Ack, Delivery, Method
+from amqbroker.wire.escaped_headers import escape_headers
 from amqbroker.wire.methods import decode_method
 from amqbroker.wire.properties import HAS_CC, IS_PERSISTENT, NEEDS_CHECKS, check_properties
 
@@ -445,7 +446,11 @@ class Parser:
         header = data[start:end]
         # Consecutive messages often have identical headers, so validate and store only a new one.
         if header != assembly.header:
-            traits = check_properties(header)
+            try:
+                traits = check_properties(header)
+            except AmqpError:
+                header = self._escape(header)
+                traits = check_properties(header) if header else 0
             assembly.persistent = traits & IS_PERSISTENT != 0
             assembly.header_bits = 0 if traits & HAS_CC != 0 else WITHOUT_CC
             if traits & NEEDS_CHECKS == 0:
@@ -457,6 +462,17 @@ class Parser:
         else:
             assembly.remaining_bytes = body_size
             assembly.state = BODY_DUE
+
+    def _escape(self, header: bytes) -> bytes:
+        """Escape the odd headers of a message. For a link, return b"" if they are malformed."""
+        if self.delivery_channel == 0:
+            return escape_headers(header, False)
+        try:
+            escaped = escape_headers(header, True)
+            check_properties(escaped)
+        except AmqpError:
+            return b""
+        return escaped
 
     def _parse_body(self, assembly: Assembly, data: bytes, start: i64, end: i64) -> None:
         length: i64 = end - start

@@ -35,6 +35,7 @@ from amqbroker.wire.tables import (
     checked_value_end,
     container_end,
     decode_checked_table,
+    decode_key,
     decode_timestamp,
     encode_table,
     field_end,
@@ -363,7 +364,7 @@ def _split_headers(header: bytes, names: list[str]) -> tuple[bytes, bytes]:
         while position < end:
             key_end: i64 = position + 1 + i64(header[position])
             entry_end = checked_value_end(header, key_end)
-            if header[position + 1 : key_end].decode() in names:
+            if decode_key(header[position + 1 : key_end]) in names:
                 named.write(header[position:entry_end])
             else:
                 unnamed.write(header[position:entry_end])

@@ -234,6 +234,7 @@ class _TableReader:
     def __init__(self, data: bytes, position: i64) -> None:
         self.data = data
         self.position: i64 = position
+        self._depth: i64 = 0
 
     def table(self, end: i64) -> FieldTable:
         """Decode the entries up to `end`. As in RabbitMQ, a repeated key keeps its first value."""
@@ -241,7 +242,7 @@ class _TableReader:
         while self.position < end:
             key_start: i64 = self.position + 1
             key_end: i64 = key_start + i64(self.data[self.position])
-            key = self.data[key_start:key_end].decode()
+            key = decode_key(self.data[key_start:key_end])
             self.position = key_end
             value = self.value()
             if key not in found:
@@ -261,10 +262,8 @@ class _TableReader:
             size: i64 = i64(read_i32_be(self.data, start)) & 0xFFFFFFFF
             self.position = start + 4
             end: i64 = start + 4 + size
-            if kind == TABLE:
-                return self.table(end)
-            if kind == ARRAY:
-                return self.array(end)
+            if kind in (TABLE, ARRAY):
+                return self._container(kind, end)
             raw = self.data[start + 4 : end]
             self.position = end
             if kind == BINARY:
@@ -272,6 +271,25 @@ class _TableReader:
             return text_or_bytes(raw)
         self.position = start + i64(SIZES[kind])
         return _decode_fixed_size_value(self.data, kind, start)
+
+    def _container(self, kind: i64, end: i64) -> FieldValue:
+        if self._depth >= DEPTH_MAX:
+            # Only an unescaped header is this deep (escaped_headers.py).
+            raw = bytearray(self.data[self.position : end])
+            self.position = end
+            return raw
+        self._depth += 1
+        value: FieldValue = self.table(end) if kind == TABLE else self.array(end)
+        self._depth -= 1
+        return value
+
+
+def decode_key(raw: bytes) -> str:
+    """Decode a key. One that is not UTF-8 (escaped_headers.py) is approximated for display."""
+    try:
+        return raw.decode()
+    except UnicodeDecodeError:
+        return raw.decode("ascii", "backslashreplace")[:KEY_BYTES_MAX]
 
 
 def _decode_fixed_size_value(data: bytes, kind: i64, start: i64) -> FieldValue:

@@ -106,8 +106,9 @@ def test_fact_018_capabilities(bench: Bench) -> None:
     capabilities = _greeted(bench).server_properties["capabilities"]
     # RabbitMQ has this one since 4.3.7.
     assert capabilities.pop("accept_consumer_cancel_ok", bench.broker.is_reference)
-    # Only amqbroker has this one.
+    # Only amqbroker has these.
     assert capabilities.pop("link_ids", bench.broker.is_reference)
+    assert capabilities.pop("ordered_links", bench.broker.is_reference)
     assert capabilities == {
         "publisher_confirms": True,
         "exchange_exchange_bindings": True,

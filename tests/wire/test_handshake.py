@@ -117,7 +117,7 @@ def test_server_properties_are_rabbitmqs_in_order() -> None:
         "version",
     ]
     assert properties["capabilities"] == dict.fromkeys(CAPABILITIES, True)
-    assert len(CAPABILITIES) == 11
+    assert len(CAPABILITIES) == 12
 
 
 def test_configured_server_properties_override_and_stay_sorted() -> None:

@@ -31,7 +31,7 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.delay_queues import is_shared
 from amqbroker.message import Message
 from amqbroker.queues import reasons
-from amqbroker.queues.admission import CAPACITY_CHECKED, IGNORE_LIMITS, RESENT
+from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import REFUSED
@@ -307,8 +307,12 @@ class Forwarding(ReplicaCountListener):
         """Nack a local client's publish, or return a dead letter to its source queue."""
         if pending.publisher is None:
             self._broker.dead_letters.on_rejected(pending.message, pending.queue)
-        else:
-            pending.publisher.on_refused(pending.sequence)
+            return
+        pending.publisher.on_refused(pending.sequence)
+        if pending.flags & FROM_LINK != 0:
+            for buffer in self._buffers.values():
+                for successor in buffer.refuse_successors(pending):
+                    pending.publisher.on_refused(successor.sequence)
 
     # Slow disks.
 

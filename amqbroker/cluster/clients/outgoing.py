@@ -302,6 +302,20 @@ class PublishBuffer:
         self.drop_refused()
         return found
 
+    def refuse_successors(self, refused: PendingPublish) -> list[PendingPublish]:
+        """Mark the publisher's later publishes to the same queue as refused, and return them."""
+        successors = [
+            each
+            for each in self.publishes
+            if each.publisher is refused.publisher
+            and each.queue is refused.queue
+            and each.number > refused.number
+            and not each.is_refused
+        ]
+        for each in successors:
+            each.is_refused = True
+        return successors
+
     def drop_refused(self) -> None:
         """Remove refused publishes from the front of the buffer."""
         while self.publishes and self.publishes[0].is_refused:

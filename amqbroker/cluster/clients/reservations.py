@@ -68,7 +68,9 @@ class Reservation(ExternalHolder):
         for entry in channel.unacked.entries():
             if supports_claims(entry.line.queue):
                 channel.unacked.take(entry.delivery_tag)
-                entry.consumer = None
+                if entry.consumer is not None and not entry.consumer.link_name:
+                    # A link's consumer stays, so that the requeue is not a delivery attempt.
+                    entry.consumer = None
                 entry.counts_in_global_prefetch = False
                 self.entries[(client_id, number, int(entry.queue_id), int(entry.index))] = entry
         for tag, consumer in channel.consumers.items():
@@ -84,6 +86,7 @@ class Reservation(ExternalHolder):
                     consumer.arguments,
                 )
                 placeholder.progress = consumer.progress
+                placeholder.unacked = consumer.unacked if consumer.link_name else 0
                 queue.consumers.add(placeholder)
                 _transfer_active_role(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder

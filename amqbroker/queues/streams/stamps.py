@@ -13,8 +13,7 @@ from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, w
 from mypy_extensions import i32, i64
 
 from amqbroker.message import Entry, Message
-from amqbroker.queues.dead_letters import without_bcc
-from amqbroker.queues.hidden_headers import without_hidden_headers
+from amqbroker.queues.hidden_headers import as_seen_by_links, without_hidden_headers
 from amqbroker.wire import properties
 
 OFFSET_HEADER: Final = "x-stream-offset"
@@ -37,7 +36,7 @@ def stamp(message: Message, offset: i64, time_ms: i64, keeps_link_id: bool) -> M
     """
     header = message.header
     if properties.flags_of(header) & properties.HEADERS != 0:
-        header = without_bcc(header) if keeps_link_id else without_hidden_headers(header)
+        header = as_seen_by_links(header) if keeps_link_id else without_hidden_headers(header)
         header = _without_stamps(header)
     flags = properties.flags_of(header)
     start = properties.offset_of(header, properties.HEADERS)

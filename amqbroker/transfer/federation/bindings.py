@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from amqbroker.exchanges.base import Exchange, Table, binding_identity
 from amqbroker.exchanges.federation_upstream import has_visited
+from amqbroker.exchanges.headers import BOUND_FROM, MATCH
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.wire import methods as m
@@ -22,10 +23,11 @@ from amqbroker.wire import methods as m
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
 
-BOUND_FROM: Final = "x-bound-from"
 # The number of changes to send before waiting for a reply. Waiting for each one would take minutes
 # for thousands of bindings and a distant upstream.
 CHANGES_PER_ROUND_TRIP: Final = 100
+# The number of bindings that `refresh` sends at a time.
+REFRESH_BATCH_SIZE: Final = 1000
 
 
 class _Binding(NamedTuple):
@@ -54,6 +56,7 @@ class UpstreamBindings:
         self._hop = hop
         self._max_hops = max_hops
         self._sent: dict[object, _Binding] = {}
+        self._next_to_refresh = 0
         # The local exchange and its `bindings_version` at the last update.
         self._version: tuple[Exchange, int] | None = None
 
@@ -71,6 +74,18 @@ class UpstreamBindings:
             *((m.ExchangeBind, after[each]) for each in after if each not in before),
             *((m.ExchangeUnbind, before[each]) for each in before if each not in after),
         ]
+        return self._send(changes)
+
+    def refresh(self) -> Script[None]:
+        """Send the next batch of bindings again, because a recreated exchange has lost them."""
+        start = self._next_to_refresh if self._next_to_refresh < len(self._sent) else 0
+        self._next_to_refresh = start + REFRESH_BATCH_SIZE
+        batch = list(self._sent.values())[start : self._next_to_refresh]
+        return self._send([(m.ExchangeBind, binding) for binding in batch])
+
+    def _send(
+        self, changes: list[tuple[type[m.ExchangeBind | m.ExchangeUnbind], _Binding]]
+    ) -> Script[None]:
         for number, (method, binding) in enumerate(changes, 1):
             yield method(
                 destination=self.inner_exchange,
@@ -92,6 +107,10 @@ class UpstreamBindings:
             hops = self._remaining_hops(path)
             if hops > 0:
                 arguments = {**binding.arguments, BOUND_FROM: [{**self._hop, "hops": hops}, *path]}
+                if arguments.get(MATCH) == "all-with-x" and not self._upstream.supports_links:
+                    # This upstream would require `x-bound-from` as a header. `all` selects more
+                    # messages than necessary, and the local exchange drops the others.
+                    arguments[MATCH] = "all"
                 identity = binding_identity(binding.key, arguments)
                 translated[identity] = _Binding(binding.key, arguments)
         return translated

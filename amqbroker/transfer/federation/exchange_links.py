@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from msgspec.structs import replace
 
+from amqbroker import log
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.core.homes import HOMES_KEY
@@ -40,7 +41,7 @@ from amqbroker.transfer.federation.specs import (
 )
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_exchange, ensure_queue
-from amqbroker.transfer.relay.spec import LinkDriver, Peer, Subscription
+from amqbroker.transfer.relay.spec import REBIND_INTERVAL_S, LinkDriver, Peer, Subscription
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -113,6 +114,7 @@ class ExchangeLink(LinkDriver):
         self._inner_type = FEDERATION_UPSTREAM
         # The bindings of the inner exchange in use; None until the source has been prepared.
         self._bindings: UpstreamBindings | None = None
+        self._refresh_at = broker.now + REBIND_INTERVAL_S
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         return check_exchange(self._spec.name)
@@ -146,11 +148,34 @@ class ExchangeLink(LinkDriver):
         assert self._bindings is not None
         yield from check_exchange(self._spec.upstream_name)
         yield from check_exchange(self._bindings.inner_exchange)
+        if self._broker.now >= self._refresh_at:
+            self._refresh_at = self._broker.now + REBIND_INTERVAL_S
+            yield from self._bindings.refresh()
 
-    def clean_up_source(self, source: Peer) -> Script[None] | None:
+    def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None] | None:
         if not self._spec.settings.deletes_queue or self._has_successor():
             return None
-        return _delete_queue(self._spec.queue_name(source.uri.vhost))
+        name = self._spec.queue_name(source.uri.vhost)
+        if self._find_exchange() is None or not self._has_upstream():
+            return _delete_queue(name)
+        return self._retire_queue(name, has_messages)
+
+    def _has_upstream(self) -> bool:
+        return self._spec.parameter in self._broker.vhosts[self._spec.id.vhost].parameters
+
+    def _retire_queue(self, name: str, has_messages: bool) -> Script[None]:
+        """Unbind the queue, and delete it only if it is empty: a policy may select it again."""
+        for suffix in "AB":
+            yield m.ExchangeDelete(exchange=f"{name} {suffix}")
+        reply = yield m.QueueDeclare(queue=name, passive=True)
+        if has_messages or reply.message_count or reply.consumer_count:
+            self._broker.log(
+                log.WARNING,
+                f"no policy selects {self._spec.id} any more. Its upstream queue '{name}' keeps "
+                "the messages that were waiting: delete that queue if the link will not return",
+            )
+        else:
+            yield from _delete_queue(name)
 
     def _check_is_distinct(self, source: Peer) -> None:
         """Refuse an upstream exchange that is indistinguishable from the local one.

@@ -27,7 +27,7 @@ from amqbroker.transfer.relay.window import MESSAGE_CHANNEL, OUTBOX_BYTES_MAX, W
 from amqbroker.wire import frames
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method
-from amqbroker.wire.handshake import PROTOCOL_HEADER, login_refused
+from amqbroker.wire.handshake import ORDERED_LINKS_CAPABILITY, PROTOCOL_HEADER, login_refused
 from amqbroker.wire.outbox import Outbox, Piece
 from amqbroker.wire.parser import Parser
 
@@ -62,7 +62,7 @@ def client_properties(connection_name: str) -> FieldTable:
         "product": "amqbroker",
         "version": __version__,
         "connection_name": connection_name,
-        "capabilities": dict.fromkeys(capabilities, True),
+        "capabilities": dict.fromkeys((*capabilities, ORDERED_LINKS_CAPABILITY), True),
     }
 
 
@@ -86,6 +86,8 @@ class LinkConnection:
         self.state = CONNECTING
         # The reason why the connection failed; "" if it is alive or was closed deliberately.
         self.error = ""
+        # The reply code with which the server has closed the message channel or the connection.
+        self.close_code = 0
         # The reason in connection.blocked; "" while the server accepts publishes.
         self.blocked_reason = ""
         self.peer = Peer(uri, {})
@@ -192,6 +194,11 @@ class LinkConnection:
         self._script = script
         self._resume_script(None)
 
+    def resume_publishing(self) -> None:
+        """Tell an amqbroker destination that the rejected messages follow."""
+        if self.peer.supports_links:
+            self._send(MESSAGE_CHANNEL, m.ConfirmSelect(nowait=True))
+
     def tick(self, seconds: float) -> None:
         """Advance the connection's clocks: send a heartbeat, or fail after a timeout."""
         self._idle_s += seconds
@@ -288,6 +295,7 @@ class LinkConnection:
             with suppress(RefusedError, StopIteration):
                 self._script.throw(error)
         self._send(0, m.ConnectionCloseOk())
+        self.close_code = error.code
         if self.state != CLOSING:
             self.error = self._presentable(str(error)) or "it closed the connection"
         self.state = CLOSED
@@ -329,6 +337,7 @@ class LinkConnection:
                 self._send(channel, m.ChannelOpen())
                 self._resume_script(RefusedError(frame.reply_code or 0, frame.reply_text))
             else:
+                self.close_code = frame.reply_code or 0
                 self.fail(frame.reply_text or "it closed the channel")
         elif request is not None and is_awaited and frame.name in request.valid_responses:
             if isinstance(frame, m.BasicConsumeOk):

@@ -32,6 +32,8 @@ class Transports:
         self.local_clients: dict[int, Callable[[], None]] = {}
         # The local ends whose output is blocked by backpressure.
         self.stalled: dict[LocalTransport, Callable[[], None]] = {}
+        # For each link that waits for its progress to be durable, its `wake` and the check.
+        self.saving: dict[Callable[[], None], Callable[[], bool]] = {}
 
 
 @final
@@ -65,6 +67,7 @@ class End:
         self._attempts = 0
         self._failures_in_round = 0
         self._connected_at = 0.0
+        self._is_reconnecting = False
 
     def connect(self) -> None:
         """Start connecting to the next URI."""
@@ -94,6 +97,13 @@ class End:
                 connection.allowed_networks = broker.config.links.allowed
         except InvalidLinkError as error:
             connection.fail(str(error))
+
+    def reconnect(self) -> None:
+        """Replace a healthy connection at once."""
+        if self.connection is not None:
+            self.connection.abort()
+            self._attempts -= 1
+            self._is_reconnecting = True
 
     def read(self) -> None:
         """Process the input of a local end. For a socket, the I/O layer delivers the input."""
@@ -137,6 +147,9 @@ class End:
     def _schedule_retry(self) -> None:
         """Try the other URIs at once, and wait for the reconnect delay after all have failed."""
         now = self._broker.now
+        if self._is_reconnecting:
+            self._is_reconnecting, self.retry_at = False, now
+            return
         if self.is_ready and now - self._connected_at >= STABLE_S:
             self._failures_in_round = 0
         self._failures_in_round += 1

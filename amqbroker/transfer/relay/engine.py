@@ -3,7 +3,7 @@
 Every node derives the same links from the definitions, and no election is needed: the leader of a
 link's local queue runs it, and the controller runs the links that have no local queue. After a
 failover, two nodes may briefly run the same link. They are then competing consumers, which loses
-nothing.
+nothing. The controller also runs the links that save their progress (progress.py).
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ from amqbroker.auth.users import LINK_USER
 from amqbroker.core.broker import Broker
 from amqbroker.core.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
+from amqbroker.releases import LINK_PROGRESS_RELEASE
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.ends import Transports
 from amqbroker.transfer.relay.link import FINISHED, Link
 from amqbroker.transfer.relay.local import Disconnect
+from amqbroker.transfer.relay.progress import saved_progress
 from amqbroker.transfer.relay.rights import LinkAuthenticator
-from amqbroker.transfer.relay.spec import EndSpec, LinkId, LinkProvider, LinkSpec
-from amqbroker.transfer.relay.status import LinkStatus, idle_status
+from amqbroker.transfer.relay.spec import LinkId, LinkProvider, LinkSpec, local_queue
+from amqbroker.transfer.relay.status import PAUSED, LinkStatus, idle_status
 
 # The interval at which links check their timeouts, and at which changes of leadership are noticed.
 TICK_S: Final = 0.5
@@ -51,14 +53,14 @@ class Relay:
         self.is_active = False
         # The time at which `run_turn` must be called even if no input arrives.
         self.deadline = 0.0
-        # The links that follow the demand of a local queue, by the queue's id.
+        # The links that follow the demand or the room of a local queue, by the queue's id.
         self.watchers: dict[int, list[Link]] = {}
         self._broker = broker
         self._providers = providers
         self._transports = Transports(broker, disconnect)
         self._specs: dict[LinkId, LinkSpec] = {}
         self._links: dict[LinkId, Link] = {}
-        # The last status of each link from a stream that was paused here. It has the final offset.
+        # The last status of each link that was paused here. It has the final counts.
         self._paused: dict[LinkId, LinkStatus] = {}
         self._awake: dict[Link, None] = {}
         # The routing version at the last scan, for each virtual host that has parameters.
@@ -86,23 +88,46 @@ class Relay:
 
     def statuses(self) -> list[LinkStatus]:
         """Return the status of the links that run on this node with their current settings, and
-        of the links from streams that were paused here.
+        of the links that were paused here.
         """
         current = {spec.id: spec for spec in self.specs()}
         paused = [each for each in self._paused.values() if each.spec == current.get(each.spec.id)]
+        for link_id, link in self._links.items():
+            spec = current.get(link_id)
+            if spec is not None and spec.is_paused:
+                last = link.status()
+                reason = f"finishing {last.pending} messages in flight"
+                paused.append(replace(last, spec=spec, state=PAUSED, reason=reason))
         return paused + [
             link.status()
             for link in self._links.values()
             if link.spec == current.get(link.spec.id) and self._belongs_here(link.spec)
         ]
 
+    def idle_status(self, spec: LinkSpec) -> LinkStatus:
+        """Return the status of a link that no node reports, with its saved progress."""
+        saved = saved_progress(self._broker, spec)
+        offset, remaining = saved.get("offset"), saved.get("remaining")
+        return replace(
+            idle_status(spec),
+            offset=offset if isinstance(offset, int) else None,
+            offset_checksum=str(saved.get("checksum", "")),
+            remaining=remaining if isinstance(remaining, int) else None,
+        )
+
     def node_for(self, spec: LinkSpec) -> str:
         """Return the id of the node that should run a link; "" if unknown or not in a cluster."""
         cluster = self._broker.cluster
         if cluster is None:
             return ""
-        queue = self._local_queue(spec.source) or self._local_queue(spec.destination)
-        return cluster.controller() if queue is None or spec.is_temporary else queue.leader
+        queue = local_queue(self._broker, spec.source) or local_queue(
+            self._broker, spec.destination
+        )
+        # Older nodes expect a link from a stream to run on the leader, and all must agree.
+        saves_progress = spec.is_temporary or (
+            spec.progress_key and not cluster.why_unsupported(LINK_PROGRESS_RELEASE)
+        )
+        return cluster.controller() if queue is None or saves_progress else queue.leader
 
     def restart(self, link_id: LinkId) -> bool:
         """Stop a link and start it again. Return False if it does not run on this node."""
@@ -156,6 +181,8 @@ class Relay:
         """Return whether another turn would make progress without new input."""
         if self._cut_off_since != math.inf:
             return False
+        if any(is_durable() for is_durable in self._transports.saving.values()):
+            return True
         return bool(self._awake) or any(local.can_write() for local in self._transports.stalled)
 
     def run_turn(self) -> None:
@@ -174,6 +201,10 @@ class Relay:
             self._scan(now)
         for local, wake in self._transports.stalled.items():
             if local.can_write():
+                wake()
+        for wake, is_durable in list(self._transports.saving.items()):
+            if is_durable():
+                del self._transports.saving[wake]
                 wake()
         if self._awake:
             self._step_links()
@@ -253,16 +284,19 @@ class Relay:
             spec = self._specs.get(link_id)
             is_wanted = spec == link.spec and self._belongs_here(link.spec)
             if link.phase != FINISHED:
-                if spec != link.spec or self._is_shutting_down:
-                    link.stop(is_removed=spec is None)
-                elif not is_wanted:
-                    link.hand_over()
+                if not is_wanted:
+                    is_paused = spec is not None and spec.is_paused and not self._is_shutting_down
+                    link.stop(is_removed=spec is None, is_paused=is_paused)
             elif not (is_wanted and link.has_given_up):
                 del self._links[link_id]
-                if spec and spec.is_paused and link.driver.stream_position is not None:
+                if spec and spec.is_paused:
                     last = link.status()
                     self._paused[link_id] = replace(
-                        idle_status(spec), forwarded=last.forwarded, offset=last.offset
+                        idle_status(spec),
+                        forwarded=last.forwarded,
+                        remaining=last.remaining,
+                        offset=last.offset,
+                        offset_checksum=last.offset_checksum,
                     )
                 if is_wanted and link.has_reached_limit():
                     self._delete(link.spec)
@@ -272,7 +306,8 @@ class Relay:
                 self._links[link_id] = Link(self._transports, spec, self._wake)
                 self._links[link_id].wake()
         for link in self._links.values():
-            if link.driver.follows_demand and (queue := self._local_queue(link.spec.destination)):
+            is_watching = link.driver.follows_demand or link.intake.watches_room()
+            if is_watching and (queue := local_queue(self._broker, link.spec.destination)):
                 self.watchers.setdefault(queue.id, []).append(link)
 
     def _belongs_here(self, spec: LinkSpec) -> bool:
@@ -280,11 +315,6 @@ class Relay:
         if spec.is_paused or spec.error or self._is_shutting_down:
             return False
         return cluster is None or self.node_for(spec) == cluster.node_id
-
-    def _local_queue(self, end: EndSpec) -> Queue | None:
-        uri = end.uris[0]
-        vhost = self._broker.vhosts.get(uri.vhost) if uri.is_local else None
-        return None if vhost is None else vhost.queues.get(end.queue)
 
     def _delete(self, spec: LinkSpec) -> None:
         """Remove the parameter of a link that has moved all its messages."""

@@ -1,12 +1,13 @@
 """A running link: the rules for connecting, consuming, retrying and stopping.
 
-1. The destination is opened and checked first. Only then does the link consume.
+1. The destination is opened and checked first. Only then does the link consume (intake.py).
 2. A message is acknowledged only after its confirm (window.py).
 3. If the destination fails, the source stays open. The unconfirmed messages are sent again in order
    on a new connection. After a nack, they are retried with exponential backoff.
 4. If the source fails, the link waits for the outstanding confirms, drops the window, and starts
    again at rule 1.
-5. To stop, the link cancels its consumer, waits for the confirms, acknowledges and closes.
+5. To stop, the link waits for the outstanding confirms, acknowledges and closes. If returning the
+   other messages would do harm, it first cancels its consumer and forwards them too.
 
 Input only changes the state of a connection or of the window, and wakes the link. All decisions are
 made in `step`, which runs at most once per turn.
@@ -20,24 +21,28 @@ from functools import partial
 from typing import Final, final
 
 from amqbroker import log
-from amqbroker.queue_options import TIME_MS_MAX
-from amqbroker.queues.link_ids import CONSUMER_ARGUMENT
-from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT
+from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, PRECONDITION_FAILED
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
-from amqbroker.transfer.relay.scripts import Script, check_queue
-from amqbroker.transfer.relay.spec import LinkSpec, Peer, Subscription
+from amqbroker.transfer.relay.intake import Intake
+from amqbroker.transfer.relay.progress import ProgressWriter, saved_progress
+from amqbroker.transfer.relay.refusals import explain_refusal, explain_unreadable
+from amqbroker.transfer.relay.screening import Screening
+from amqbroker.transfer.relay.scripts import Script
+from amqbroker.transfer.relay.spec import LinkSpec, Peer
 from amqbroker.transfer.relay.status import BLOCKED, RUNNING, STARTING, TERMINATED, LinkStatus
 from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, UNLIMITED, Window
 from amqbroker.wire import methods as m
-from amqbroker.wire.handshake import LINK_IDS_CAPABILITY
 
 FIRST_RETRY_DELAY_S: Final = 0.1
 # The time without a confirm after which a link counts as blocked.
 CONFIRM_PATIENCE_S: Final = 10.0
-# The interval between checks of the source queue, and the interval while messages are moving.
-CHECK_INTERVAL_S: Final = 10.0
-BUSY_CHECK_INTERVAL_S: Final = 1.0
+# The interval at which the number of messages in flight is adapted to the destination.
+PACING_INTERVAL_S: Final = 2.0
+# The time after a nack for which a destination that does not keep the order gets single messages.
+SERIAL_S: Final = 60.0
+# The interval at which a message that the destination has refused is offered again.
+REFUSAL_RETRY_S: Final = 60.0
 # The shortest interval between log lines about a link that alternates between running and blocked.
 LOG_INTERVAL_S: Final = 10.0
 
@@ -47,8 +52,12 @@ DRAINING: Final = "draining"
 CLEANING_UP: Final = "cleaning up"
 CLOSING: Final = "closing"
 FINISHED: Final = "finished"
-# The longest time that a stopping link spends in each phase.
-PHASE_TIMEOUTS_S: Final = {DRAINING: 5.0, CLEANING_UP: 10.0, CLOSING: 2.0}
+# The longest time that a stopping link spends in the last phases.
+PHASE_TIMEOUTS_S: Final = {CLEANING_UP: 10.0, CLOSING: 2.0}
+# How long a draining link waits without progress, if messages are in flight and if none are. A
+# paused link waits without a limit.
+IN_FLIGHT_PATIENCE_S: Final = 60.0
+DRAIN_PATIENCE_S: Final = 5.0
 
 
 @final
@@ -71,26 +80,35 @@ class Link:
         self._window = Window(self.driver.stream_position)
         self._source = End(transports, spec, True, self._window, self.wake)
         self._destination = End(transports, spec, False, self._window, self.wake)
-        self._subscription: Subscription | None = None
-        self._prefetch_count = spec.prefetch_count
-        self._limit: int | None = None
-        self._has_link_ids = False
+        self._saving = transports.saving
+        self._progress = ProgressWriter(broker, spec)
+        name = f"{spec.id.name} {self._progress.token or broker.random.getrandbits(64)}"
+        self.intake = Intake(broker, spec, self.driver, self._window, name)
+        saved = saved_progress(broker, spec)
+        remaining = saved.get("remaining")
+        # The number of messages that this run has to move.
+        self._limit = remaining if isinstance(remaining, int) else None
+        if self.driver.stream_position is not None:
+            self.driver.stream_position.restore(saved)
+        self._replacements = 0
+        # While the count is being written, the number of forwarded messages that it covers.
+        self._saving_count: int | None = None
         self._needs_source_update = False
         self._needs_clean_up = False
-        # Whether the link may open its destination while it drains, and whether it has tried to.
-        self._may_reconnect = False
-        self._has_reconnected = False
+        self._is_patient = False
+        self._has_returned_messages = False
+        self._is_refused = False
+        # The time of the last confirm, or at which the link began to stop if that is later.
+        self._waiting_since = 0.0
+        self._serial_until = self._paced_at = 0.0
         self._phase_ends_at = math.inf
         self._retry_at = math.inf
         self._retry_delay_s = FIRST_RETRY_DELAY_S
-        self._backlog: int | None = None
-        self._checked_at = 0.0
         # The last time at which a message was confirmed or none was pending, and the number of
         # forwarded messages at that time.
         self._progress_at = broker.now
         self._forwarded = 0
         self._was_pending = False
-        self._forwarded_at_check = 0
         self._state, self._reason = STARTING, ""
         self._since_ms = broker.wall_ms()
         self._logged_state, self._logged_at = STARTING, 0.0
@@ -107,6 +125,7 @@ class Link:
             self._tend_destination()
             self._tend_source()
         self._move_messages()
+        self._follow_stream()
         if self.phase == ACTIVE:
             self._update_state()
             self._stop_if_done()
@@ -114,7 +133,12 @@ class Link:
             self._continue_stopping()
         self._destination.flush()
         self._source.flush()
-        times = (self._retry_at, self._source.retry_at, self._destination.retry_at)
+        times = (
+            self._retry_at,
+            self._source.retry_at,
+            self._destination.retry_at,
+            self.intake.deadline(),
+        )
         self.deadline = min((time for time in times if time > self._broker.now), default=math.inf)
 
     def tick(self, seconds: float) -> None:
@@ -122,6 +146,9 @@ class Link:
         for end in (self._source, self._destination):
             if end.connection is not None:
                 end.connection.tick(seconds)
+        if self._broker.now >= self._paced_at + PACING_INTERVAL_S:
+            self._paced_at = self._broker.now
+            self._window.limit_in_flight()
         self.wake()
 
     def on_topology_changed(self) -> None:
@@ -129,23 +156,18 @@ class Link:
         self._needs_source_update = True
         self.wake()
 
-    def stop(self, is_removed: bool = False) -> None:
-        """Stop gracefully. `is_removed` means that the link was removed from the definitions."""
+    def stop(self, is_removed: bool = False, is_paused: bool = False) -> None:
+        """Stop gracefully, because the link was removed, paused, changed or moved."""
+        self._is_patient = is_paused
         if self.phase == ACTIVE:
             # Ask for the script now, to avoid connecting if the driver has nothing to clean up.
-            peer = Peer(self._source.uri, {})
-            self._needs_clean_up = is_removed and self.driver.clean_up_source(peer) is not None
+            script = self.driver.clean_up_source(Peer(self._source.uri, {}), False)
+            self._needs_clean_up = is_removed and script is not None
+            self._waiting_since = self._broker.now
+            if self._destination.uri.is_local and not self._is_refused:
+                # Deleting a local destination queue moves the link. Connecting declares it again.
+                self._destination.retry_at = 0.0
             self._enter(DRAINING)
-
-    def hand_over(self) -> None:
-        """Stop because another node now runs the link.
-
-        Deleting a local destination queue moves the link too. To forward the messages in its window
-        instead of requeueing them, the link may reconnect once, which declares the queue again.
-        """
-        if self.phase == ACTIVE:
-            self._may_reconnect = self._destination.uri.is_local
-            self.stop()
 
     def abort(self) -> None:
         """Close both ends immediately. The source redelivers the messages in the window."""
@@ -153,6 +175,7 @@ class Link:
             if end.connection is not None:
                 end.connection.abort()
         self._release_closed_ends()
+        self._saving.pop(self.wake, None)
         self._enter(FINISHED)
 
     def has_reached_limit(self) -> bool:
@@ -172,25 +195,37 @@ class Link:
             forwarded=window.forwarded,
             pending=window.pending,
             remaining=None if self._limit is None else self._limit - window.forwarded,
-            backlog=self._backlog,
+            backlog=self.intake.backlog,
             waiting_s=self._broker.now - self._progress_at if window.pending else 0.0,
             offset=None if position is None else position.offset,
+            offset_checksum="" if position is None else position.checksum,
+            is_refused=self._is_refused or window.unreadable is not None,
         )
 
     # Connecting.
 
     def _release_closed_ends(self) -> None:
-        window = self._window
-        if self._destination.release_closed():
+        window, destination = self._window, self._destination.connection
+        if destination is not None and self._destination.release_closed():
+            if destination.close_code not in (0, CONNECTION_FORCED):
+                self._on_refusal(destination.close_code)
             window.on_destination_lost()
         if self._source.release_closed():
-            self._subscription = None
-            if window.is_full():
-                # A server drops a client that does not read, and counts a delivery attempt for
-                # every message. With a prefetch count that fits the window, that cannot recur.
-                self._prefetch_count = min(max(window.count() // 2, 1), 0xFFFF)
+            self.intake.on_source_lost()
         if self._source.connection is None and window.in_flight == 0:
             window.clear()
+            self._saving_count = None
+            self._is_refused = False
+
+    def _on_refusal(self, code: int) -> None:
+        """Name the message for which the destination has closed the channel."""
+        end, delivery = self._destination, self._window.blame()
+        if delivery is None or (code >= 500 and code != FRAME_ERROR):
+            return
+        self._is_refused = True
+        end.error = explain_refusal(end.error, delivery)
+        if code in (PRECONDITION_FAILED, FRAME_ERROR):
+            end.retry_at = max(end.retry_at, self._broker.now + REFUSAL_RETRY_S)
 
     def _tend_destination(self) -> None:
         end = self._destination
@@ -203,6 +238,7 @@ class Link:
     def _prepare_destination(self, peer: Peer) -> Script[None]:
         yield from self.driver.prepare_destination(peer)
         yield m.ConfirmSelect()
+        self._window.screening = None if peer.supports_links else Screening()
         self._destination.is_ready = True
 
     def _tend_source(self) -> None:
@@ -222,76 +258,56 @@ class Link:
     def _prepare_source(self, source: Peer, destination: Peer) -> Script[None]:
         window = self._window
         subscription = yield from self.driver.prepare_source(source, destination)
-        self._subscription = subscription
-        self._has_link_ids = all(
-            peer.has_capability(LINK_IDS_CAPABILITY) for peer in (source, destination)
-        )
         if self._limit is None:
             self._limit = subscription.limit
         window.rewriter = subscription.rewriter
         window.allowance = UNLIMITED if self._limit is None else self._limit - window.forwarded
-        yield from self._measure_backlog(subscription)
-        prefetch_count = self._prefetch_count
-        if window.allowance < (prefetch_count or 0x10000):
-            prefetch_count = window.allowance
-        yield m.BasicQos(prefetch_count=prefetch_count)
-        if self._should_consume():
-            yield from self._consume(subscription)
+        has_link_ids = source.supports_link_ids and destination.supports_link_ids
+        yield from self.intake.begin(subscription, source, has_link_ids)
+        assert self._source.connection is not None
+        yield from self._next_consumer_script(self._source.connection) or ()
         self._source.is_ready = True
         self._source.error = ""
 
+    def _next_consumer_script(self, source: LinkConnection) -> Script[None] | None:
+        destination = self._destination.connection if self._destination.is_ready else None
+        may_start = destination is not None and not (
+            self.intake.is_fragile and destination.blocked_reason
+        )
+        return self.intake.next_script(source, self.phase == ACTIVE, may_start)
+
     def _next_source_script(self, connection: LinkConnection) -> Script[None] | None:
-        subscription = self._subscription
-        assert subscription is not None
-        if connection.is_consuming != self._should_consume():
-            if connection.is_consuming:
-                return self._cancel(subscription)
-            if self._destination.is_ready:
-                return self._consume(subscription)
-        if self._needs_source_update:
+        if (script := self._next_consumer_script(connection)) is not None:
+            return script
+        if self._needs_source_update and self.phase == ACTIVE:
             self._needs_source_update = False
             if (script := self.driver.update_source()) is not None:
                 return script
-        is_busy = self._backlog or self._forwarded != self._forwarded_at_check
-        interval_s = BUSY_CHECK_INTERVAL_S if is_busy else CHECK_INTERVAL_S
-        if self._broker.now >= self._checked_at + interval_s:
-            return self._check_source(subscription)
-        return None
+        return self.intake.next_check(connection)
 
-    def _should_consume(self) -> bool:
-        return self.phase == ACTIVE and self._window.allowance > 0 and self.driver.wants_messages()
-
-    def _consume(self, subscription: Subscription) -> Script[None]:
-        arguments = dict(subscription.arguments)
-        if self.driver.stream_position is not None:
-            arguments.update(self.driver.stream_position.subscribe(self._broker.wall_ms()))
-        if self._has_link_ids:
-            arguments[CONSUMER_ARGUMENT] = True
-        if self._source_is_amqbroker():
-            # Waiting for the destination must not cost a delivery attempt. Heartbeats detect a
-            # link that has died.
-            arguments.setdefault(TIMEOUT_ARGUMENT, TIME_MS_MAX)
-        yield m.BasicConsume(
-            queue=subscription.queue, consumer_tag=subscription.consumer_tag, arguments=arguments
-        )
-
-    def _source_is_amqbroker(self) -> bool:
+    def _follow_stream(self) -> None:
+        position, link = self.driver.stream_position, self.spec.id
+        if position is None:
+            return
+        if position.replacements != self._replacements:
+            self._replacements = position.replacements
+            text = f"{link}: the source stream was replaced, and is copied from its beginning"
+            self._broker.log(log.WARNING, text, vhost=link.vhost, link=link.name)
         source = self._source.connection
-        return source is not None and source.peer.has_capability(LINK_IDS_CAPABILITY)
+        if position.must_resubscribe and source is not None and source.is_consuming:
+            self._source.reconnect()
+        if self._progress.is_due():
+            self._save_progress()
 
-    def _cancel(self, subscription: Subscription) -> Script[None]:
-        yield m.BasicCancel(subscription.consumer_tag)
-
-    def _check_source(self, subscription: Subscription) -> Script[None]:
-        yield from self._measure_backlog(subscription)
-        yield from self.driver.check_source() or ()
-
-    def _measure_backlog(self, subscription: Subscription) -> Script[None]:
-        length = yield from check_queue(subscription.queue)
-        # The length of a stream includes the messages that the link has forwarded.
-        self._backlog = length if self.driver.stream_position is None else None
-        self._checked_at = self._broker.now
-        self._forwarded_at_check = self._forwarded
+    def _save_progress(self) -> bool:
+        """Save the position and the count, if there are any. Return False if that is impossible."""
+        if not self.spec.progress_key:
+            return True
+        position = self.driver.stream_position
+        progress = {} if position is None else position.to_table()
+        if self._limit is not None:
+            progress["remaining"] = self._limit - self._window.forwarded
+        return self._progress.save(progress)
 
     # Moving messages.
 
@@ -300,29 +316,60 @@ class Link:
         source, destination = self._source.connection, self._destination.connection
         if source is None or source.state != OPEN:
             return
+        if self._saving_count is None:
+            window.release()
         if source.outbox.size() < OUTBOX_BYTES_MAX:
-            window.acknowledge(source.outbox)
-        if destination is not None and destination.state == OPEN and self._destination.is_ready:
-            self._retry_when_due()
-            keeps_link_ids = not self._has_link_ids or destination.peer.has_capability(
-                LINK_IDS_CAPABILITY
-            )
-            window.send(destination.outbox, destination.payload_size_max, keeps_link_ids)
+            self._acknowledge(source)
+        if destination is None or destination.state != OPEN or not self._destination.is_ready:
+            return
+        if self.phase == ACTIVE or self._must_finish_window():
+            self._retry_when_due(destination)
+            is_amqbroker = destination.peer.supports_link_ids
+            window.send(destination.outbox, destination.payload_size_max, is_amqbroker)
 
-    def _retry_when_due(self) -> None:
-        now = self._broker.now
-        if not self._window.awaits_retry:
+    def _acknowledge(self, source: LinkConnection) -> None:
+        window = self._window
+        may_acknowledge = self.intake.may_acknowledge(source, self.phase == ACTIVE)
+        if window.owes_ack() and self._is_count_durable() and may_acknowledge:
+            window.acknowledge(source.outbox)
+            self.intake.on_acknowledged()
+
+    def _is_count_durable(self) -> bool:
+        """Save the count of a link with a limit, and return whether the write is complete."""
+        if self._limit is None:
+            return True
+        if self._saving_count is None:
+            if not self._save_progress():
+                return False
+            self._saving_count = self._window.forwarded
+        if not self._progress.is_durable():
+            self._saving[self.wake] = self._progress.is_durable
+            return False
+        if self._saving_count != self._window.forwarded:
+            self.wake()
+        self._saving_count = None
+        return True
+
+    def _retry_when_due(self, destination: LinkConnection) -> None:
+        now, window = self._broker.now, self._window
+        if window.rejected and not destination.peer.supports_links:
+            self._serial_until = now + SERIAL_S
+        window.is_serial = now < self._serial_until
+        if not window.awaits_retry:
             self._retry_at = math.inf
         elif self._retry_at == math.inf:
             self._retry_at = now + self._retry_delay_s
             delay_max_s = self.spec.reconnect_delay_s or LinkSpec.reconnect_delay_s
             self._retry_delay_s = min(2 * self._retry_delay_s, delay_max_s)
-        elif now >= self._retry_at and self._window.in_flight == 0:
+        elif now >= self._retry_at and window.in_flight == 0:
             self._retry_at = math.inf
-            self._window.retry()
+            window.retry()
+            destination.resume_publishing()
 
     def _note_progress(self) -> None:
         window = self._window
+        if window.forwarded != self._forwarded:
+            self._waiting_since = self._broker.now
         if window.forwarded != self._forwarded or window.pending == 0 or not self._was_pending:
             self._progress_at = self._broker.now
         if window.forwarded != self._forwarded or window.pending == 0:
@@ -332,13 +379,16 @@ class Link:
             # confirm shows that it has recovered.
             if self._destination.is_ready:
                 self._destination.error = ""
+                self._is_refused = False
         self._was_pending = window.pending > 0
 
     # The reported state.
 
     def _update_state(self) -> None:
         state, reason = TERMINATED, self._destination.error or self._source.error
-        if not reason and self._source.is_ready:
+        reason = reason or self.driver.problem
+        position = self.driver.stream_position
+        if not reason and self._source.is_ready and not (position and position.is_in_doubt):
             reason = self._why_blocked()
             state = BLOCKED if reason else RUNNING
         elif not reason:
@@ -357,11 +407,10 @@ class Link:
             return f"the destination blocks publishers: {destination.blocked_reason}"
         if window.rejected:
             return "the destination rejects messages: a queue is full or unavailable"
-        if window.oversized_bytes:
-            return (
-                f"the next message has {window.oversized_bytes} bytes, more than "
-                "limits.message_size_bytes_max allows: raise the limit and restart the link"
-            )
+        if window.unreadable is not None:
+            return explain_unreadable(window.unreadable)
+        if self.intake.backlog and self.intake.lacks_room():
+            return "the destination rejects messages: its queue is full"
         if self._broker.now - self._progress_at >= CONFIRM_PATIENCE_S:
             return f"the destination has confirmed nothing for over {CONFIRM_PATIENCE_S:g} s"
         return ""
@@ -395,7 +444,7 @@ class Link:
 
     def _continue_stopping(self) -> None:
         is_overdue = self._broker.now >= self._phase_ends_at
-        if self.phase == DRAINING and (self._drain() or is_overdue):
+        if self.phase == DRAINING and (self._drain() or self._has_lost_patience()):
             self._release_messages()
             if not self._needs_clean_up:
                 self._close_source()
@@ -415,42 +464,66 @@ class Link:
             self._source.connection.close()
         self._enter(CLOSING)
 
-    def _drain(self) -> bool:
-        """Cancel the consumer, and return whether no more confirms can be expected."""
-        window, source = self._window, self._source.connection
-        if source is None or source.state != OPEN or window.awaits_retry:
-            return window.in_flight == 0
-        if not (self._destination.is_ready or self._reconnect_destination()):
-            return window.in_flight == 0
-        if source.is_idle and source.is_consuming and self._subscription is not None:
-            source.run(self._cancel(self._subscription))
-        return source.is_idle and window.pending == 0
-
-    def _reconnect_destination(self) -> bool:
-        """Make or continue the one attempt that `hand_over` allows. Return whether there is one."""
-        end = self._destination
-        if not self._may_reconnect or (end.connection is None and self._has_reconnected):
+    def _must_finish_window(self) -> bool:
+        """Return whether a stopping link forwards its window instead of returning it."""
+        subscription = self.intake.subscription
+        if subscription is None or self.phase != DRAINING or self._is_refused:
             return False
-        if end.connection is None:
-            self._has_reconnected = True
-            end.connect()
-        self._tend_destination()
+        return self.intake.is_fragile or subscription.is_exclusive
+
+    def _drain(self) -> bool:
+        """Continue to stop consuming and forwarding, and return whether that is complete."""
+        window, source = self._window, self._source.connection
+        if source is None or source.state != OPEN:
+            return window.in_flight == 0
+        must_finish = self._must_finish_window()
+        if must_finish and window.pending:
+            self._tend_destination()
+        # Otherwise the consumer stays, so that the link's successor waits for its messages.
+        must_cancel = must_finish or self._needs_clean_up or self.intake.is_fragile
+        if must_cancel and source.is_consuming:
+            if source.is_idle and (script := self._next_source_script(source)) is not None:
+                source.run(script)
+            return False
+        if window.in_flight or (must_finish and window.pending) or not source.is_idle:
+            return False
+        return self._limit is None or not (window.owes_ack() or window.can_release())
+
+    def _has_lost_patience(self) -> bool:
+        window, destination = self._window, self._destination.connection
+        waited_s = self._broker.now - self._waiting_since
+        # This broker discards the publishes that an alarm has blocked when their connection closes.
+        is_discarded = destination and destination.uri.is_local and destination.blocked_reason
+        is_in_doubt = window.in_flight > 0 and not is_discarded
+        if self._is_patient and (is_in_doubt or (window.pending and self._must_finish_window())):
+            return False
+        if waited_s < (IN_FLIGHT_PATIENCE_S if is_in_doubt else DRAIN_PATIENCE_S):
+            return False
+        if is_in_doubt:
+            link = self.spec.id
+            text = f"{link} stops with {window.in_flight} unconfirmed messages, which may repeat"
+            self._broker.log(log.WARNING, text, vhost=link.vhost, link=link.name)
         return True
 
     def _release_messages(self) -> None:
         """Close the destination, and acknowledge the messages that it has confirmed."""
+        window, source = self._window, self._source.connection
         if self._destination.connection is not None:
             self._destination.connection.close()
-        self._window.on_destination_lost()
-        source = self._source.connection
-        if source is not None and source.state == OPEN:
-            self._window.acknowledge_before_closing(source.outbox)
+        window.on_destination_lost()
+        self._has_returned_messages = window.pending > 0 or window.unreadable is not None
+        window.release()
+        is_counted = self._save_progress() or self._limit is None
+        if source is not None and source.state == OPEN and is_counted:
+            window.acknowledge_before_closing(source.outbox)
 
     def _clean_up(self) -> bool:
         """Run the driver's clean-up script, and return whether it has ended."""
         source = self._source.connection
         if source is not None and source.is_idle and self._needs_clean_up:
             self._needs_clean_up = False
-            if (script := self.driver.clean_up_source(source.peer)) is not None:
+            if (
+                script := self.driver.clean_up_source(source.peer, self._has_returned_messages)
+            ) is not None:
                 source.run(script)
         return source is None or source.is_idle

@@ -14,16 +14,20 @@ from msgspec import Struct, field
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.queues.queue import Queue
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.stream_position import StreamPosition
 from amqbroker.transfer.relay.uris import Uri
+from amqbroker.wire.handshake import LINK_IDS_CAPABILITY, ORDERED_LINKS_CAPABILITY
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
 
 DEFAULT_PREFETCH_COUNT: Final = 1000
 DEFAULT_RECONNECT_DELAY_S: Final = 5.0
+# The interval at which a link binds again, in case its source exchange has been recreated.
+REBIND_INTERVAL_S: Final = 5.0
 
 
 class LinkId(Struct, frozen=True, order=True):
@@ -51,6 +55,13 @@ class EndSpec(Struct, frozen=True):
     keeps_address: bool = False
 
 
+def local_queue(broker: Broker, end: EndSpec) -> Queue | None:
+    """Return the queue at an end, if the end is local and the queue exists."""
+    uri = end.uris[0]
+    vhost = broker.vhosts.get(uri.vhost) if uri.is_local else None
+    return None if vhost is None else vhost.queues.get(end.queue)
+
+
 class LinkSpec(Struct, frozen=True, kw_only=True):
     """A link as the definitions describe it. Subclasses add the settings of their kind."""
 
@@ -67,12 +78,20 @@ class LinkSpec(Struct, frozen=True, kw_only=True):
     # Whether the link deletes its parameter at `Subscription.limit`. Such a link runs on the
     # controller, which is the only node that can change definitions.
     is_temporary: bool = False
+    # The number of messages after which the link lets its source rest (intake.py). 0 means never,
+    # and None leaves the decision to the link.
+    rest_after: int | None = None
     connection_name: str = ""
     prefetch_count: int = DEFAULT_PREFETCH_COUNT
     # The delay after all URIs of an end have failed. With 0, the link does not reconnect.
     reconnect_delay_s: float = DEFAULT_RECONNECT_DELAY_S
     # The status fields that are specific to this kind of link, under their names in the HTTP API.
     details: Mapping[str, object] = field(default_factory=dict)
+
+    @property
+    def progress_key(self) -> str:
+        """A digest of the settings to which saved progress applies; "" if none is saved."""
+        return ""
 
     def create_driver(self, broker: Broker) -> LinkDriver:
         """Return a driver for one run of the link. The driver outlives reconnections."""
@@ -92,6 +111,16 @@ class Peer(Struct, frozen=True):
         name = self.properties.get("cluster_name")
         return name if isinstance(name, str) else ""
 
+    @property
+    def supports_link_ids(self) -> bool:
+        """Whether the peer is amqbroker."""
+        return self.has_capability(LINK_IDS_CAPABILITY)
+
+    @property
+    def supports_links(self) -> bool:
+        """Whether the peer takes a link's messages back for free, and keeps their order."""
+        return self.has_capability(ORDERED_LINKS_CAPABILITY)
+
     def has_capability(self, name: str) -> bool:
         """Return whether the peer announces a protocol extension."""
         capabilities = self.properties.get("capabilities")
@@ -108,6 +137,8 @@ class Subscription(Struct, frozen=True):
     # The number of messages after which the link deletes its parameter; None means never. Only the
     # value from a run's first subscription counts.
     limit: int | None = None
+    # Whether the queue and its messages are deleted when the link disconnects.
+    is_exclusive: bool = False
 
 
 class LinkDriver:
@@ -120,6 +151,10 @@ class LinkDriver:
     follows_demand = False
     # Set if the source is a stream. The engine keeps it up to date and subscribes accordingly.
     stream_position: StreamPosition | None = None
+    # Whether the link has a consumer at the source. The engine sets this before `check_source`.
+    is_consuming = False
+    # A problem of the source that the link reports without closing the connection.
+    problem = ""
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         """Declare or check the target of the messages, after each connection to the destination."""
@@ -144,11 +179,12 @@ class LinkDriver:
         """Return a script to run after the engine's periodic check that the queue exists."""
         return None
 
-    def clean_up_source(self, source: Peer) -> Script[None] | None:
+    def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None] | None:
         """Return a script to run on the source once the definitions no longer contain the link.
 
         This is not called when the link is paused, changed, restarted or moved to another node. If
-        the source is disconnected, the engine tries once to connect.
+        the source is disconnected, the engine tries once to connect. `has_messages` says whether
+        the link is about to return messages to the source.
         """
         return None
 

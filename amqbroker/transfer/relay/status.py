@@ -43,6 +43,10 @@ class LinkStatus(Struct, frozen=True, kw_only=True):
     waiting_s: float = 0.0
     # If the source is a stream, the first offset that the destination has not confirmed.
     offset: int | None = None
+    # Identifies the stream to which `offset` belongs (stream_position.py).
+    offset_checksum: str = ""
+    # Whether the link has stopped at a message that it cannot forward.
+    is_refused: bool = False
 
 
 def idle_status(spec: LinkSpec) -> LinkStatus:

@@ -37,6 +37,8 @@ class TlsOptions:
     certificate_file: str = ""
     key_file: str = ""
     key_password: str = field(default="", repr=False)
+    # False for `server_name_indication=disable`: no name is sent, and none is checked.
+    uses_server_name: bool = True
 
 
 @dataclass(frozen=True)
@@ -192,6 +194,7 @@ def _tls_options(options: dict[str, str]) -> TlsOptions:
     return TlsOptions(
         verifies_peer=verify == "verify_peer",
         server_name="" if server_name == "disable" else server_name,
+        uses_server_name=server_name != "disable",
         ca_file=options.get("cacertfile", ""),
         certificate_file=options.get("certfile", ""),
         key_file=options.get("keyfile", ""),

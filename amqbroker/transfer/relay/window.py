@@ -10,9 +10,9 @@ A message is acknowledged only after its confirm, and is never returned to the s
 the destination. It stays in the window and is sent again, so a failing destination does not use up
 the source's delivery limit.
 
-After the destination is lost, sending resumes with a slow start: one message at first, and two more
-for each confirm. A destination that closes the channel because of one message does not confirm the
-messages just before it. If they were always sent together, every attempt would duplicate them.
+Sending begins with a slow start, and does so again after a nack or a new connection: one message at
+first, and two more for each confirm. amqbroker keeps the order when it rejects a message
+(sessions/confirms.py). Other destinations do not, so after a nack they get one message at a time.
 """
 
 from __future__ import annotations
@@ -24,8 +24,10 @@ from mypy_extensions import i64, mypyc_attr
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.transfer.relay.rewriter import Rewriter
+from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.stream_position import StreamPosition
 from amqbroker.wire.commands import Ack, Delivery
+from amqbroker.wire.escaped_headers import unescape_headers
 from amqbroker.wire.outbox import Outbox
 from amqbroker.wire.properties import body_size_of
 from amqbroker.wire.writer import write_ack, write_publish
@@ -48,15 +50,26 @@ DONE: Final = 2
 class Slot:
     """One message in the window."""
 
-    __slots__ = ("delivery", "sequence", "size", "state", "was_rejected")
+    __slots__ = (
+        "delivery",
+        "is_suspect",
+        "sequence",
+        "size",
+        "source_header",
+        "state",
+        "was_rejected",
+    )
 
-    def __init__(self, delivery: Delivery, state: i64) -> None:
+    def __init__(self, delivery: Delivery, source_header: bytes, state: i64) -> None:
         self.delivery = delivery
+        self.source_header = source_header
         self.state: i64 = state
         self.size: i64 = MESSAGE_OVERHEAD_BYTES + len(delivery.header) + len(delivery.body)
         # The sequence number of the latest publish of this message; 0 if it was never sent.
         self.sequence: i64 = 0
         self.was_rejected = False
+        # Whether the message must be in flight on its own, because it may be refused.
+        self.is_suspect = False
 
 
 @final
@@ -77,9 +90,24 @@ class Window:
         self.rejected: i64 = 0
         # Whether a nack has stopped all sending until `retry`.
         self.awaits_retry = False
-        # The size of a message whose body the parser discarded, or 0. Neither that message nor any
-        # later one enters the window, so none of them is acknowledged.
-        self.oversized_bytes: i64 = 0
+        # A message that is too large or malformed. Neither that message nor any later one enters
+        # the window, so none of them is acknowledged.
+        self.unreadable: Delivery | None = None
+        # The number of deliveries so far, and of those that the source still awaits an ack for.
+        self.received: i64 = 0
+        self.unacknowledged: i64 = 0
+        self.largest_body: i64 = 0
+        # Whether to send one message at a time.
+        self.is_serial = False
+        # None if the destination confirms all messages before one that it refuses.
+        self.screening: Screening | None = None
+        # The last tag and the number of the messages that `release` has removed without an ack.
+        self._released_tag: i64 = 0
+        self._released_count: i64 = 0
+        self._mean_size: i64 = 0
+        # The next sequence number and `forwarded` at the last call of `limit_in_flight`.
+        self._sampled_sequence: i64 = 0
+        self._sampled_forwarded: i64 = 0
         self._slots: list[Slot] = []
         self._size: i64 = 0
         # The index in `_slots` at which sending continues.
@@ -89,33 +117,51 @@ class Window:
         self._published: list[Slot] = []
         self._first_sequence: i64 = 1
         # The number of messages that may be in flight. It grows by one with every confirm.
-        self._in_flight_max: i64 = UNLIMITED
+        self._in_flight_max: i64 = 1
 
     def count(self) -> int:
-        """Return the number of unacknowledged messages."""
+        """Return the number of messages in the window."""
         return len(self._slots)
 
     def is_full(self) -> bool:
         """Return whether the source must not be read."""
         return self._size >= WINDOW_BYTES_MAX
 
+    def mean_size(self) -> int:
+        """Return the moving average of the sizes of recent messages."""
+        return self._mean_size
+
     # The source.
 
     def receive(self, commands: list[object], index: i64) -> i64:
         """Add the deliveries that start at `index`, and return the index of the next command."""
         count: i64 = len(commands)
+        position = self._stream_position
+        is_verifying = position is not None and position.is_verifying
         while index < count:
             delivery = commands[index]
             if not isinstance(delivery, Delivery):
                 break
             index += 1
+            self.received += 1
+            self.unacknowledged += 1
             if self.allowance == 0:
                 continue
-            if len(delivery.body) != body_size_of(delivery.header):
-                self.oversized_bytes = body_size_of(delivery.header)
+            header, size = delivery.header, i64(len(delivery.body))
+            if len(header) == 0 or size != body_size_of(header):
+                self.unreadable = delivery
                 self.allowance = 0
                 continue
-            slot = Slot(delivery, UNSENT if self.rewriter.rewrite(delivery) else DONE)
+            if is_verifying and position is not None:
+                is_new = position.verify(header, delivery.body)
+                is_verifying = position.is_verifying
+                if not is_new:
+                    self._released_tag = delivery.tag
+                    self._released_count += 1
+                    continue
+            slot = Slot(delivery, header, UNSENT if self.rewriter.rewrite(delivery) else DONE)
+            self.largest_body = max(self.largest_body, size)
+            self._mean_size += (slot.size - self._mean_size) >> 4
             self._slots.append(slot)
             self._size += slot.size
             if slot.state == UNSENT:
@@ -123,22 +169,40 @@ class Window:
                 self.allowance -= 1
         return index
 
-    def acknowledge(self, outbox: Outbox) -> None:
-        """Write one ack for all messages before the first pending one, and remove them."""
+    def release(self) -> None:
+        """Remove all messages before the first pending one. `acknowledge` sends their ack."""
         slots = self._slots
         done: i64 = 0
         while done < len(slots) and slots[done].state == DONE:
             self._size -= slots[done].size
             done += 1
         if done > 0:
-            write_ack(outbox, MESSAGE_CHANNEL, slots[done - 1].delivery.tag, True)
+            last = slots[done - 1]
+            self._released_tag = last.delivery.tag
+            self._released_count += done
             if self._stream_position is not None:
-                self._stream_position.move_to(slots[done - 1].delivery.header, True)
+                self._stream_position.move_to(last.source_header, last.delivery.body, True)
             self._slots = slots[done:]
             self._cursor = max(self._cursor - done, 0)
 
+    def can_release(self) -> bool:
+        """Return whether `release` would remove a message."""
+        return bool(self._slots) and self._slots[0].state == DONE
+
+    def owes_ack(self) -> bool:
+        """Return whether any released message has not been acknowledged."""
+        return self._released_count > 0
+
+    def acknowledge(self, outbox: Outbox) -> None:
+        """Write one ack for all released messages."""
+        if self._released_count > 0:
+            write_ack(outbox, MESSAGE_CHANNEL, self._released_tag, True)
+            self.unacknowledged -= self._released_count
+            self._released_count = 0
+
     def acknowledge_before_closing(self, outbox: Outbox) -> None:
         """Acknowledge all confirmed messages, even after a pending one, and clear the window."""
+        self.release()
         self.acknowledge(outbox)
         for slot in self._slots:
             if slot.state == DONE:
@@ -151,15 +215,18 @@ class Window:
         if self._stream_position is not None and self._slots:
             pending = [slot for slot in self._slots if slot.state != DONE]
             boundary = pending[0] if pending else self._slots[-1]
-            self._stream_position.move_to(boundary.delivery.header, not pending)
+            self._stream_position.move_to(
+                boundary.source_header, boundary.delivery.body, not pending
+            )
         self._slots = []
         self._size = self._cursor = self.pending = self.rejected = 0
-        self.allowance = self.oversized_bytes = 0
+        self.allowance = self.unacknowledged = self._released_count = 0
+        self.unreadable = None
         self.awaits_retry = False
 
     # The destination.
 
-    def send(self, outbox: Outbox, payload_size_max: i64, keeps_link_ids: bool) -> None:
+    def send(self, outbox: Outbox, payload_size_max: i64, is_amqbroker: bool) -> None:
         """Publish unsent messages in order, until the outbox is full.
 
         While a rejected message is pending, no message is sent for the first time.
@@ -167,6 +234,7 @@ class Window:
         if self.awaits_retry:
             return
         is_mandatory = self.rewriter.is_mandatory
+        screening = self.screening
         while self._cursor < len(self._slots) and outbox.size() < OUTBOX_BYTES_MAX:
             slot = self._slots[self._cursor]
             if slot.state == UNSENT:
@@ -175,8 +243,16 @@ class Window:
                 if slot.sequence == 0 and self.rejected > 0:
                     return
                 delivery = slot.delivery
-                if not keeps_link_ids:
-                    delivery.header = without_link_id(delivery.header)
+                if screening is not None and not screening.is_familiar(delivery):
+                    if self.in_flight > 0:
+                        return
+                    slot.is_suspect = True
+                if self.in_flight > 0 and (
+                    self.is_serial or slot.is_suspect or self._published[-1].is_suspect
+                ):
+                    return
+                if not is_amqbroker:
+                    delivery.header = unescape_headers(without_link_id(delivery.header))
                 write_publish(outbox, MESSAGE_CHANNEL, delivery, is_mandatory, payload_size_max)
                 slot.state = IN_FLIGHT
                 slot.sequence = self._first_sequence + len(self._published)
@@ -230,14 +306,38 @@ class Window:
             self.pending -= 1
             self.forwarded += 1
             self._in_flight_max += 1
+            if slot.is_suspect and self.screening is not None:
+                self.screening.learn(slot.delivery)
             if slot.was_rejected:
                 self.rejected -= 1
         else:
             slot.state = UNSENT
             self.awaits_retry = True
+            self._in_flight_max = 1
             if not slot.was_rejected:
                 slot.was_rejected = True
                 self.rejected += 1
+
+    def limit_in_flight(self) -> None:
+        """Send less to a slow destination, so that a stop does not wait long for its confirms.
+
+        If a message has been in flight since the last call, the limit becomes twice the number of
+        confirms since then.
+        """
+        if self.in_flight > 0 and self._first_sequence < self._sampled_sequence:
+            self._in_flight_max = max(2 * (self.forwarded - self._sampled_forwarded), 1)
+        self._sampled_sequence = self._first_sequence + len(self._published)
+        self._sampled_forwarded = self.forwarded
+
+    def blame(self) -> Delivery | None:
+        """Return the message for which the destination has closed the channel, if that is known.
+
+        Otherwise each message in flight is sent on its own the next time.
+        """
+        suspects = [slot for slot in self._published if slot.state == IN_FLIGHT]
+        for slot in suspects:
+            slot.is_suspect = True
+        return suspects[0].delivery if len(suspects) == 1 else None
 
     def retry(self) -> None:
         """Resume sending, starting with the rejected messages."""
@@ -246,8 +346,8 @@ class Window:
 
     def on_destination_lost(self) -> None:
         """Prepare to send all unconfirmed messages again on a new channel."""
-        if self.in_flight > 0:
-            self._in_flight_max = 1
+        self._in_flight_max = 1
+        self._sampled_sequence = 0
         for slot in self._published:
             if slot.state == IN_FLIGHT:
                 slot.state = UNSENT

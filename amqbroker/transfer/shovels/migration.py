@@ -86,8 +86,7 @@ class MigrationHooks:
         """Update `is_yielding`. Before the shovel subscribes, every consumer is someone else's."""
         if self._settings.yields:
             reply = yield m.QueueDeclare(queue=self._settings.source_queue, passive=True)
-            own_count = int(has_subscribed and not self.is_yielding)
-            self.is_yielding = reply.consumer_count > own_count
+            self.is_yielding = reply.consumer_count > int(has_subscribed)
 
     def extend(self, rewriter: Rewriter) -> Rewriter:
         """Return a rewriter that applies these settings after `rewriter`."""

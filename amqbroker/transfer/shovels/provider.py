@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from functools import lru_cache
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core.broker import Broker
@@ -24,6 +25,7 @@ from amqbroker.transfer.relay.scripts import (
     ensure_queue,
 )
 from amqbroker.transfer.relay.spec import (
+    REBIND_INTERVAL_S,
     EndSpec,
     InvalidLinkError,
     LinkDriver,
@@ -45,7 +47,6 @@ from amqbroker.transfer.shovels.settings import (
     read_settings,
 )
 from amqbroker.wire import methods as m
-from amqbroker.wire.handshake import LINK_IDS_CAPABILITY
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -90,6 +91,7 @@ def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
         author=parameter.author,
         is_paused=parameter.is_paused,
         is_temporary=settings.delete_after != NEVER,
+        rest_after=settings.rest_after,
         connection_name=f"Shovel {link_id.name}",
         # A stream refuses a consumer with the prefetch count 0, which means unlimited.
         prefetch_count=settings.prefetch_count or (0xFFFF if settings.reads_stream() else 0),
@@ -104,6 +106,19 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
 
     settings: ShovelSettings
 
+    @property
+    def progress_key(self) -> str:
+        settings = self.settings
+        arguments = settings.consumer_arguments
+        # An amqbroker source stores the position of a named consumer itself.
+        is_stored_there = NAME_ARGUMENT in arguments and self.source.uris[0].is_local
+        if not self.is_temporary and (STREAM_OFFSET not in arguments or is_stored_there):
+            return ""
+        vhosts = (self.source.uris[0].vhost, self.destination.uris[0].vhost)
+        start = (sorted(arguments.items()), settings.resume_offset, settings.delete_after)
+        text = repr((vhosts, settings.addresses(), start))
+        return blake2b(text.encode(), digest_size=8).hexdigest()
+
     def create_driver(self, broker: Broker) -> LinkDriver:
         return ShovelDriver(broker, self.id, self.settings)
 
@@ -116,8 +131,13 @@ class ShovelDriver(LinkDriver):
         self._id = link_id
         self._settings = settings
         self._migration = MigrationHooks(settings.migration, broker.turn)
+        # For a source exchange, the exclusive queue and the time at which to bind it again.
+        self._bound_queue = ""
+        self._bind_at = 0.0
         if (start := settings.consumer_arguments.get(STREAM_OFFSET)) is not None:
-            self.stream_position = StreamPosition(start, settings.resume_offset)
+            self.stream_position = StreamPosition(
+                start, settings.resume_offset, settings.resume_checksum
+            )
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         end = self._settings.destination
@@ -137,7 +157,8 @@ class ShovelDriver(LinkDriver):
             yield from self._migration.look_for_consumers(has_subscribed=False)
         else:
             queue = (yield m.QueueDeclare(exclusive=True, arguments=end.queue_arguments)).queue
-            yield m.QueueBind(queue=queue, exchange=end.exchange, routing_key=end.routing_key or "")
+            self._bound_queue = queue
+            yield from self._bind()
         limit = length if settings.delete_after == QUEUE_LENGTH else settings.delete_after
         return Subscription(
             queue,
@@ -145,13 +166,28 @@ class ShovelDriver(LinkDriver):
             settings.consumer_arguments,
             settings.consumer_tag,
             limit if isinstance(limit, int) else None,
+            is_exclusive=end.exchange is not None,
         )
 
     def wants_messages(self) -> bool:
         return not self._migration.is_yielding
 
+    def _bind(self) -> Script[None]:
+        end = self._settings.source
+        self._bind_at = self._broker.now + REBIND_INTERVAL_S
+        yield m.QueueBind(
+            queue=self._bound_queue, exchange=end.exchange or "", routing_key=end.routing_key or ""
+        )
+        self.problem = ""
+
     def check_source(self) -> Script[None]:
-        return self._migration.look_for_consumers(has_subscribed=True)
+        yield from self._migration.look_for_consumers(has_subscribed=self.is_consuming)
+        if self._bound_queue and self._broker.now >= self._bind_at:
+            try:
+                yield from self._bind()
+            except RefusedError as error:
+                # Reconnecting would delete the exclusive queue with its messages.
+                self.problem = f"source: {error}"
 
     def _check_stream_position(self, source: Peer) -> Script[None]:
         """Discard an offset that may belong to a deleted stream with the same name."""
@@ -159,7 +195,7 @@ class ShovelDriver(LinkDriver):
         if position is None:
             return
         is_named = NAME_ARGUMENT in self._settings.consumer_arguments
-        if is_named and source.has_capability(LINK_IDS_CAPABILITY):
+        if is_named and source.supports_link_ids:
             # amqbroker uses the offset only if the consumer name is unknown, as in a new stream.
             position.rewind()
             return
@@ -178,6 +214,7 @@ class ShovelDriver(LinkDriver):
         if end.spec.queue:
             keeps_key = end.spec.keeps_address or settings.migration.via_exchange
             exchange, routing_key = (None, None) if keeps_key else ("", end.spec.queue)
+        is_local = source.uri.is_local and destination.uri.is_local
         return ShovelRewriter(
             bool(end.spec.queue),
             exchange,
@@ -185,6 +222,9 @@ class ShovelDriver(LinkDriver):
             settings.publish_properties,
             self._history_entry(source, destination) if settings.adds_forward_headers else None,
             self._broker.turn if settings.adds_timestamp_header else None,
+            self._broker.turn.link_ids,
+            is_move=is_local and bool(settings.source.spec.queue) and not settings.reads_stream(),
+            keeps_redelivered=end.spec.keeps_address,
         )
 
     def _history_entry(self, source: Peer, destination: Peer) -> FieldTable:

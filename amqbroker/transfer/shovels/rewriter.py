@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.definitions import encode_short_string
+from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.turn import Turn
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
@@ -36,10 +37,16 @@ class ShovelRewriter(Rewriter):
         new_properties: FieldTable,
         history_entry: FieldTable | None,
         clock: Turn | None,
+        link_ids: LinkIdGenerator | None = None,
+        *,
+        is_move: bool = False,
+        keeps_redelivered: bool = False,
     ) -> None:
         """Create the rewriter. An argument that is None leaves its part of the message unchanged.
 
         `history_entry` is prepended to `x-shovelled`, and `clock` provides the timestamp header.
+        With `is_move`, a deduplicating queue accepts a message whose id it remembers. That and
+        `keeps_redelivered` need `link_ids`.
         """
         super().__init__(is_mandatory)
         # The encoded values are empty if they do not apply.
@@ -52,6 +59,9 @@ class ShovelRewriter(Rewriter):
         )
         self._properties = new_properties
         self._clock = clock
+        self._link_ids = link_ids
+        self._is_move = is_move
+        self._keeps_redelivered = keeps_redelivered
         self._edits_header = bool(new_properties) or history_entry is not None or clock is not None
         # The most recent edit. Consecutive messages often have the same header.
         self._original = b""
@@ -70,6 +80,11 @@ class ShovelRewriter(Rewriter):
                 self._edited = self._new_header(delivery.header, now_s)
                 self._edited_at_s = now_s
             delivery.header = self._edited
+        if self._link_ids is not None:
+            if self._is_move:
+                delivery.header = self._link_ids.mark_as_federated(delivery.header)
+            if self._keeps_redelivered and delivery.redelivered:
+                delivery.header = self._link_ids.mark_as_redelivered(delivery.header)
         return True
 
     def _new_address(self, address: bytes) -> bytes:

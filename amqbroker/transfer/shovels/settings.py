@@ -5,6 +5,7 @@ Source: RabbitMQ's `rabbit_shovel_parameters`.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -37,7 +38,7 @@ KEYS: Final = (
     *("ack-mode", "reconnect-delay", "internal", "internal_owner"),
     *("src-uri", "src-protocol", "src-queue", "src-queue-args", "src-predeclared"),
     *("src-exchange", "src-exchange-key", "src-consumer-args", "src-consumer-name"),
-    "src-resume-offset",
+    *("src-resume-offset", "src-resume-checksum", "src-rest-after"),
     *("dest-uri", "dest-protocol", "dest-queue", "dest-queue-args", "dest-predeclared"),
     *("dest-exchange", "dest-exchange-key", "dest-add-timestamp-header", "dest-keep-address"),
     *migration.KEYS,
@@ -74,9 +75,11 @@ class ShovelSettings:
     adds_timestamp_header: bool
     publish_properties: FieldTable
     migration: migration.MigrationSettings
+    rest_after: int | None
     # The stream offset at which the shovel starts. It is left out of comparisons, so that progress
     # can be saved in the parameter without restarting the shovel.
     resume_offset: int | None = field(compare=False)
+    resume_checksum: str = field(compare=False)
 
     def reads_stream(self) -> bool:
         """Return whether the consumer arguments show that the source is a stream."""
@@ -123,7 +126,9 @@ def read_settings(name: str, value: object) -> ShovelSettings:
         adds_timestamp_header=fields.flag("dest-add-timestamp-header"),
         publish_properties=_read_publish_properties(fields),
         migration=migration.read_migration_settings(fields),
+        rest_after=fields.integer("src-rest-after", 0) if "src-rest-after" in fields else None,
         resume_offset=_read_resume_offset(fields),
+        resume_checksum=_read_resume_checksum(fields),
     )
 
 
@@ -172,6 +177,15 @@ def _read_resume_offset(fields: Fields) -> int | None:
     if STREAM_OFFSET not in fields.table("src-consumer-args"):
         raise InvalidLinkError(f"src-resume-offset needs {STREAM_OFFSET} in 'src-consumer-args'")
     return fields.integer("src-resume-offset", 0, high=1 << 62)
+
+
+def _read_resume_checksum(fields: Fields) -> str:
+    checksum = fields.name("src-resume-checksum")
+    if checksum and "src-resume-offset" not in fields:
+        raise InvalidLinkError("src-resume-checksum needs 'src-resume-offset'")
+    if checksum and not re.fullmatch("[0-9]{1,18}:[0-9a-f]*", checksum):
+        raise fields.invalid("src-resume-checksum", "the offset_checksum of a shovel's status")
+    return checksum
 
 
 def _read_publish_properties(fields: Fields) -> FieldTable:

@@ -18,6 +18,7 @@ def start(s: Stage) -> None:
     s.note(sorted(method.mechanisms.split()))  # their order differs from one RabbitMQ to another
     properties["capabilities"].pop("accept_consumer_cancel_ok", None)  # since RabbitMQ 4.3.7
     properties["capabilities"].pop("link_ids", None)  # only amqbroker has exactly-once links
+    properties["capabilities"].pop("ordered_links", None)
     s.note(sorted(properties["capabilities"].items()))
     s.note("product", properties["product"], type(properties["version"]).__name__)
     wanted = ("capabilities", "cluster_name", "copyright", "information", "platform", "product")

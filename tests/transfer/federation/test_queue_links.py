@@ -273,8 +273,8 @@ def test_a_federated_message_is_deduplicated_again_after_a_shovel():
     sites = deduplicating_sites({"partition-homes": ["west"]})
     west = sites.channel("west")
     west.declare_queue("out", durable=True, arguments={"x-message-deduplication": True})
-    shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "out"}
-    sites.set_parameter("west", "shovel", "s", shovel)
+    ends = {"src-uri": "amqp://", "dest-uri": "amqp://guest:guest@west"}
+    sites.set_parameter("west", "shovel", "s", ends | {"src-queue": "q", "dest-queue": "out"})
     for name, queue in (("west", "out"), ("east", "q")):
         sites.channel(name).publish(b"m", key=queue, headers={"x-deduplication-header": "1"})
     assert sites.drain("west", "out") == [b"m"]

@@ -186,10 +186,13 @@ def test_an_oversized_message_blocks_the_link_and_stays_in_its_queue(sites):
 
 def test_stopping_waits_for_confirms(sites):
     sites.push()
+    sites.send(sites.here, numbers(2))
+    sites.far.purge("out")
     sites.wires[0].delays_replies = True
     sites.send(sites.here, numbers(3))
     set_paused(core(sites), "/", "shovel", "s", True)
-    sites.advance(1)
+    sites.advance(15)
+    assert (sites.status.state, sites.status.reason) == ("paused", "finishing 3 messages in flight")
     sites.wires[0].delays_replies = False
     sites.run()
     assert (sites.status.state, sites.wires) == ("paused", [])
@@ -201,7 +204,7 @@ def test_stopping_gives_up_on_a_silent_destination(sites):
     sites.wires[0].delays_requests = True
     sites.send(sites.here, numbers(3))
     clear_parameter(core(sites), "/", "shovel", "s")
-    sites.advance(9)
+    sites.advance(35)
     assert (sites.here.get_bodies("in"), sites.wires) == (numbers(3), [])
     assert not sites.sites["here"].node.relay.is_active
     assert len(core(sites).clients) == 1

@@ -25,14 +25,15 @@ def test_a_dropped_window_is_read_again(confirmed, resumes_at, acknowledges):
     for tag in (1, 2, 3):
         header = encode_header(0, {"headers": {"x-stream-offset": 10 * tag}})
         window.receive([Delivery(tag, False, b"\0\0", header, b"")], 0)
+    window._in_flight_max = 3
     window.send(Outbox([]), 4088, True)
     for sequence in confirmed:
         window.settle(sequence, False, True)
     if acknowledges:
-        window.acknowledge(Outbox([]))
+        window.release()
     window.on_destination_lost()
     window.clear()
-    assert position.subscribe(0) == {"x-stream-offset": resumes_at}
+    assert position.offset == resumes_at
 
 
 def test_next_means_the_time_of_the_first_subscription():

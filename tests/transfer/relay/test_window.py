@@ -25,26 +25,38 @@ def sent(window):
     return [message.body[0] for message in written(lambda out: window.send(out, 4088, True))]
 
 
+def wide_window():
+    """Return a window that has finished its slow start."""
+    window = Window()
+    window._in_flight_max = 100
+    return window
+
+
+def released(window):
+    window.release()
+    return acks(window.acknowledge)
+
+
 def acks(write):
     return [(ack.delivery_tag, ack.multiple) for ack in written(write)]
 
 
 def test_nothing_new_is_sent_while_a_rejected_message_is_pending():
-    window = Window()
+    window = wide_window()
     window.receive(deliveries([1, 2]), 0)
     assert sent(window) == [1, 2]
     window.settle(1, False, False)
     window.settle(2, False, True)
     window.receive(deliveries([3]), 0)
-    assert (sent(window), acks(window.acknowledge)) == ([], [])
+    assert (sent(window), released(window)) == ([], [])
     window.retry()
     assert sent(window) == [1]
     window.settle(3, True, True)
-    assert (sent(window), acks(window.acknowledge)) == ([3], [(2, True)])
+    assert (sent(window), released(window)) == ([3], [(2, True)])
 
 
 def test_closing_acknowledges_the_messages_behind_a_rejected_one():
-    window = Window()
+    window = wide_window()
     window.receive(deliveries([1, 2, 3]), 0)
     sent(window)
     window.settle(2, False, False)
@@ -57,15 +69,15 @@ def test_filtered_messages_are_acknowledged_without_being_sent():
         def rewrite(self, delivery):
             return delivery.tag % 2 == 0
 
-    window = Window()
+    window = wide_window()
     window.rewriter = OnlyEven(False)
     window.receive(deliveries([1, 2, 3]), 0)
-    assert (sent(window), acks(window.acknowledge)) == ([2], [(1, True)])
+    assert (sent(window), released(window)) == ([2], [(1, True)])
 
 
 @given(st.lists(st.tuples(st.integers(-1, 12), st.booleans(), st.sampled_from("aanrl"))))
 def test_no_message_is_acknowledged_without_a_confirm(events):
-    window = Window()
+    window = wide_window()
     window.receive(deliveries(range(1, 7)), 0)
     publishes, answered, confirmed = [], set(), set()
     for sequence, multiple, event in events:
@@ -80,6 +92,6 @@ def test_no_message_is_acknowledged_without_a_confirm(events):
             covered = set(range(1 if multiple else last, last + 1)) - answered
             answered |= covered
             confirmed |= {publishes[each - 1] for each in covered if event == "a"}
-        for tag, _ in acks(window.acknowledge):
+        for tag, _ in released(window):
             assert confirmed >= set(range(1, tag + 1))
         assert (window.forwarded, window.pending) == (len(confirmed), 6 - len(confirmed))
