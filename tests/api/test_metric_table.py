@@ -84,7 +84,7 @@ def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_pa
 @needs_promtool
 def test_drops_that_nobody_configured_raise_alerts_until_they_stop(tmp_path):
     with testing.broker(management={"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}) as node:
-        url = f"http://127.0.0.1:{node.wait().http_listeners[0]['port']}"
+        url = f"http://127.0.0.1:{node._require_thread().wait().http_listeners[0]['port']}"
         earlier = scrape(url)
         with pika.BlockingConnection(pika.URLParameters(node.url)) as connection:
             channel = connection.channel()
