@@ -309,6 +309,7 @@ class Node:
         """
         self._broker.alarms.memory_watermark = watermark_bytes
         self._broker.memory.bytes_max = queue_bytes_max
+        self._broker.memory.stream_buffers.balance()
         self._broker.turn.blocked_quota.limit_to(watermark_bytes)
         self._broker.turn.delayed_quota.limit_to(watermark_bytes)
 

@@ -332,7 +332,7 @@ _TABLE: Final = [
         _integer(0, unit="bytes"),
         "The maximum total body size, in bytes, of the messages waiting for delivery. The "
         "`overflow` option determines what happens when the queue is full. A stream removes its "
-        "oldest messages instead. Unlimited by default.",
+        "oldest messages instead, and counts their headers too. Unlimited by default.",
         argument_types=ALL_TYPES,
         policy_noun="maximum length in bytes",
         merge=SMALLER,

@@ -19,6 +19,7 @@ from amqbroker.queues.dead_letters import has_dead_letter_marker
 from amqbroker.queues.drops import DropSeries
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.streams.stream import Stream
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.traffic import SAMPLE_INTERVAL_S
 
@@ -28,6 +29,7 @@ IDLE: Final = "idle"  # The queue is paused, or delivered and settled nothing in
 BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
+NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
@@ -112,6 +114,7 @@ class Findings:
             kind: []
             for kind in (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS, UNREPLICATED, BLOCKED)
         }
+        self._rows[NAME_BEYOND_END] = []
         self._lagging_mirror_counts: dict[str, int] = {}
 
     def inspect(self, queue: Queue) -> None:
@@ -129,6 +132,8 @@ class Findings:
         # A stream keeps its messages on purpose, so they are no backlog.
         if ready > 0 and queue.stream is None:
             self._inspect_backlog(queue, ready)
+        if queue.stream is not None:
+            self._inspect_names(queue, queue.stream)
         if queue.traffic.dead_lettered > 0:
             dead_lettered = int(queue.traffic.dead_lettered) - int(
                 queue.traffic.history.value_at(
@@ -139,6 +144,15 @@ class Findings:
                 self._rows[RECENT_DEAD_LETTERS].append(
                     _finding_row(RECENT_DEAD_LETTERS, queue, dead_lettered)
                 )
+
+    def _inspect_names(self, queue: Queue, stream: Stream) -> None:
+        found = stream.name_beyond_end()
+        if found is not None:
+            (name, offset), end = found, int(stream.end_offset())
+            reason = f"the name '{name}' is at offset {offset}, but the stream ends at offset {end}"
+            self._rows[NAME_BEYOND_END].append(
+                _finding_row(NAME_BEYOND_END, queue, offset - end, 0.0, 0.0, reason, "", "")
+            )
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
         history, now = queue.traffic.history, self._sample_number

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
+from amqbroker.queues.streams.buffers import ReadBuffers
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segment_outbox import (
     SEGMENT_MESSAGES_MAX,
@@ -169,6 +170,7 @@ class Memory:
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
         self._retry_above_bytes: i64 = 0
+        self.stream_buffers = ReadBuffers(self)
 
     def hold(self, message: Message) -> None:
         """Account for a new entry that references this message."""

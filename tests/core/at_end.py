@@ -61,6 +61,7 @@ def check_end(house: NodeBroker) -> None:
 def _check_clients(broker: Broker) -> None:
     """Assert that no client state remains."""
     assert not broker.clients
+    assert broker.memory.stream_buffers.bytes == 0
     for user in broker.users.users.values():
         assert (user.connections, user.channels) == (0, 0), user.name
     for vhost in broker.vhosts.values():

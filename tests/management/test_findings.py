@@ -4,6 +4,7 @@ from amqbroker.management.findings import COLUMNS, LISTED_QUEUES_MAX, Findings
 from amqbroker.management.queue_settings import pause_queue
 from amqbroker.traffic import SAMPLE_INTERVAL_S
 from tests.core.house import core
+from tests.queues.streams import clients
 from tests.sessions.test_sampling import sample
 
 MINUTE = 60 // SAMPLE_INTERVAL_S
@@ -103,3 +104,16 @@ def test_a_stuck_group_is_reported_while_other_groups_flow(house, ch):
         consumer.ack(consumer.expect_delivery().tag)
         sample(house)
     assert findings(house)[0]["blocked", "q"]["count"] == 2
+
+
+def test_a_name_stored_far_beyond_the_end_of_a_stream_is_reported_until_it_is_reset(house, ch):
+    clients.publish(clients.declare(ch), range(5))
+    house.advance(1.1)
+    clients.store_as_release_0_4(house, [("audit", 1005), ("billing", 1006)])
+    queues, counts = findings(house)
+    assert counts == {"name_beyond_end": 1}
+    row = queues["name_beyond_end", "s"]
+    assert row["count"] == 1001
+    assert row["reason"] == "the name 'billing' is at offset 1006, but the stream ends at offset 5"
+    house.queue("s").stream.set_named_offset("billing", 0)
+    assert findings(house) == ({}, {})

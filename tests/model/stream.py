@@ -4,6 +4,9 @@ from dataclasses import dataclass, field
 
 from tests.model.rules import UNLIMITED
 
+# The bounds on the bytes that a stored message takes besides its body and its padding header.
+OVERHEAD_MIN, OVERHEAD_MAX = 60, 400
+
 
 @dataclass(frozen=True)
 class Stored:
@@ -13,6 +16,7 @@ class Stored:
     time_ms: int
     filter_value: str | None
     has_link_id: bool
+    padding: int
 
 
 @dataclass(eq=False)
@@ -66,13 +70,14 @@ class Stream:
     def end(self):
         return len(self.messages)
 
-    def publish(self, body, time_ms, filter_value, id):
+    def publish(self, body, time_ms, filter_value, id, padding):
         """Append a message, unless it is a duplicate."""
         if "message-deduplication" in self.options:
             if id in self.ids:
                 return
             self.ids.add(id)
-        self.messages.append(Stored(body, time_ms, filter_value, "link-ids" in self.options))
+        has_link_id = "link-ids" in self.options
+        self.messages.append(Stored(body, time_ms, filter_value, has_link_id, padding))
 
     def offset_since(self, time_ms):
         """Return the offset of the first message that has arrived since a time."""
@@ -116,14 +121,15 @@ class Stream:
                 position.unsettled.add(offset)
                 yield offset, is_requeued
 
-    def first_to_keep(self, now_ms):
+    def first_to_keep(self, now_ms, overhead):
         """Return the lowest offset that the limits require the stream to keep at this time."""
         bytes_max = self.options.get("max-length-bytes", UNLIMITED)
         age_ms = (
             int(self.options["max-age"][:-1]) * 1000 if "max-age" in self.options else UNLIMITED
         )
         for offset in range(self.first, self.end()):
-            rest = sum(len(message.body) for message in self.messages[offset + 1 :])
+            later = self.messages[offset + 1 :]
+            rest = sum(len(message.body) + message.padding + overhead for message in later)
             if rest < bytes_max and self.messages[offset].time_ms + age_ms > now_ms:
                 return offset
         return self.end()

@@ -10,18 +10,23 @@ from datetime import UTC, datetime
 from pamqp.commands import Basic, Channel, Queue, Tx
 
 from amqbroker.admin.registry import CommandError
+from amqbroker.queues.streams.progress import Progress
 from tests.model.driver import Driver
 from tests.model.node import Node
 from tests.model.rules import ID_HEADER, TICK_MS
-from tests.model.stream import Position, Reader, Stream
+from tests.model.stream import OVERHEAD_MAX, OVERHEAD_MIN, Position, Reader, Stream
 from tests.semantics.transports import WALL_AT_ZERO
 
 STREAM = "log"
 NAMES = ("billing", "audit")
 FILTER_VALUES = ("red", "red", "blue", None)
 FILTERS = (None, None, None, ("red",), ("red", "blue"), ("blue", None))
-RETENTIONS = ({}, {"max-length-bytes": 20}, {"max-length-bytes": 42}, {"max-age": "2s"})
+RETENTIONS = ({}, {"max-length-bytes": 5000}, {"max-length-bytes": 10_500}, {"max-age": "2s"})
+# The sizes of a header that makes up most of a message.
+PADDINGS = (0, 1000, 2000)
 CONSUMERS_MAX = 5
+# An offset that no run reaches.
+FAR_OFFSET = 1_000_000
 # Retention and the storing of names happen within this many ticks.
 UPKEEP_TICKS = 11
 # The model's clock may differ from the node's by this much.
@@ -63,6 +68,8 @@ class StreamRun(Driver):
         assert not self.answers, f"unexpected replies: {self.answers}"
         assert not self.view.cancels, f"cancelled: {self.view.cancels}"
         self._check_reports()
+        buffers = self.node.node.broker.memory.stream_buffers
+        assert buffers.bytes <= buffers.budget(), f"idle readers hold {buffers.bytes} bytes"
 
     def _check_delivery(self, reader, shown, is_requeued):
         message = self.stream.messages[shown.offset]
@@ -104,7 +111,7 @@ class StreamRun(Driver):
         stream, (row,) = self.stream, self.node.ctl("list_queues", columns=["messages"])
         first, limit = (
             stream.end() - row["messages"],
-            stream.first_to_keep(self.now_ms() + SLACK_MS),
+            stream.first_to_keep(self.now_ms() + SLACK_MS, OVERHEAD_MAX),
         )
         assert stream.first <= first <= limit, f"the oldest offset is {first}, not at most {limit}"
         stream.first = first
@@ -142,11 +149,13 @@ def publish(run):
         # Neither the delivery mode, nor an expiration, nor a publisher's offset has any effect.
         headers |= {"x-stream-offset": 7} if run.chance(0.2) else {}
         mode, expiration = run.random.choice((1, 2)), run.random.choice((None, "0"))
+        padding = run.random.choice(PADDINGS)
+        run.tell(f"publish {body} {headers} with {padding} bytes of padding")
+        headers["padding"] = "x" * padding
         properties = Basic.Properties(delivery_mode=mode, expiration=expiration, headers=headers)
-        run.tell(f"publish {body} {headers}")
         channel.publish(body.encode(), key=STREAM, properties=properties)
         if not (is_transaction and is_rolled_back):
-            run.stream.publish(body, run.now_ms(), value, id)
+            run.stream.publish(body, run.now_ms(), value, id, padding)
     if is_transaction:
         run.tell("roll back" if is_rolled_back else "commit")
         channel.call(
@@ -282,6 +291,31 @@ def change_name(run):
     run.follow()
 
 
+def inherit_name(run):
+    """Store a name far beyond the end, as release 0.4 could."""
+    name = run.random.choice(NAMES)
+    if not run.stream.named(name):
+        run.tell(f"{name} is stored at offset {FAR_OFFSET}")
+        run.node.house.queue(STREAM).stream._set_bookmark(name, Progress(FAR_OFFSET, 0, True))
+        run.stream.names[name], run.stored_offsets[name] = Position(FAR_OFFSET), FAR_OFFSET
+        run.follow()
+
+
+def list_findings(run):
+    """Check that the stream is reported exactly if a name is far beyond its end."""
+    kinds = [row["kind"] for row in run.ctl("list_findings") if row["name"] == STREAM]
+    is_far = any(position.next == FAR_OFFSET for position in run.stream.names.values())
+    assert kinds == ["name_beyond_end"] * is_far, f"the findings are {kinds}"
+
+
+def limit_memory(run):
+    """Change the memory budget, so that readers keep all, some or none of their pieces."""
+    bytes_max = run.random.choice((0, 20_000, 1 << 20))
+    run.tell(f"messages may use {bytes_max} bytes")
+    run.node.node.limit_memory(1 << 30, bytes_max)
+    run.follow()
+
+
 def change_retention(run):
     """Replace the stream's limits through a policy."""
     limits = run.random.choice(RETENTIONS)
@@ -295,7 +329,7 @@ def change_retention(run):
 def wait(run):
     """Advance time. After a second, the names are stored and retention has run."""
     ticks, stream = run.random.choice((1, 3, UPKEEP_TICKS)), run.stream
-    due = stream.first_to_keep(run.now_ms() - SLACK_MS)
+    due = stream.first_to_keep(run.now_ms() - SLACK_MS, OVERHEAD_MIN)
     offsets = {name: position.resume_offset() for name, position in stream.names.items()}
     run.tell(f"{ticks * TICK_MS} ms pass")
     for _ in range(ticks):
@@ -366,6 +400,9 @@ WEIGHTS = {
     close: 5,
     peek: 2,
     change_name: 2,
+    inherit_name: 0.3,
+    list_findings: 1,
+    limit_memory: 1,
     change_retention: 2,
     wait: 10,
     restart: 2,

@@ -9,11 +9,13 @@ delegates everything else to `Queue.stream`.
     stamps.py         the headers that hold a message's offset and arrival time
     storage.py        finds messages by offset or time
     reader.py         reads messages in order, from memory or from segments
+    buffers.py        limits the memory of all readers of a node
     subscription.py   the arguments of a consumer
     progress.py       a consumer's position, which its own node also tracks for a failover
     cursors.py        delivers to consumers, and keeps one consumer active for each name
     checkpoint.py     the durable state: named offsets and the committed offset
     retention.py      removes the oldest messages
+    sizes.py          measures messages for the size limit
     reissue.py        gives new offsets to in-doubt messages after a forced recovery
     peek.py           reads messages for an operator
 

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 # The limit on the names of one stream. Further names are refused, because evicting an old name
 # would make its application skip messages.
 NAMES_MAX: Final = 256
+# The value of `Checkpoint.full_size_from` while all messages count by their bodies.
+BODIES_ONLY: Final = 1 << 62
 
 
 @final
@@ -58,6 +60,8 @@ class Checkpoint:
         # stamps from `set_back_offset` onward are too old if the earlier clock was right.
         self.set_back_from_ms: i64 = 0
         self.set_back_offset: i64 = 0
+        # The offset from which the size limit counts more than the bodies (sizes.py).
+        self.full_size_from: i64 = BODIES_ONLY
         # Counts the saved changes of a replicated stream, so that two replicas can be compared.
         self.serial = 0
         # (journal position, progress, offset) of the acknowledgements of transactions whose
@@ -76,6 +80,7 @@ class Checkpoint:
         record = self.encode()
         stored = self._stored_record()
         is_empty = not self.bookmarks and self.committed_offset == 0 and self.unreadable_until == 0
+        is_empty = is_empty and self.full_size_from == BODIES_ONLY
         if record != stored and (stored is not None or not is_empty):
             if self._queue.replicator is not None:
                 self.serial += 1
@@ -139,6 +144,8 @@ class Checkpoint:
         if self.set_back_from_ms > 0:
             table["set_back_from"] = int(self.set_back_from_ms)
             table["set_back_offset"] = int(self.set_back_offset)
+        if self.full_size_from != BODIES_ONLY:
+            table["full_size_from"] = int(self.full_size_from)
         if self.serial > 0:
             table["serial"] = self.serial
         return encode_table(table)
@@ -148,6 +155,8 @@ class Checkpoint:
         committed, names = table["committed"], table["names"]
         unreadable_until = table.get("unreadable_until", 0)
         serial = table.get("serial", 0)
+        full_size_from = table.get("full_size_from", BODIES_ONLY)
+        assert isinstance(full_size_from, int), full_size_from
         assert isinstance(committed, int), committed
         assert isinstance(serial, int), serial
         assert isinstance(unreadable_until, int), unreadable_until
@@ -160,6 +169,7 @@ class Checkpoint:
         assert isinstance(from_ms, int), from_ms
         assert isinstance(from_offset, int), from_offset
         self.set_back_from_ms, self.set_back_offset = from_ms, from_offset
+        self.full_size_from = full_size_from
         self.bookmarks = {}
         for row in names:
             assert isinstance(row, list), row

@@ -1,9 +1,9 @@
 """Reads a stream's messages in offset order.
 
 The newest messages come from memory. Older ones are read from segments, one piece at a time, and
-the piece counts towards the node's message memory. Segments have no index: a reader starts at the
-beginning of the file and skips the blocks before its offset, which is fast because a stream's
-segments are only a few MiB long.
+the piece counts towards the node's message memory (buffers.py). Segments have no index: a reader
+starts at the beginning of the file and skips the blocks before its offset, which is fast because a
+stream's segments are only a few MiB long.
 
 Messages that cannot be read, and that no other node has, are logged and skipped. The file stays,
 for other readers and for inspection. An encrypted block that fails authentication is never skipped:
@@ -52,13 +52,14 @@ class Reader(ReadHandler):
         # The segment being read, and the last index to take from it.
         self._segment: Segment | None = None
         self._last_index: i64 = 0
-        # The state that carries over from one piece of the segment to the next.
+        # The state that carries over from one piece of the segment to the next. While a block is
+        # being decoded, it leads back to that block, in case the piece is evicted.
         self._file_offset: i64 = 0
         self._needed_bytes: i64 = 0
         self._is_searching_for_block = False
         self._problem = ""
         self._read_bytes: i64 = SMALL_READ_BYTES
-        # The read in flight, or the read that returned the current piece.
+        # The read that is waiting or in flight, or the read that returned the current piece.
         self._request: ReadRequest | None = None
         self._piece: SegmentReader | None = None
         self._piece_bytes: i64 = 0
@@ -106,6 +107,13 @@ class Reader(ReadHandler):
         self._segment = None
         self.awaits_write = False
 
+    def evict(self) -> None:
+        """Release the current piece. Its remainder is read again when it is needed."""
+        if self._piece is not None:
+            self._note_problems(self._piece)
+        self._read_bytes = SMALL_READ_BYTES
+        self._release_piece()
+
     def _locate(self, end: i64) -> None:
         found = self._storage.locate(self.offset)
         offset = end if found is None else found.offset
@@ -150,12 +158,15 @@ class Reader(ReadHandler):
 
     def _next_block(self, piece: SegmentReader, end: i64) -> bool:
         """Advance to the next block that is not wholly before the reader's position."""
-        while piece.next_block():
+        while True:
+            self._file_offset = piece.offset
+            self._is_searching_for_block = piece.is_searching_for_block
+            if not piece.next_block():
+                return False
             if self.since_ms != 0:
                 self._skip_block_if_older(piece, end)
             if piece.last >= self._index:
                 return True
-        return False
 
     def _skip_block_if_older(self, piece: SegmentReader, end: i64) -> None:
         """Move the position past the current block if all its messages are before `since_ms`.
@@ -191,7 +202,9 @@ class Reader(ReadHandler):
         self._release_piece()
 
     def _release_piece(self) -> None:
-        self._storage.line.memory.bytes -= self._piece_bytes
+        memory = self._storage.line.memory
+        memory.stream_buffers.release(self)
+        memory.bytes -= self._piece_bytes
         self._piece_bytes = 0
         self._piece = None
         self._request = None
@@ -240,12 +253,14 @@ class Reader(ReadHandler):
         request = ReadRequest(line, SegmentSlice(segment.name, self._file_offset, length, 0))
         request.reader = self
         self._request = request
-        memory.reads.append(request)
+        memory.stream_buffers.request(self, request)
 
     def should_retry(self, request: ReadRequest) -> bool:
         segment = self._segment
         if request is not self._request or segment is None or segment.count == 0:
             return False
+        # The retries can take a minute, for which other readers must not wait.
+        request.line.memory.stream_buffers.release(self)
         if request.attempts == 1:
             queue = request.line.queue
             queue.turn.log(
@@ -275,4 +290,5 @@ class Reader(ReadHandler):
             )
             self._piece_bytes = len(data)
             turn.memory.bytes += self._piece_bytes
+            turn.memory.stream_buffers.hold(self, request.line, len(data))
         request.line.queue.wake()

@@ -15,8 +15,9 @@ from amqbroker.queues import reasons
 from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.queues.streams.checkpoint import Checkpoint
+from amqbroker.queues.streams.sizes import Sizes
 from amqbroker.queues.streams.stamps import offset_of, time_of
-from amqbroker.queues.streams.storage import Storage, live_bytes, offset_in
+from amqbroker.queues.streams.storage import Storage, offset_in
 
 # The maximum number of segments removed in one pass, which takes a few milliseconds.
 SEGMENTS_PER_PASS: Final = 1024
@@ -28,9 +29,7 @@ def has_limits(rules: Rules) -> bool:
     return rules.max_length_bytes != NO_LIMIT or rules.max_age_ms != NO_LIMIT
 
 
-def remove_oldest(
-    storage: Storage, checkpoint: Checkpoint, end: i64, uncommitted_bytes: i64
-) -> i64:
+def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Sizes) -> i64:
     """Remove the messages below offset `end` that exceed the stream's limits.
 
     Return the time, in Unix milliseconds, at which another pass is due even if nothing is
@@ -42,7 +41,7 @@ def remove_oldest(
     lifetime_ms: i64 = NEVER // 2 if rules.max_age_ms == NO_LIMIT else rules.max_age_ms
     excess: i64 = 0
     if rules.max_length_bytes != NO_LIMIT:
-        excess = storage.body_bytes() - uncommitted_bytes - rules.max_length_bytes
+        excess = sizes.total(storage) - rules.max_length_bytes
     entries, segments = storage.entries(), storage.segments()
     indexes = sorted(entries)
     entry_count: i64 = 0
@@ -54,12 +53,12 @@ def remove_oldest(
         index: i64 = indexes[entry_count] if entry_count < len(indexes) else NEVER
         if segment_count < len(segments) and segments[segment_count].first < index:
             segment = segments[segment_count]
-            index, size, time_ms = segment.last, live_bytes(segment), segment.newest_ms
+            index, size, time_ms = segment.last, sizes.of_segment(segment), segment.newest_ms
             offset = offset_in(segment, index)
             segment_count += 1
         else:
             message = entries[index].message
-            offset, size, time_ms = offset_of(message), len(message.body), time_of(message)
+            offset, size, time_ms = offset_of(message), sizes.of_message(message), time_of(message)
             entry_count += 1
         time_ms = queue.turn.wall_clock.history.arrival_ms(time_ms, now_ms, queue.turn.now)
         follows_step = checkpoint.set_back_from_ms > 0 and offset >= checkpoint.set_back_offset

@@ -30,6 +30,7 @@ from amqbroker.queues.streams.peek import Peek
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.reissue import Reissue
+from amqbroker.queues.streams.sizes import Sizes
 from amqbroker.queues.streams.stamps import stamp
 from amqbroker.queues.streams.storage import NO_OFFSET, Storage
 from amqbroker.queues.streams.subscription import (
@@ -227,6 +228,9 @@ class Stream(TimerTarget):
             self._newest_ms = arrival_ms
         elif arrival_ms + TOLERANCE_MS < self._newest_ms:
             self._follow_clock_back(arrival_ms)
+        if self._next_offset < self.checkpoint.full_size_from:
+            self.checkpoint.full_size_from = self._next_offset
+            self.checkpoint.save()
         stamped = stamp(message, self._next_offset, self._newest_ms, queue.rules.has_link_ids)
         self._next_offset += 1
         position = self.storage.replica().put(stamped, index, 0, 0)
@@ -361,10 +365,18 @@ class Stream(TimerTarget):
         if count > 0:
             queue.turn.delivery_sequence += 1
             queue.last_served_sequence = queue.turn.delivery_sequence
+        self._share_buffers(count < MESSAGES_PER_TURN)
         queue.turn.work += 1 + count
         queue.is_delivering = False
         self._schedule_upkeep()
         return count >= MESSAGES_PER_TURN
+
+    def _share_buffers(self, has_served_all: bool) -> None:
+        """Let waiting readers of any stream have the memory that this one's readers do not need."""
+        line = self._queue.line
+        if has_served_all:
+            line.memory.stream_buffers.mark_idle(line)
+        line.memory.stream_buffers.balance()
 
     # Operators. These methods must be called on the leader. A journal position that they return is
     # the one at which the change is durable on all in-sync replicas.
@@ -394,6 +406,17 @@ class Stream(TimerTarget):
             NamedOffset(name, offset, max(counts[offset] - uncommitted, 0), consumers[name])
             for name, offset in offsets.items()
         ]
+
+    def name_beyond_end(self) -> tuple[str, int] | None:
+        """Return the name with the highest offset, and that offset, if a new name could not start
+        there. Release 0.4 stores such names.
+        """
+        marks = self.checkpoint.bookmarks
+        offset, name = max(
+            ((int(mark.progress.next_offset), name) for name, mark in marks.items()),
+            default=(0, ""),
+        )
+        return (name, offset) if offset > self._next_offset + NAME_LEAD_MAX else None
 
     def set_named_offset(self, name: str, offset: int) -> int:
         """Make a name continue at `offset`, and return the journal position to wait for.
@@ -469,6 +492,8 @@ class Stream(TimerTarget):
         # all messages.
         self._save_checkpoint()
         self._apply_retention()
+        # A stream that is too busy to serve all its consumers in one pass must share too.
+        self._share_buffers(True)
         if self._renew_reservation() or self.checkpoint.apply_transactional_acks():
             self._schedule_upkeep()
         if self._peeks or self._reissue is not None or self.cursors.any_awaits_write():
@@ -483,8 +508,10 @@ class Stream(TimerTarget):
     def _apply_retention(self) -> None:
         queue = self._queue
         if retention.has_limits(queue.rules):
-            end, uncommitted_bytes = self._visible_end(), self.watermark().body_bytes
-            due_ms = retention.remove_oldest(self.storage, self.checkpoint, end, uncommitted_bytes)
+            sizes = Sizes(self.checkpoint.full_size_from, self.end_offset())
+            due_ms = retention.remove_oldest(
+                self.storage, self.checkpoint, self._visible_end(), sizes
+            )
             if due_ms != retention.NEVER:
                 delay_s = max(due_ms - queue.turn.wall_ms(), 0) / 1000
                 self._schedule_upkeep(min(delay_s, SLEEP_MAX_S))

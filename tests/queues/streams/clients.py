@@ -2,7 +2,9 @@
 
 from pamqp.commands import Basic
 
-from tests.core.house import items
+from amqbroker.store.local_records import write_local_record
+from amqbroker.wire.tables import encode_table
+from tests.core.house import core, items
 
 OFFSET = "x-stream-offset"
 BILLING = {"x-stream-consumer-name": "billing"}
@@ -18,6 +20,16 @@ def publish(ch, numbers, size=0, name="s", headers=None):
     with ch.peer.one_write():
         for number in numbers:
             ch.publish(str(number).ljust(size).encode(), key=name, headers=headers)
+
+
+def store_as_release_0_4(house, names=()):
+    """Restart the node with the checkpoint that release 0.4 would have written for `s`."""
+    queue = house.queue("s")
+    rows = [[name, offset, 0] for name, offset in names]
+    record = encode_table({"committed": int(queue.stream.end_offset()), "names": rows})
+    write_local_record(core(house.node).journal, f"stream.{queue.id}", record)
+    house.advance(0.1)
+    house.restart(clean=False)
 
 
 class Reader:

@@ -21,8 +21,12 @@ from tests.sim.streams.clients import (
 )
 from tests.sim.streams.history import FIRST, NEVER, NEXT, History, Subscription
 
-KEPT_MESSAGES = 25
-RETENTIONS = ({"max-length-bytes": KEPT_MESSAGES * BODY_BYTES},) * 2 + ({"max-age": "3s"},)
+# The size limit holds about 25 messages in the journal.
+SIZE_LIMIT = 4400
+# The most that a message takes in an encrypted segment of its own, with its headers.
+STORED_BYTES_MAX = BODY_BYTES + 340
+KEPT_MESSAGES = SIZE_LIMIT // STORED_BYTES_MAX
+RETENTIONS = ({"max-length-bytes": SIZE_LIMIT},) * 2 + ({"max-age": "3s"},)
 POLICIES = ({}, {}, {"replication": "async"}, {"min-in-sync": 1}, {"link-ids": True})
 
 

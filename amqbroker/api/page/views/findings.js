@@ -83,6 +83,13 @@ const KINDS = {
     ],
     more: "with dead-lettered messages",
   },
+  name_beyond_end: {
+    describe: (finding) => [
+      [queueLink(finding), " has a consumer name that skips all new messages."],
+      `${capitalize(finding.reason)}. Stop its consumers, then set or delete its offset.`,
+    ],
+    more: "with a consumer name beyond the end",
+  },
   unreplicated: {
     describe: (finding) => [
       [queueLink(finding, { tab: "replicas" }), " is not replicated."],
