@@ -609,13 +609,20 @@ class Node:
             self.cluster.flush_changes()
         while self._broker.deferred_jobs:
             self._run_deferred()
+        self._broker.dead_letters.save_checkpoints()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
             if line.log is not None:
                 redelivered.extend([entry for entry in line.ready.entries() if entry.redelivered])
         for holder in self._broker.holders():
             if isinstance(holder, WaitingMessages):
-                redelivered.extend([entry for entry in holder.held_entries() if entry.redelivered])
+                redelivered.extend(
+                    [
+                        entry
+                        for entry in holder.held_entries()
+                        if entry.redelivered or entry.is_dead_lettering
+                    ]
+                )
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             redelivered.extend(queue.loading_dead_letters())

@@ -222,7 +222,7 @@ async def delete_queue(api: Api, request: Request) -> Response:
 
 
 async def purge(api: Api, request: Request) -> Response:
-    """Drop the ready, blocked and delayed messages of a queue."""
+    """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)
     check_not_exclusive(api, vhost, name)

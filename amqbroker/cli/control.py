@@ -204,11 +204,11 @@ def _format_message_counts(result: Response) -> str:
         _int_field(result, f"messages_{name}")
         for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering")
     )
-    text = f"{ready + unacked + delayed:,}: {ready:,} ready"
+    text = f"{ready + unacked + delayed + dead_lettering:,}: {ready:,} ready"
     text += f" ({blocked:,} of them blocked)" if blocked else ""
     text += f", {unacked:,} unacked"
     text += f", {delayed:,} delayed" if delayed else ""
-    return text + (f"; {dead_lettering:,} more being dead-lettered" if dead_lettering else "")
+    return text + (f", {dead_lettering:,} being dead-lettered" if dead_lettering else "")
 
 
 def _format_listeners(found: object) -> str:

@@ -294,6 +294,7 @@ class Failover:
 
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
+        self._broker.dead_letters.save_checkpoints()
         queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)

@@ -170,7 +170,7 @@ class ClusterGateway(ClusterApi):
             protocol.SYNCED_BLOCK: self.lost_writes.on_synced_block,
             protocol.EARLIER_BLOCK: self.lost_writes.on_earlier_block,
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
-            protocol.STREAM_CHECKPOINT: self.mirrored_queues.on_stream_checkpoint,
+            protocol.CHECKPOINT: self.mirrored_queues.on_checkpoint,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
             protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
             protocol.NOT_FOLLOWING: self.queue_leaders.on_not_following,
@@ -502,6 +502,7 @@ class ClusterGateway(ClusterApi):
 
     def end_turn(self) -> None:
         """Queue this turn's output for all peers."""
+        self.commit_checks.end_turn()
         self.sessions.end_turn()
         self.queue_leaders.end_turn()
         self.cluster.end_turn(self._broker.now)

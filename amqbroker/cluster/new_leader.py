@@ -27,6 +27,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues import reasons
+from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.groups import NO_KEY
@@ -569,6 +570,7 @@ def _promote(
         found = attach(line, queue.replicator).promote(term, held.get(int(line.id), []))
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
+    restore_checkpoint(queue)
     return entries
 
 

@@ -225,6 +225,7 @@ class Broker:
         result.extend(self.turn.retries.values())
         result.extend(self.turn.blocked_groups.values())
         result.extend(self.turn.skipped.values())
+        result.extend(self.dead_letters.unroutable.by_queue.values())
         for client in self.clients.values():
             result.extend(client.channels.values())
         return result
@@ -329,15 +330,24 @@ class Broker:
             )
         return queues
 
+    def purge_queue(self, queue: Queue) -> int:
+        """Drop a queue's ready, blocked and delayed messages and its waiting dead letters. Return
+        their number.
+        """
+        count = queue.purge() + self.dead_letters.purge(queue)
+        self.dead_letters.check_capacity(queue)
+        return count
+
     def delete_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
         """Delete a queue with its bindings, messages and consumers.
 
-        Return the number of ready, blocked and delayed messages, and the journal position to wait
-        for.
+        Return the number of ready, blocked and delayed messages and unroutable dead letters, and
+        the journal position to wait for.
         """
         cluster = self.cluster
         if cluster is not None and not cluster.is_controller():
-            return int(queue.waiting_count()), int(cluster.delete_queue(queue))
+            count = int(queue.waiting_count()) + self.dead_letters.unroutable.count_of(queue)
+            return count, int(cluster.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
@@ -353,7 +363,7 @@ class Broker:
             del owned[queue.id]
             if not owned:
                 del self.exclusive_queues[queue.owner]
-        count = queue.delete()
+        count = self.dead_letters.queue_deleted(queue) + queue.delete()
         # RabbitMQ cancels a channel's consumers in the order of their tags.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):
             consumer.queue_deleted()
@@ -397,6 +407,7 @@ class Broker:
         if self.cluster is not None:
             self.cluster.rules_changed(queue)
         queue.consumers.rules_changed()
+        self.dead_letters.rules_changed(queue)
         if rules.expires_ms != before.expires_ms:
             self.start_expiry(vhost, queue)
 

@@ -21,6 +21,10 @@ A rejected dead letter is dropped in two cases: if the source queue's strategy i
 and if a length limit discarded it, since keeping it would exceed the limit. RabbitMQ drops all
 rejected dead letters except those from quorum queues with the `at-least-once` strategy.
 
+A dead letter that reaches no queue is dropped too, unless that strategy is set explicitly
+(unroutable_letters.py). The progress of waiting dead letters is saved in a checkpoint
+(queues/dead_letter_checkpoint.py).
+
 Source: RabbitMQ's `rabbit_dead_letter`, `rabbit_fifo_dlx_worker`, and `dead_letter_publish` in
 `rabbit_amqqueue_process`.
 """
@@ -33,14 +37,16 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
-from amqbroker.core.delay_queues import delay_queue_for
-from amqbroker.core.names import exchange_resource, queue_resource
+from amqbroker.core.delay_queues import delay_queue_for, is_shared
+from amqbroker.core.names import queue_resource
 from amqbroker.core.unroutable import record_unroutable
+from amqbroker.core.unroutable_letters import FailedRoute, UnroutableLetters
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange
-from amqbroker.message import PENDING, Message
+from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
+from amqbroker.queues.dead_letter_checkpoint import COPIED, DIED, DeadLetterCheckpoint, store_record
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
@@ -90,6 +96,13 @@ CAPACITY_REQUEST_MAX: Final = 256
 REMOVED: Final = -1
 # The maximum number of warnings that are remembered to avoid repeating them.
 WARNINGS_MAX: Final = 1_000
+# The delay between a change of the waiting dead letters and the saving of their checkpoint.
+CHECKPOINT_DELAY_S: Final = 0.25
+# The maximum number of a queue's unroutable dead letters that its checkpoint lists.
+CHECKPOINT_UNROUTABLE_MAX: Final = 16_384
+# The kinds of timers.
+RETRY_TIMER: Final = 0
+CHECKPOINT_TIMER: Final = 1
 
 
 @final
@@ -98,25 +111,31 @@ class PendingDeadLetter:
 
     `copies_pending` is the number of dead letters that have not reached their target queue yet.
     `position` is the journal position at which the enqueued dead letters are durable, or REMOVED
-    once the entry has left its source queue. `copies_accepted` counts the dead letters that a
-    target has not refused. If there are none, the entry leaves its queue for `drop_reason`.
+    once the entry has left its source queue. `served` lists the queues that were given a copy, and
+    `served_earlier` the ids of those that got one before a restart or from another leader. If
+    there are none, the entry leaves its queue for `drop_reason`.
     """
 
     __slots__ = (
-        "copies_accepted",
         "copies_pending",
         "drop_reason",
         "entry",
         "position",
         "queue",
+        "reason",
         "sent_letter_keys",
+        "served",
+        "served_earlier",
     )
 
-    def __init__(self, queue: Queue, entry: QueueEntry) -> None:
+    def __init__(self, queue: Queue, entry: QueueEntry, reason: int) -> None:
         self.queue = queue
         self.entry = entry
+        self.reason = reason
+        self.served: list[Queue] = []
+        restored = queue.ensure_dead_letters().restored
+        self.served_earlier = [] if restored is None else restored.values_of(COPIED, entry)
         self.copies_pending: i64 = 1
-        self.copies_accepted: i64 = 0
         self.drop_reason = reasons.NO_DEAD_LETTER_TARGET
         self.position: i64 = 0
         self.sent_letter_keys: list[tuple[int, int]] = []
@@ -126,7 +145,19 @@ class PendingDeadLetter:
         if self.queue.is_delay_queue:
             # The exchange counts a delayed message that turns out to be unroutable.
             return reasons.MOVED
-        return reasons.DEAD_LETTERED if self.copies_accepted > 0 else self.drop_reason
+        return reasons.DEAD_LETTERED if self.served or self.served_earlier else self.drop_reason
+
+    def must_be_kept(self) -> bool:
+        """Return whether the entry must stay in its source queue, because no queue has a copy.
+
+        A copy for another node does not count once its target is deleted: it may not have arrived.
+        """
+        queue = self.queue
+        if not queue.rules.keeps_dead_letters or queue.deleted or self.reason == MAXLEN:
+            return False
+        return not self.served_earlier and all(
+            target.deleted and target.role != SOLE_REPLICA for target in self.served
+        )
 
 
 @final
@@ -160,6 +191,9 @@ class DeadLettering(TimerTarget):
         # Dead letters whose target queue is full or unreachable, keyed by the target's id.
         self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
         self._timer_is_set = False
+        self.unroutable = UnroutableLetters()
+        # The queues whose checkpoints are out of date, by id. A timer is set while there are any.
+        self._unsaved_queues: dict[int, Queue] = {}
         # Dead letters rejected by a full `reject-publish-dlx` queue. They must now be routed to
         # that queue's own dead-letter exchange.
         self._overflowed_letters: list[OutgoingLetter] = []
@@ -181,13 +215,12 @@ class DeadLettering(TimerTarget):
         budget: i64 = DEAD_LETTERS_PER_TURN
         if self.should_retry:
             budget -= self._retry_blocked(budget)
+        if self.unroutable.has_work():
+            self.unroutable.sweep()
         done = 0
         while budget > 0 and not self.must_wait_for_disk():
             if self._overflowed_letters:
-                letter = self._overflowed_letters.pop()
-                budget -= self._send(
-                    letter.target, letter.message, MAXLEN, letter.pending, letter.may_wait
-                )
+                budget -= self._send_overflowed(self._overflowed_letters.pop())
                 continue
             if done == len(discards):
                 break
@@ -198,9 +231,7 @@ class DeadLettering(TimerTarget):
             discard.position += 1
             turn.discarded_count -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
-            pending = PendingDeadLetter(discard.queue, entry)
-            may_wait = discard.reason != MAXLEN and not discard.queue.rules.at_most_once
-            budget -= self._send(discard.queue, entry.message, discard.reason, pending, may_wait)
+            budget -= self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
@@ -215,7 +246,10 @@ class DeadLettering(TimerTarget):
         discards = self._broker.turn.discards
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
         return (
-            self.should_retry or can_send or bool(self._overflowed_letters)
+            self.should_retry
+            or can_send
+            or bool(self._overflowed_letters)
+            or self.unroutable.has_work()
         ) and not self.must_wait_for_disk()
 
     def must_wait_for_disk(self) -> bool:
@@ -231,6 +265,46 @@ class DeadLettering(TimerTarget):
             and not queue.refuses(letters[0].message)
         ):
             self.should_retry = True
+
+    def rules_changed(self, queue: Queue) -> None:
+        """Retry the dead letters that wait in or for a queue whose rules have changed."""
+        self.unroutable.request_sweep(queue)
+        self.check_capacity(queue)
+
+    def queue_deleted(self, queue: Queue) -> int:
+        """Drop the unroutable dead letters of a queue that is being deleted, and return their
+        number. Its other dead letters are still routed.
+        """
+        entries = self.unroutable.take_all(queue)
+        for entry in entries:
+            entry.line.settle(entry, reasons.QUEUE_DELETED)
+        store_record(queue, b"")
+        self.should_retry = self.should_retry or queue.id in self.blocked_letters
+        return len(entries)
+
+    def purge(self, queue: Queue) -> int:
+        """Drop a queue's blocked and unroutable dead letters, and return their number."""
+        if queue.dead_letters is None:
+            return 0
+        entries = self.unroutable.take_all(queue)
+        purged: dict[PendingDeadLetter, bool] = {}
+        for letter in self._take_blocked(queue):
+            self._unblock(letter)
+            purged[letter.pending] = True
+        if purged:
+            self._overflowed_letters = [
+                letter for letter in self._overflowed_letters if letter.pending not in purged
+            ]
+            self._unsynced_entries = [
+                item for item in self._unsynced_entries if item[1] not in purged
+            ]
+        for pending in purged:
+            self._forget_sent(pending)
+            entries.append(pending.entry)
+        for entry in entries:
+            entry.line.settle(entry, reasons.PURGED)
+        self._request_checkpoint(queue)
+        return len(entries)
 
     def on_journal_synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
@@ -277,17 +351,25 @@ class DeadLettering(TimerTarget):
             if pending.queue is queue:
                 entries.append(pending.entry)
                 self._forget_sent(pending)
-        for letters in [self._overflowed_letters, *self.blocked_letters.values()]:
-            entries.extend(
-                [letter.pending.entry for letter in letters if letter.pending.queue is queue]
-            )
-            letters[:] = [letter for letter in letters if letter.pending.queue is not queue]
-        self.blocked_letters = {
-            target: letters for target, letters in self.blocked_letters.items() if letters
-        }
+        for letter in _take_letters(self._overflowed_letters, queue) + self._take_blocked(queue):
+            entries.append(letter.pending.entry)
+            self._forget_sent(letter.pending)
         entries.extend(queue.loading_dead_letters())
+        entries.extend(self.unroutable.take_all(queue))
+        self._unsaved_queues.pop(queue.id, None)
         # An entry appears once per target, so remove duplicates.
         return list({id(entry): entry for entry in entries}.values())
+
+    def _take_blocked(self, queue: Queue) -> list[OutgoingLetter]:
+        """Remove and return the blocked dead letters whose source is `queue`."""
+        taken: list[OutgoingLetter] = []
+        for target_id, letters in list(self.blocked_letters.items()):
+            taken.extend(_take_letters(letters, queue))
+            if not letters:
+                del self.blocked_letters[target_id]
+        # The dead letters that were behind them may fit.
+        self.should_retry = self.should_retry or bool(taken)
+        return taken
 
     def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
@@ -297,64 +379,135 @@ class DeadLettering(TimerTarget):
         self._broker.turn.discards = []
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Schedule a retry of blocked dead letters, in case a target was purged or deleted."""
-        self._timer_is_set = False
-        self.should_retry = True
+        """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""
+        if kind == CHECKPOINT_TIMER:
+            self.save_checkpoints()
+        else:
+            self._timer_is_set = False
+            self.should_retry = True
+
+    # Checkpoints.
+
+    def _request_checkpoint(self, queue: Queue) -> None:
+        if not self._unsaved_queues:
+            self._broker.timers.set(self._broker.now + CHECKPOINT_DELAY_S, self, CHECKPOINT_TIMER)
+        self._unsaved_queues[queue.id] = queue
+
+    def save_checkpoints(self) -> None:
+        """Save the checkpoint of each queue whose waiting dead letters have changed."""
+        queues, self._unsaved_queues = self._unsaved_queues, {}
+        if not queues:
+            return
+        checkpoints = {queue_id: self._new_checkpoint(queue) for queue_id, queue in queues.items()}
+        for letters in self.blocked_letters.values():
+            for letter in letters:
+                checkpoint = checkpoints.get(letter.pending.queue.id)
+                if checkpoint is not None:
+                    self._record_progress(letter.pending, checkpoint)
+        for queue_id, queue in queues.items():
+            store_record(queue, checkpoints[queue_id].encode())
+
+    def _new_checkpoint(self, queue: Queue) -> DeadLetterCheckpoint:
+        """Return a checkpoint of a queue's restored and unroutable dead letters."""
+        backlog = queue.ensure_dead_letters()
+        record = b""
+        if backlog.restored is not None:
+            backlog.restored.prune(queue)
+            record = backlog.restored.encode()
+        if not record:
+            backlog.restored = None
+        checkpoint = DeadLetterCheckpoint(record)
+        kept = self.unroutable.by_queue.get(queue.id)
+        if kept is not None:
+            kept.add_to(checkpoint, CHECKPOINT_UNROUTABLE_MAX)
+        return checkpoint
+
+    def _record_progress(
+        self, pending: PendingDeadLetter, checkpoint: DeadLetterCheckpoint
+    ) -> None:
+        """Add a blocked dead letter to a checkpoint, with those of its copies that are durable."""
+        entry = pending.entry
+        if entry.state not in (PENDING, WRITTEN):
+            return
+        if pending.queue.rules.keeps_dead_letters:
+            checkpoint.add(DIED, entry, pending.reason)
+        if not self._broker.is_durable(pending.position):
+            self._request_checkpoint(pending.queue)
+            return
+        for target in pending.served:
+            # The id of any other queue may be reused after a restart.
+            if target.durable and is_shared(target.name):
+                checkpoint.add(COPIED, entry, target.id)
 
     # Routing a single dead letter.
 
-    def _send(
-        self,
-        queue: Queue,
-        message: Message,
-        reason: int,
-        pending: PendingDeadLetter,
-        may_wait: bool,
-    ) -> i64:
-        """Route a message that `queue` discarded. `pending` tracks the originally discarded entry.
-
-        If a target rejects the dead letter, the letter is kept for a retry if `may_wait` is set,
-        and dropped otherwise. `may_wait` reflects why the original entry was discarded, even if the
-        letter has since overflowed a `reject-publish-dlx` queue.
-
-        Return the work units used, which is the number of targets but at least 1.
+    def _send(self, pending: PendingDeadLetter) -> i64:
+        """Route a discarded entry. Return the work units used, which is the number of targets but
+        at least 1.
         """
+        queue, reason = pending.queue, pending.reason
         if queue.is_delay_queue:
-            return self._send_delayed(queue, message, pending)
-        vhost = queue.vhost
-        name = queue.rules.dead_letter_exchange
-        if not isinstance(vhost, VirtualHost) or name is None:
+            return self._send_delayed(queue, pending.entry.message, pending)
+        letter = self._build(queue, pending.entry.message, reason)
+        if letter is None:
             pending.drop_reason = DROP_REASONS[reason]
             self._copy_arrived(pending, 0)
             return 1
-        exchange = vhost.exchanges.get(name)
-        if exchange is None:
-            self._warn_once(
-                f"{queue.id} {name}",
-                f"dead letters of {queue_resource(queue.name, vhost.name)} are dropped: there is "
-                f"no {exchange_resource(name, vhost.name)}. Declare it, or change the queue's "
-                "dead-letter exchange",
-            )
-            self._copy_arrived(pending, 0)
+        routed = self._route(queue, letter)
+        targets = routed if reason == REJECTED else _without_cycles(letter, routed)
+        if not targets and pending.must_be_kept():
+            cyclic = [target.name for target in routed]
+            self._keep(pending, FailedRoute(queue, reason, letter.keys, cyclic))
             return 1
+        if len(targets) < len(routed):
+            self._drop_cyclic(pending, letter, routed)
+        may_wait = reason != MAXLEN and not queue.rules.at_most_once
+        return self._deliver_all(pending, letter, targets, may_wait)
+
+    def _send_overflowed(self, refused: OutgoingLetter) -> i64:
+        """Route a dead letter that a full `reject-publish-dlx` queue dead-letters in turn. Whether
+        it may wait still depends on its original queue. Return the work units used.
+        """
+        pending, queue = refused.pending, refused.target
+        letter = self._build(queue, refused.message, MAXLEN)
+        routed = [] if letter is None else self._route(queue, letter)
+        targets = [] if letter is None else _without_cycles(letter, routed)
+        if not targets and pending.must_be_kept():
+            self._warn_and_block(refused)
+        elif letter is None:
+            pending.drop_reason = reasons.DEAD_LETTER_REFUSED
+            self._copy_arrived(pending, 0)
+        else:
+            if len(targets) < len(routed):
+                self._drop_cyclic(pending, letter, routed)
+            return self._deliver_all(pending, letter, targets, refused.may_wait)
+        return 1
+
+    def _build(self, queue: Queue, message: Message, reason: int) -> DeadLetter | None:
+        """Build a dead letter. Return None if the queue no longer has a dead-letter exchange."""
+        exchange = queue.rules.dead_letter_exchange
+        if exchange is None or queue.vhost is None:
+            return None
         broker = self._broker
         death = Death(
             queue.name,
             REASONS[reason],
             broker.wall_ms() // 1000,
-            name,
+            exchange,
             queue.rules.dead_letter_key,
             broker.config.dead_letters.published_history == "believed",
         )
         if queue.has_hidden_headers:
             # A dead letter is a new message, so it must not inherit the link id.
             message = message.with_header(without_link_id(message.header))
-        letter = self._builder.build(message, death)
-        targets = self._route(vhost, exchange, letter)
-        if reason != REJECTED and targets:
-            targets = self._without_cycles(vhost, letter, targets)
-            if not targets:
-                pending.drop_reason = reasons.CYCLE
+        return self._builder.build(message, death)
+
+    def _deliver_all(
+        self, pending: PendingDeadLetter, letter: DeadLetter, targets: list[Queue], may_wait: bool
+    ) -> i64:
+        """Offer a dead letter to its targets, and return the work units used. A copy that a target
+        rejects is kept for a retry if `may_wait` is set, and dropped otherwise.
+        """
         position: i64 = 0
         for target in targets:
             if letter.has_bcc or may_have_escaped_headers(message.header):
@@ -362,6 +515,19 @@ class DeadLettering(TimerTarget):
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
         self._copy_arrived(pending, position)
         return max(len(targets), 1)
+
+    def _keep(self, pending: PendingDeadLetter, route: FailedRoute) -> None:
+        """Keep a dead letter that reaches no queue."""
+        queue = pending.queue
+        self._warn_once(
+            f"{queue.id} unroutable",
+            f"dead letters of {queue_resource(queue.name, _vhost_of(queue).name)} are held, "
+            f"because exchange '{route.exchange}' routes them to no queue"
+            f"{' outside a cycle' if route.cyclic else ''}. Declare and bind their target, or "
+            "purge the queue",
+        )
+        self._begin_waiting(pending)
+        self.unroutable.keep(queue, pending.entry, route)
 
     def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
         """Forward a message from a delay queue, without adding an `x-death` record."""
@@ -374,8 +540,7 @@ class DeadLettering(TimerTarget):
 
     def _next_hop(self, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
         """Return the message to forward from a delay queue, and its next targets."""
-        vhost = queue.vhost
-        assert isinstance(vhost, VirtualHost), queue.name
+        vhost = _vhost_of(queue)
         exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
         if exchange is None or not exchange.delays:
             return message, []
@@ -403,8 +568,12 @@ class DeadLettering(TimerTarget):
                 queue.enable_expiry_checks()
         return queues
 
-    def _route(self, vhost: VirtualHost, exchange: Exchange, letter: DeadLetter) -> list[Queue]:
-        """Return the queues that the dead letter's routing keys select."""
+    def _route(self, queue: Queue, letter: DeadLetter) -> list[Queue]:
+        """Return the queues to which the dead-letter exchange of `queue` routes a dead letter."""
+        vhost = _vhost_of(queue)
+        exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
+        if exchange is None:
+            return []
         message = letter.message
         if len(letter.keys) == 1:
             route = vhost.route(message.address)
@@ -415,27 +584,21 @@ class DeadLettering(TimerTarget):
         result = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
         return self._broker.target_queues(vhost, result)
 
-    def _without_cycles(
-        self, vhost: VirtualHost, letter: DeadLetter, targets: list[Queue]
-    ) -> list[Queue]:
-        """Return the targets that would not form a dead-letter cycle.
-
-        A target forms a cycle if it has dead-lettered this message before and no consumer has
-        rejected the message since.
-        """
-        allowed: list[Queue] = []
-        for target in targets:
-            if not letter.deaths.is_cycle(target.name):
-                allowed.append(target)
-                continue
-            path = ", ".join([target.name, *letter.deaths.queues()])
-            self._warn_once(
-                path,
-                f"dead letters are dropped in vhost '{vhost.name}', because they form a cycle and "
-                f"no consumer rejected them. Change the dead-letter exchange of one of these "
-                f"queues (most recent first): {path}",
-            )
-        return allowed
+    def _drop_cyclic(
+        self, pending: PendingDeadLetter, letter: DeadLetter, routed: list[Queue]
+    ) -> None:
+        """Give up the copies for those targets that would form a cycle, and log its path."""
+        pending.drop_reason = reasons.CYCLE
+        vhost = _vhost_of(pending.queue)
+        for target in routed:
+            if letter.deaths.is_cycle(target.name):
+                path = ", ".join([target.name, *letter.deaths.queues()])
+                self._warn_once(
+                    path,
+                    f"dead letters are dropped in vhost '{vhost.name}', because they form a cycle "
+                    f"and no consumer rejected them. Change the dead-letter exchange of one of "
+                    f"these queues (most recent first): {path}",
+                )
 
     def _deliver(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -445,6 +608,8 @@ class DeadLettering(TimerTarget):
         Return 0 if the queue does not accept the letter. The letter is then dead-lettered again,
         kept for a retry, or dropped.
         """
+        if pending.served_earlier and target.id in pending.served_earlier:
+            return 0
         letter = OutgoingLetter(pending, message, target, may_wait)
         under_replicated = self._is_under_replicated(target)
         needs_grant = self._needs_grant(target)
@@ -524,7 +689,7 @@ class DeadLettering(TimerTarget):
         if position == REFUSED:
             pending.drop_reason = reasons.DEAD_LETTER_REFUSED
         else:
-            pending.copies_accepted += 1
+            pending.served.append(target)
         if target.role != SOLE_REPLICA:
             key = (id(message), int(target.id))
             self._sent_letters[key] = letter
@@ -555,9 +720,14 @@ class DeadLettering(TimerTarget):
             self._unsynced_entries.append((position, pending))
 
     def _settle_source(self, pending: PendingDeadLetter) -> None:
-        """Settle the original entry in its source queue, now that its dead letters are stored."""
+        """Settle the original entry in its source queue, now that its dead letters are stored.
+        If it must be kept because all its targets were deleted, route it again instead.
+        """
         self._forget_sent(pending)
-        pending.entry.line.settle(pending.entry, pending.removal_reason())
+        if pending.must_be_kept():
+            pending.queue.ensure_dead_letters().route([pending.entry], pending.reason)
+        else:
+            pending.entry.line.settle(pending.entry, pending.removal_reason())
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED
@@ -569,7 +739,8 @@ class DeadLettering(TimerTarget):
         letter = self._sent_letters.pop((id(message), int(target.id)), None)
         if letter is None:
             return
-        letter.pending.copies_accepted -= 1
+        if target in letter.pending.served:
+            letter.pending.served.remove(target)
         if letter.may_wait:
             letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
@@ -589,13 +760,18 @@ class DeadLettering(TimerTarget):
         self._warn_blocked(letter)
         self._block(letter)
 
-    def _block(self, letter: OutgoingLetter) -> None:
-        queue = letter.pending.queue
-        target = letter.target
+    def _begin_waiting(self, pending: PendingDeadLetter) -> None:
+        queue = pending.queue
         if queue.groups is not None:
             # Release the entry's slot in its message group. Otherwise the dead letter could wait
             # forever, if the target is full of messages that are blocked behind this entry.
-            queue.groups.free_slot(letter.pending.entry)
+            queue.groups.free_slot(pending.entry)
+        self._request_checkpoint(queue)
+
+    def _block(self, letter: OutgoingLetter) -> None:
+        queue = letter.pending.queue
+        target = letter.target
+        self._begin_waiting(letter.pending)
         queue.ensure_dead_letters().block(letter.message)
         if self._must_suspend(queue):
             queue.is_suspended = True
@@ -623,7 +799,7 @@ class DeadLettering(TimerTarget):
     def _set_timer(self) -> None:
         if self.blocked_letters and not self._timer_is_set:
             self._timer_is_set = True
-            self._broker.timers.set(self._broker.now + RETRY_INTERVAL_S, self, 0)
+            self._broker.timers.set(self._broker.now + RETRY_INTERVAL_S, self, RETRY_TIMER)
 
     def _retry_blocked(self, count_max: i64) -> i64:
         """Retry blocked dead letters in order, and return how many were delivered."""
@@ -665,17 +841,18 @@ class DeadLettering(TimerTarget):
         )
 
     def _deliver_blocked(self, letter: OutgoingLetter) -> None:
-        """Deliver a blocked dead letter, or drop it if its target was deleted."""
+        """Deliver a blocked dead letter, or give up that copy if its target was deleted."""
+        self._unblock(letter)
+        position: i64 = 0 if letter.target.deleted else self._enqueue(letter)
+        self._copy_arrived(letter.pending, position)
+
+    def _unblock(self, letter: OutgoingLetter) -> None:
         queue = letter.pending.queue
         queue.ensure_dead_letters().unblock(letter.message)
         if queue.is_suspended and not self._must_suspend(queue):
             queue.is_suspended = False
             queue.wake()
-        target = letter.target
-        position: i64 = 0
-        if not target.deleted:
-            position = self._enqueue(letter)
-        self._copy_arrived(letter.pending, position)
+        self._request_checkpoint(queue)
 
     def _warn_once(self, key: str, text: str) -> None:
         """Log a warning unless one with the same key was already logged."""
@@ -684,3 +861,22 @@ class DeadLettering(TimerTarget):
                 self._logged_warnings = {}
             self._logged_warnings[key] = True
             self._broker.log(log.WARNING, text)
+
+
+def _vhost_of(queue: Queue) -> VirtualHost:
+    vhost = queue.vhost
+    assert isinstance(vhost, VirtualHost), queue.name
+    return vhost
+
+
+def _without_cycles(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:
+    """Return the targets that would not form a dead-letter cycle."""
+    return [target for target in targets if not letter.deaths.is_cycle(target.name)]
+
+
+def _take_letters(letters: list[OutgoingLetter], queue: Queue) -> list[OutgoingLetter]:
+    """Remove from a list, and return, the dead letters whose source is `queue`."""
+    taken = [letter for letter in letters if letter.pending.queue is queue]
+    if taken:
+        letters[:] = [letter for letter in letters if letter.pending.queue is not queue]
+    return taken

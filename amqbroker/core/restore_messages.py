@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amqbroker.message import Entry
 from amqbroker.queues.damage import has_other_source
+from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.line import Line
@@ -31,6 +32,8 @@ def restore_messages(
         if queue.needs_message_checks:
             queue.wake()
     open_ledger(queue, held_count(queue))
+    if queue.placement is None:
+        restore_checkpoint(queue)
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))
 

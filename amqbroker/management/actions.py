@@ -28,6 +28,7 @@ from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.states import has_waiting_dead_letters
 from amqbroker.sessions.client import Client
 from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header
 
@@ -59,7 +60,7 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
 
 
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
-    """Delete a queue's ready, blocked and delayed messages, and return how many were deleted."""
+    """Purge a queue as queue.purge does, and return how many messages were deleted."""
     queue = find_queue(broker, vhost, name)
     try:
         refuse_on_stream(queue, vhost, "queue.purge")
@@ -67,7 +68,7 @@ def purge_queue(broker: Broker, vhost: str, name: str) -> int:
         raise refused_error(error) from None
     if broker.cluster is not None:
         broker.cluster.flush_changes()
-    return queue.purge()
+    return broker.purge_queue(queue)
 
 
 def delete_queue(
@@ -75,11 +76,13 @@ def delete_queue(
 ) -> tuple[int, int]:
     """Delete a queue, even an exclusive one.
 
-    Return the number of ready, blocked and delayed messages, and the journal position to wait for.
+    Return the number of deleted messages, and the journal position to wait for.
     """
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
-    if if_empty and queue.unclaimed_count() + queue.retrying_count() > 0:
+    if if_empty and (
+        queue.unclaimed_count() + queue.retrying_count() > 0 or has_waiting_dead_letters(queue)
+    ):
         raise ManagementError(REFUSED, f"{resource} is not empty")
     if if_unused and queue.consumers.all:
         raise ManagementError(REFUSED, f"{resource} has consumers")

@@ -30,6 +30,7 @@ BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minu
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
+HELD_DEAD_LETTERS: Final = "held_dead_letters"  # The queue keeps dead letters that have no route.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
@@ -112,9 +113,17 @@ class Findings:
         )
         self._rows: dict[str, list[Row]] = {
             kind: []
-            for kind in (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS, UNREPLICATED, BLOCKED)
+            for kind in (
+                IDLE,
+                GROWING,
+                UNCONSUMED,
+                RECENT_DEAD_LETTERS,
+                UNREPLICATED,
+                BLOCKED,
+                HELD_DEAD_LETTERS,
+                NAME_BEYOND_END,
+            )
         }
-        self._rows[NAME_BEYOND_END] = []
         self._lagging_mirror_counts: dict[str, int] = {}
 
     def inspect(self, queue: Queue) -> None:
@@ -134,6 +143,12 @@ class Findings:
             self._inspect_backlog(queue, ready)
         if queue.stream is not None:
             self._inspect_names(queue, queue.stream)
+        held = self._broker.dead_letters.unroutable.count_of(queue)
+        if held > 0 and self._reports_blocked:
+            age = states.oldest_age_s(queue, state_names.DEAD_LETTERING)
+            reason = f"exchange '{queue.rules.dead_letter_exchange}' routes them to no queue"
+            row = _finding_row(HELD_DEAD_LETTERS, queue, held, 0.0, age, reason, "", "")
+            self._rows[HELD_DEAD_LETTERS].append(row)
         if queue.traffic.dead_lettered > 0:
             dead_lettered = int(queue.traffic.dead_lettered) - int(
                 queue.traffic.history.value_at(

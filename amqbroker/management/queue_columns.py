@@ -115,17 +115,14 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column("effective_policy_definition", lambda row: row.policy()["effective_policy_definition"]),
     Column(
         "messages",
-        lambda row: int(
-            row.queue.ready_count() + row.queue.unacked_messages() + row.queue.retrying_count()
+        lambda row: (
+            int(row.queue.ready_count() + row.queue.unacked_messages() + row.queue.retrying_count())
+            + row.count_in(DEAD_LETTERING)
         ),
         leader_only=True,
         in_api=ApiVisibility.ALWAYS,
         sort_key="messages",
-        gauges=(
-            Gauge(
-                "queue_messages", "Ready, delayed and unacknowledged messages", QUEUE_COARSE_METRICS
-            ),
-        ),
+        gauges=(Gauge("queue_messages", "Messages in any state", QUEUE_COARSE_METRICS),),
     ),
     Column(
         "messages_ready",
@@ -154,6 +151,10 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column("ledger", lambda row: row.ledger(), since=5, leader_only=True),
     *STREAM_COLUMNS,
     Column("messages_grouped", lambda row: row.count_in(BLOCKED), since=3, leader_only=True),
+    Column("messages_dlx", lambda row: row.count_in(DEAD_LETTERING), since=5, leader_only=True),
+    Column(
+        "message_bytes_dlx", lambda row: row.bytes_in(DEAD_LETTERING), since=5, leader_only=True
+    ),
     Column(
         "messages_ram",
         lambda row: int(

@@ -6,6 +6,9 @@ A discarded message passes through up to three stages before it leaves its queue
 2. It is *unrouted* until core/dead_lettering.py publishes it at the end of a turn.
 3. It is *blocked* while a target queue is full or unreachable.
 
+An `at-least-once` queue also keeps dead letters that have no target (core/unroutable_letters.py).
+They pass through these stages again when they get one.
+
 Too many unrouted or blocked dead letters stop deliveries from the source queue, so that consumers
 that reject everything cannot fill the memory.
 """
@@ -16,6 +19,7 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.dead_letter_checkpoint import DIED, DeadLetterCheckpoint
 from amqbroker.queues.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.page_in import DeadLetterLoader, any_paged_out
@@ -34,8 +38,10 @@ class DeadLetterBacklog:
     __slots__ = (
         "blocked_dead_letter_bytes",
         "blocked_dead_letters",
+        "is_resuming",
         "loader",
         "queue",
+        "restored",
         "unrouted_bytes",
         "unrouted_count",
     )
@@ -47,13 +53,23 @@ class DeadLetterBacklog:
         self.unrouted_bytes: i64 = 0
         self.blocked_dead_letters: i64 = 0
         self.blocked_dead_letter_bytes: i64 = 0
+        # The checkpoint that this node found when it began to serve the queue.
+        self.restored: DeadLetterCheckpoint | None = None
+        # Whether some ready messages may be dead letters according to that checkpoint.
+        self.is_resuming = False
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
-        """Dead-letter entries in order. If earlier dead letters are still being read from disk, the
-        new entries wait for them.
-        """
+        """Dead-letter entries in order."""
         for entry in entries:
             entry.line.add_dead_letter(entry)
+        self.queue.turn.dead_letter_counts[reason] += len(entries)
+        self.queue.traffic.dead_lettered += len(entries)
+        self.route(entries, reason)
+
+    def route(self, entries: list[QueueEntry], reason: int) -> None:
+        """Have dead letters routed, for the first time or again. If earlier dead letters are still
+        being read from disk, these wait for them.
+        """
         if self.loader is None and any_paged_out(entries):
             self.loader = DeadLetterLoader(self)
         if self.loader is not None:
@@ -67,8 +83,6 @@ class DeadLetterBacklog:
         turn = queue.turn
         turn.discards.append(DiscardBatch(queue, entries, reason))
         turn.discarded_count += len(entries)
-        turn.dead_letter_counts[reason] += len(entries)
-        queue.traffic.dead_lettered += len(entries)
         self.unrouted_count += len(entries)
         for entry in entries:
             self.unrouted_bytes += entry.message.cost
@@ -105,12 +119,48 @@ class DeadLetterBacklog:
         """
         return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
 
+    def restore(self, checkpoint: DeadLetterCheckpoint) -> None:
+        """Continue from the checkpoint of an earlier run or leader."""
+        self.restored = checkpoint
+        self.is_resuming = True
+        self.queue.enable_expiry_checks()
+        self.queue.wake()
+
+    def resume(self, count_max: i64) -> i64:
+        """Take the checkpoint's dead letters from the head of the queue, up to `count_max`, and
+        return their number. The pruner records whether a read or another turn is needed.
+        """
+        queue, checkpoint = self.queue, self.restored
+        count: i64 = 0
+        while checkpoint is not None and queue.rules.keeps_dead_letters:
+            line = queue.first_line()
+            if not checkpoint.may_have_ready_dead_letters(line) or line.is_head_uncommitted():
+                break
+            if not line.is_head_loaded():
+                queue.ensure_pruner().needs_head_read = True
+                break
+            reasons = checkpoint.values_of(DIED, line.ready.head())
+            if not reasons:
+                break
+            if count >= count_max:
+                queue.ensure_pruner().is_overdue = True
+                break
+            self.add([line.ready.take()], reasons[0])
+            count += 1
+        self.is_resuming = False
+        if checkpoint is not None and queue.rules.keeps_dead_letters:
+            for line in queue.lines():
+                self.is_resuming = self.is_resuming or checkpoint.may_have_ready_dead_letters(line)
+        return count
+
     def reset(self) -> None:
         """Discard the accounting of pending dead letters, because the queue's next leader will
         route them.
         """
         if self.loader is not None:
             self.loader.close()
+        self.restored = None
+        self.is_resuming = False
         self.unrouted_count = 0
         self.unrouted_bytes = 0
         self.blocked_dead_letters = 0

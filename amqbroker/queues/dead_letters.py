@@ -10,6 +10,10 @@ invisible to clients, so they are stripped from every message that leaves the br
 the count of its table and moves it to the front. The tables are kept encoded, because a message may
 have died in hundreds of queues and only the table for the current queue needs decoding.
 
+When an administrator moves a message, each table gets the field `moved`. Such a table still shows
+where the message came from, but does not count towards a cycle. The next death in that queue for
+that reason removes the field.
+
 Publishers may send their own `x-death`, usually when they republish a message they received. As in
 RabbitMQ 3.13 it is trusted by default, because clients use it to limit retries. If the broker is
 configured to ignore it, clients cannot forge a history: a dead letter created by the broker has
@@ -45,6 +49,8 @@ if TYPE_CHECKING:
 REJECTED_REASON: Final = "rejected"
 
 X_DEATH: Final = "x-death"
+MOVED_FIELD: Final = "moved"
+ENCODED_MOVED_FIELD: Final = encode_table({MOVED_FIELD: True})[4:]
 # The broker writes this header first in every dead letter, which marks the `x-death` as genuine.
 MARKER_HEADER: Final = "x-last-death-reason"
 ENCODED_MARKER: Final = bytes([len(MARKER_HEADER)]) + MARKER_HEADER.encode()
@@ -88,14 +94,15 @@ class DeathHistory:
                     existing["count"] = (
                         min(count, DEATH_COUNT_MAX) + 1 if isinstance(count, int) else 1
                     )
+                    existing.pop(MOVED_FIELD, None)
                     death = existing
                     del self.entries[position]
                     break
         self.entries.insert(0, bytes([TABLE]) + encode_table(death))
 
     def is_cycle(self, queue_name: str) -> bool:
-        """Return whether the message has died in this queue before and has not been rejected
-        since.
+        """Return whether the message has died in this queue before and has been neither rejected
+        nor moved since.
         """
         queue = name_to_field(queue_name)
         encoded_name = queue_name.encode("utf-8", "surrogateescape")
@@ -104,7 +111,7 @@ class DeathHistory:
             if encoded_name not in entry and rejected not in entry:
                 continue
             table = decode_checked_table(entry, 1)
-            if table.get("reason") == REJECTED_REASON:
+            if table.get("reason") == REJECTED_REASON or MOVED_FIELD in table:
                 return False
             if table.get("queue") == queue:
                 return True
@@ -342,6 +349,26 @@ def history_of(header: bytes, trust_publisher: bool) -> list[bytes]:
         if is_well_formed and isinstance(death.get("count"), int):
             entries.setdefault((queue, str(reason)), entry)
     return list(entries.values())
+
+
+def with_new_history(header: bytes) -> bytes:
+    """Return the header of a moved message, whose earlier deaths no longer form a cycle."""
+    entries = x_death_entries(header)
+    if not entries:
+        return header
+    deaths = DeathHistory([_marked_as_moved(entry) for entry in entries]).encode()
+    if not has_dead_letter_marker(header):
+        return properties.with_first_entries(header, deaths, [X_DEATH])
+    marker_start = properties.entries_span(header)[0]
+    marker = header[marker_start : checked_value_end(header, marker_start + len(ENCODED_MARKER))]
+    return properties.with_first_entries(header, marker + deaths, [MARKER_HEADER, X_DEATH])
+
+
+def _marked_as_moved(entry: bytes) -> bytes:
+    if ENCODED_MOVED_FIELD in entry and MOVED_FIELD in decode_checked_table(entry, 1):
+        return entry
+    fields = entry[5:] + ENCODED_MOVED_FIELD
+    return bytes([TABLE]) + len(fields).to_bytes(4, "big") + fields
 
 
 def origin_of(header: bytes, trust_publisher: bool) -> DeadLetterOrigin | None:

@@ -37,8 +37,9 @@ class QueueEntry(Entry):
     `counted_bytes` is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored
     because the message may no longer be in memory when it is subtracted.
 
-    Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry and
-    the due time of a delayed one. `is_dead_lettering` marks an entry that is being dead-lettered.
+    Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry, the
+    due time of a delayed one, and the route number of an unroutable dead letter.
+    `is_dead_lettering` marks an entry that is being dead-lettered.
 
     `acyclic` exempts entries from cyclic garbage collection, which saves 16 bytes and 80
     instructions each. An entry and its queue do form a cycle, but deleting the queue breaks it.

@@ -56,6 +56,8 @@ def is_head_live(queue: Queue, wall_ms: i64) -> bool:
     ready = queue.first_line().ready
     if ready.count == 0 or ready.is_paged or queue.groups is not None or queue.skipped is not None:
         return False
+    if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+        return False
     expires_at = ready.head().expires_at
     return expires_at == 0 or expires_at > wall_ms
 
@@ -74,6 +76,8 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
         expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max)
     drops: i64 = len(expired)
     while True:
+        if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+            drops += queue.dead_letters.resume(drops_max - drops)
         line = queue.first_line()
         ready = line.ready
         if ready.count == 0 or line.is_head_uncommitted():

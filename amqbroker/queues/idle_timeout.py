@@ -1,8 +1,8 @@
 """The idle timeout of a queue (`x-expires`, or the policy key `expires`).
 
-A queue is in use while it has consumers or is paused. A declaration, passive or not, and a
-`basic.get` also count as use. Each use only records the time: the timer is not moved, but is set
-again if it fires too early.
+A queue is in use while it has consumers or waiting dead letters, or is paused. A declaration,
+passive or not, and a `basic.get` also count as use. Each use only records the time: the timer is
+not moved, but is set again if it fires too early.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.states import has_waiting_dead_letters
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -40,7 +41,7 @@ class IdleTimeout(TimerTarget):
             # Only the leader sees every use of the queue.
             queue.idle_timeout = None
             return
-        if queue.consumers.all or queue.consumers.is_paused:
+        if queue.consumers.all or queue.consumers.is_paused or has_waiting_dead_letters(queue):
             self.last_used_at = now
         deadline = self._deadline()
         if deadline <= now:

@@ -239,6 +239,9 @@ def _drop_until_within_limits(
     wall_ms = queue.turn.wall_ms()
     drops: i64 = 0
     while True:
+        if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+            # Restored dead letters must not be mistaken for an excess of ready messages.
+            drops += queue.dead_letters.resume(drops_max - drops)
         excess = _excess(_committed_count(queue), max_length)
         excess_bytes = _excess(_committed_bytes(queue), max_length_bytes)
         if excess == 0 and excess_bytes == 0:

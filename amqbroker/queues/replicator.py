@@ -37,7 +37,7 @@ class Replicator:
         raise NotImplementedError
 
     def checkpoint_saved(self, record: bytes) -> None:
-        """Handle a stream's new checkpoint (streams/checkpoint.py)."""
+        """Handle a new checkpoint (streams/checkpoint.py, dead_letter_checkpoint.py)."""
         raise NotImplementedError
 
     def reserve_offsets(self, limit: i64) -> None:

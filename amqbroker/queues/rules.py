@@ -54,8 +54,9 @@ class Rules:
 
     `dead_letter_exchange` is None if there is none; an empty name is the default exchange.
     `dead_letter_key` is None if dead letters keep their routing keys. With `at_most_once`, dead
-    letters that their target refuses are dropped. With `counts_deliveries`, consumers are told how
-    often a message was requeued. `policy` and `operator_policy` are the policies that apply.
+    letters that their target refuses are dropped. With `keeps_dead_letters`, even those without a
+    route are kept. With `counts_deliveries`, consumers are told how often a message was requeued.
+    `policy` and `operator_policy` are the policies that apply.
     """
 
     __slots__ = (
@@ -73,6 +74,7 @@ class Rules:
         "group_header",
         "group_limit",
         "has_link_ids",
+        "keeps_dead_letters",
         "max_age_ms",
         "max_length",
         "max_length_bytes",
@@ -116,7 +118,11 @@ class Rules:
             self.overflow = REJECT_PUBLISH
         self.dead_letter_exchange = options.string("dead-letter-exchange")
         self.dead_letter_key = options.string("dead-letter-routing-key")
-        self.at_most_once = options.string("dead-letter-strategy") == "at-most-once"
+        strategy = options.string("dead-letter-strategy")
+        self.at_most_once = strategy == "at-most-once"
+        self.keeps_dead_letters = (
+            strategy == "at-least-once" and self.dead_letter_exchange is not None
+        )
         self.backoff = read_backoff(arguments, definition)
         has_limit = "x-delivery-limit" in arguments or "delivery-limit" in definition
         if self.backoff is not None and self.dead_letter_exchange is not None and not has_limit:

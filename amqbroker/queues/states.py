@@ -56,6 +56,12 @@ def held_count(queue: Queue) -> int:
     return int(queue.waiting_count() + queue.unacked_messages()) + count_in(queue, DEAD_LETTERING)
 
 
+def has_waiting_dead_letters(queue: Queue) -> bool:
+    """Return whether deleting the queue could lose dead letters that it is meant to keep."""
+    may_wait = queue.rules.keeps_dead_letters or queue.blocked_dead_letters() > 0
+    return may_wait and count_in(queue, DEAD_LETTERING) > 0
+
+
 def bytes_in(queue: Queue, state: str) -> int:
     """Return the total body size of the messages in this state."""
     if state == READY:
@@ -106,10 +112,15 @@ def sample_ages(line: Line, oldest_unacked: i64) -> None:
     """
     # If no message is unacknowledged, use the first ready message, which will be delivered next.
     line.oldest_unacked_index = line.first_index() if oldest_unacked == ALL else oldest_unacked
+    line.sample_arrivals(line.queue.turn.now, oldest_index(line))
+
+
+def oldest_index(line: Line) -> i64:
+    """Return an index that no message of the line, in any state, is below."""
     oldest = line.next_index
     for state in STATES:
         oldest = min(oldest, _oldest_index(line, state))
-    line.sample_arrivals(line.queue.turn.now, oldest)
+    return oldest
 
 
 def _oldest_index(line: Line, state: str) -> i64:

@@ -98,13 +98,13 @@ def check_capacity(queue: Queue, messages: list[Message]) -> bool:
     """Return whether a queue led by this node has capacity for all the messages of a commit. If
     not, they are counted as refused.
     """
-    if _has_capacity_for_new(queue, messages):
+    if has_capacity_for_new(queue, messages):
         return True
     record(queue, reasons.REFUSED, len(messages))
     return False
 
 
-def _has_capacity_for_new(queue: Queue, messages: list[Message]) -> bool:
+def has_capacity_for_new(queue: Queue, messages: list[Message]) -> bool:
     """Return whether the queue has capacity for the messages that are not duplicates."""
     if not messages or not _rejects_when_full(queue):
         return True

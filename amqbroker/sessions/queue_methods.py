@@ -37,6 +37,7 @@ from amqbroker.queues.arguments import (
 )
 from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.states import has_waiting_dead_letters
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access
 from amqbroker.sessions.authorization import authorization_of
@@ -254,7 +255,9 @@ def _check_binding(channel: Channel, queue: str, exchange: str, key: str) -> tup
 
 
 def purge(channel: Channel, frame: Frame) -> None:
-    """Handle queue.purge, which removes ready, blocked and delayed messages."""
+    """Handle queue.purge, which removes ready, blocked and delayed messages and waiting dead
+    letters.
+    """
     method = cast("m.QueuePurge", frame)
     name = channel.resolve_queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
@@ -265,7 +268,7 @@ def purge(channel: Channel, frame: Frame) -> None:
     require_leader(queue)
     if defer_until_committed(channel, queue, frame):
         return
-    count = queue.purge()
+    count = channel.client.broker.purge_queue(queue)
     cluster = channel.client.broker.cluster
     if cluster is not None:
         cluster.flush_changes()
@@ -293,7 +296,7 @@ def delete(channel: Channel, frame: Frame) -> None:
         return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()
-    if method.if_empty and queue.waiting_count() > 0:
+    if method.if_empty and (queue.waiting_count() > 0 or has_waiting_dead_letters(queue)):
         raise precondition_failed(f"{resource} not empty")
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")

@@ -19,7 +19,12 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import DeadLetterOrigin, encode_address, origin_of
+from amqbroker.queues.dead_letters import (
+    DeadLetterOrigin,
+    encode_address,
+    origin_of,
+    with_new_history,
+)
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
@@ -333,7 +338,7 @@ class Move(ExternalHolder):
         self.scan.take(scanned)
         self.targets.add(target)
         original = scanned.message
-        header = without_link_id(original.header)
+        header = with_new_history(without_link_id(original.header))
         message = Message(0, address, MOVED, header, original.body, original.persistent)
         sent = InFlightMessage(scanned, target)
         self._publisher.sent_messages.append(sent)

@@ -85,7 +85,7 @@ def test_counts_and_bytes_of_all_states(api):
     (row,) = (each for each in rows if each["name"] == "jobs")
     queue, totals, served = api.get(JOBS), api.get("overview")["queue_totals"], metrics(api)
     for found in (row, queue, totals):
-        assert (found["messages"], found["messages_ready"]) == (14, 9)
+        assert (found["messages"], found["messages_ready"]) == (15, 9)
     for state, bodies in list(BODIES.items())[1:]:
         metric = f"rabbitmq_queue_messages_{state.replace('unacknowledged', 'unacked')}"
         counts = [each[f"messages_{state}"] for each in (row, queue, totals)]
@@ -93,7 +93,7 @@ def test_counts_and_bytes_of_all_states(api):
         sizes = [each[f"message_bytes_{state}"] for each in (row, queue)]
         assert [*sizes, served[f"{metric}_bytes"]] == [len(b"".join(bodies))] * 3, state
     assert api.get("vhosts/%2F")["messages_delayed"] == 3
-    line = "14: 9 ready (4 of them blocked), 2 unacked, 3 delayed; 1 more being dead-lettered"
+    line = "15: 9 ready (4 of them blocked), 2 unacked, 3 delayed, 1 being dead-lettered"
     assert line in ctl(api, "status")
 
 
@@ -137,9 +137,9 @@ def test_delayed_messages_are_retried_now(api):
     assert api.ask("POST", "queues/%2F/missing/retry-now")[0] == 404
 
 
-@pytest.mark.parametrize("path", [f"{JOBS}/contents", JOBS])
-def test_purge_and_delete_report_the_messages_that_waited(api, path):
-    assert api.ask("DELETE", f"{path}?report=true") == (200, {"messages": 12})
+@pytest.mark.parametrize(("path", "count"), [(f"{JOBS}/contents", 13), (JOBS, 12)])
+def test_purge_and_delete_report_the_messages_that_waited(api, path, count):
+    assert api.ask("DELETE", f"{path}?report=true") == (200, {"messages": count})
     assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
 
 

@@ -11,7 +11,7 @@ from pamqp.header import ContentHeader
 
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
-from tests.model.queue import DELAYED, WAITING, Content, Queue
+from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
 from tests.model.rules import UNLIMITED
 from tests.model.view import Shown
 from tests.semantics.messages import Message, show
@@ -135,7 +135,7 @@ def delete(run):
         return
     expected = len(queue.having(WAITING, DELAYED))
     method = QueueMethod.Delete(queue=queue.name, if_empty=run.chance(0.3))
-    if method.if_empty and expected:
+    if method.if_empty and queue.having(WAITING, DELAYED, DEAD_LETTERING):
         run.call(channel, method, Channel.Close)
         run.wires[channel].send(Channel.CloseOk())
         return _closed(run, channel)

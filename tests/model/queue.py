@@ -290,8 +290,10 @@ class Queue:
         self.end_delays(now)
 
     def purge(self):
-        """Drop the waiting and delayed messages, and return their number."""
-        purged = self.having(WAITING, DELAYED)
+        """Drop the waiting and delayed messages and the refused dead letters, and return their
+        number."""
+        purged = self.having(WAITING, DELAYED, DEAD_LETTERING)
+        self.broker.letters = [each for each in self.broker.letters if each.source is not self]
         for message in purged:
             self.remove(message)
         return len(purged)

@@ -3,7 +3,7 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, UNACKNOWLEDGED, WAITING
+from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, WAITING
 from tests.model.rules import LINK_ID_HEADER
 
 BLOCKED = "blocked"
@@ -165,7 +165,7 @@ class View:
         by_state = {state: queue.having(state) for state in STATES}
         by_state[BLOCKED] = self.blocked(queue)
         expected = {"consumers": len(queue.consumers)}
-        expected["messages"] = len(queue.having(WAITING, DELAYED, UNACKNOWLEDGED))
+        expected["messages"] = len(queue.messages)
         for state, messages in by_state.items():
             count, size = f"messages_{state}", f"message_bytes_{state}"
             if state == WAITING:

@@ -106,7 +106,7 @@ class Scene:
 
 # The state of the message afterwards, for each of STATES.
 EFFECTS = {
-    "purge": (GONE, GONE, GONE, SAME, SAME),
+    "purge": (GONE, GONE, GONE, SAME, GONE),
     "move": (GONE, GONE, GONE, SAME, SAME),
     "move_others": (SAME, SAME, SAME, SAME, SAME),
     "get": (GONE, GONE, SAME, SAME, SAME),
@@ -143,11 +143,12 @@ def test_an_operation_has_its_effect_on_each_state(operation, state, make_house)
 def test_delete_reports_the_waiting_messages_and_if_empty_refuses_them(state):
     scene = Scene(House(), state)
     is_waiting = state in (READY, BLOCKED, DELAYED)
-    if is_waiting:
+    is_empty = state == UNACKNOWLEDGED
+    if not is_empty:
         other = scene.house.channel()
         other.send(Queue.Delete(queue="q", if_empty=True))
         other.expect_channel_close(406)
-    scene.ch.send(Queue.Delete(queue="q", if_empty=not is_waiting))
+    scene.ch.send(Queue.Delete(queue="q", if_empty=is_empty))
     assert scene.ch.expect(Queue.DeleteOk).message_count == is_waiting
 
 

@@ -83,7 +83,7 @@ class QueueCommands:
     # Queues and connections.
 
     async def purge_queue(self, vhost: str, name: str) -> Result:
-        """Drop the ready, blocked and delayed messages of a queue."""
+        """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
         return {
             "messages": self._runner.administer(
                 lambda broker: actions.purge_queue(broker, vhost, name)

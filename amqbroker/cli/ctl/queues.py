@@ -25,7 +25,8 @@ from amqbroker.cli.output import output_options, print_info, print_rows
 def purge_queue(vhost: str, name: str) -> None:
     """Delete a queue's waiting messages.
 
-    Deletes ready, blocked and delayed messages. Unacknowledged messages are kept.
+    Deletes ready, blocked and delayed messages, and dead letters that wait for their target.
+    Unacknowledged messages are kept.
     """
     result = request("purge_queue", vhost=vhost, name=name)
     print_info(f"{_format_message_count(result.get('messages'))} dropped")

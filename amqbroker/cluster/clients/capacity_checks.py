@@ -7,7 +7,7 @@ transaction (commit_checks.py). It follows the previous batch on the link, so th
 that batch.
 
 The leader accepts or refuses a batch as a whole. The batch size doubles after an acceptance and
-halves after a refusal.
+halves after a refusal. If even one dead letter is refused, the leader reports when it has room.
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ class CapacityCheck(Committer):
         """Record the leader's verdict on the batch.
 
         If the batch was accepted, or a smaller batch can be tried, the waiting dead letters are
-        retried at once. Otherwise the dead-letter retry timer repeats the check.
+        retried at once. Otherwise the leader's report of room, or the dead-letter retry timer,
+        repeats the check.
         """
         self.verdict = verdict
         self.answered_at = self._broker.now

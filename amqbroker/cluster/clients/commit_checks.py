@@ -7,12 +7,17 @@ queue id and term, a delivery count and {tag, line, index}, and a message count 
 header}. The header is empty unless the queue reads deduplication ids or groups from it.
 
 If a leader is unreachable or has been replaced, the commit is retried at the next tick.
+
+A request without a client is for dead letters (capacity_checks.py). If the queue has no room for
+even one of them, the leader replies a second time, with UNDECIDED, as soon as it has. Release 0.4
+neither sends nor heeds that reply.
 """
 
 from __future__ import annotations
 
 from typing import final
 
+from amqbroker.cluster.clients.forwarding import NO_PUBLISHER
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.links import protocol
 from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
@@ -22,8 +27,13 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.commit_checks import check_capacity, exempt_from_timeout
+from amqbroker.sessions.commit_checks import (
+    check_capacity,
+    exempt_from_timeout,
+    has_capacity_for_new,
+)
 from amqbroker.sessions.remote_sessions import term_of
 from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
 
@@ -63,6 +73,8 @@ class CommitChecks:
         self._sessions = sessions
         self._pending_checks: dict[int, PendingCheck] = {}
         self._last_request_number = 0
+        # The refused requests for one dead letter: their number and message, by node and queue.
+        self._awaiting_room: dict[tuple[str, Queue], tuple[int, Message]] = {}
 
     # Commits of local clients.
 
@@ -99,6 +111,8 @@ class CommitChecks:
             raise PacketError(f"unknown commit verdict {verdict}")
         check = self._pending_checks.get(number)
         if check is None:
+            if verdict == UNDECIDED:
+                self._broker.dead_letters.should_retry = True
             return
         check.awaited_nodes.pop(node, None)
         if verdict == UNDECIDED:
@@ -124,16 +138,29 @@ class CommitChecks:
 
     def on_check_request(self, node: str, unpacker: Unpacker) -> None:
         """Answer another node's commit check. Raises PacketError."""
-        packer = Packer()
-        packer.number(unpacker.number())
-        proxy = self._sessions.proxy(node, unpacker.number())
         number = unpacker.number()
-        packer.number(
-            self._decide_verdict(unpacker, None if proxy is None else proxy.channels.get(number))
-        )
+        self._reply(node, number, self._decide_verdict(node, number, unpacker))
+
+    def end_turn(self) -> None:
+        """Notify the nodes whose dead letters wait for a queue that now has room."""
+        if not self._awaiting_room:
+            return
+        for key, request in list(self._awaiting_room.items()):
+            node, queue = key
+            if queue.deleted or queue.role == REMOTE_LEADER or not queue.refuses(request[1]):
+                del self._awaiting_room[key]
+                self._reply(node, request[0], UNDECIDED)
+
+    def _reply(self, node: str, number: int, verdict: int) -> None:
+        packer = Packer()
+        packer.number(number)
+        packer.number(verdict)
         self._nodes.send(node, protocol.COMMIT_CHECKED, packer)
 
-    def _decide_verdict(self, unpacker: Unpacker, channel: Channel | None) -> int:
+    def _decide_verdict(self, node: str, number: int, unpacker: Unpacker) -> int:
+        client_id, channel_number = unpacker.number(), unpacker.number()
+        proxy = self._sessions.proxy(node, client_id)
+        channel = None if proxy is None else proxy.channels.get(channel_number)
         tags: list[int] = []
         while unpacker.has_more():
             queue = self._broker.queues_by_id.get(unpacker.number())
@@ -142,7 +169,13 @@ class CommitChecks:
             messages = _read_messages(unpacker)
             if queue is None or queue.role == REMOTE_LEADER or term_of(queue) != term:
                 return UNDECIDED
-            if not check_capacity(queue, messages):
+            if client_id == NO_PUBLISHER:
+                # Dead letters wait for room, so the ledger does not count them as refused.
+                if not has_capacity_for_new(queue, messages):
+                    if len(messages) == 1:
+                        self._awaiting_room[(node, queue)] = (number, messages[0])
+                    return QUEUE_FULL
+            elif not check_capacity(queue, messages):
                 return QUEUE_FULL
         is_held = not tags or (channel is not None and exempt_from_timeout(channel, tags))
         return ACCEPTED if is_held else DELIVERY_REVOKED

@@ -427,8 +427,9 @@ class Forwarding(ReplicaCountListener):
         incoming.last_message = publish.message
         queue = self._broker.queues_by_id.get(publish.queue_id)
         if queue is None:
-            # Publishes in flight to a deleted queue are dropped.
-            if self._may_be_new(publish.queue_id):
+            # Publishes in flight to a deleted queue are dropped. The sender of a dead letter must
+            # first learn of the deletion, because it may have to keep the dead letter.
+            if self._may_be_new(publish.queue_id) or publish.flags & IGNORE_LIMITS != 0:
                 self._send_integers(node, protocol.RESEND_REQUIRED, publish.queue_id)
             return
         started = incoming.started_queues

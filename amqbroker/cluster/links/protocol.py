@@ -159,8 +159,9 @@ WITHDRAWN: Final = 54
 # Announces that missing messages below an index will be sent in order. Fields: queue id, priority,
 # that index (0 if no messages are missing), the line's next index (since 0.5).
 CATCH_UP_LIMIT: Final = 48
-# Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py). Fields: queue id, record.
-STREAM_CHECKPOINT: Final = 60
+# Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py), or that of another queue's
+# dead letters (queues/dead_letter_checkpoint.py), which 0.4 ignores. Fields: queue id, record.
+CHECKPOINT: Final = 60
 
 # Leadership handover, between the controller and a leader (handover.py).
 

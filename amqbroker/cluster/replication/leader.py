@@ -40,6 +40,7 @@ from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
+from amqbroker.queues.dead_letter_checkpoint import stored_record
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.line import Line
@@ -285,7 +286,7 @@ class QueueLeader(Replicator):
             link.send(protocol.DELIVERY_COUNT, data)
 
     def checkpoint_saved(self, record: bytes) -> None:
-        """Send the mirrors a stream's checkpoint."""
+        """Send the mirrors the checkpoint of a stream or of a queue's dead letters."""
         for link in self._links:
             self._send_checkpoint(link, record)
 
@@ -293,7 +294,7 @@ class QueueLeader(Replicator):
         packer = Packer()
         packer.number(self.queue.id)
         packer.blob(record)
-        link.send(protocol.STREAM_CHECKPOINT, packer.take())
+        link.send(protocol.CHECKPOINT, packer.take())
 
     def reserve_offsets(self, limit: i64) -> None:
         self._led_queues.placements.reserve_offsets(self.queue, limit)
@@ -582,6 +583,8 @@ class QueueLeader(Replicator):
         self.mirrors[node] = mirror
         if self.queue.stream is not None:
             self._send_checkpoint(link, self.queue.stream.checkpoint.encode())
+        elif stored_record(self.queue):
+            self._send_checkpoint(link, stored_record(self.queue))
         send_withdrawn(mirror, self.queue, mirror_ranges)
         missing = self._compare_ranges(mirror, mirror_ranges)
         if missing:

@@ -20,6 +20,7 @@ from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.core.broker import Broker
+from amqbroker.queues.dead_letter_checkpoint import store_record
 from amqbroker.queues.deduplication import DeduplicationCache
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
@@ -299,11 +300,16 @@ class MirroredQueues:
             else:
                 stream.remove(first, last)
 
-    def on_stream_checkpoint(self, node: str, unpacker: Unpacker) -> None:
-        """Store a stream's checkpoint."""
+    def on_checkpoint(self, node: str, unpacker: Unpacker) -> None:
+        """Store the checkpoint of a stream or of a queue's dead letters."""
         replica = self._followed_replica(node, unpacker.number(), 0)
-        if replica is not None and replica.line.queue.stream is not None:
-            replica.line.queue.stream.checkpoint.adopt(unpacker.blob())
+        if replica is None:
+            return
+        queue = replica.line.queue
+        if queue.stream is not None:
+            queue.stream.checkpoint.adopt(unpacker.blob())
+        else:
+            store_record(queue, unpacker.blob())
 
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""

@@ -90,6 +90,16 @@ const KINDS = {
     ],
     more: "with a consumer name beyond the end",
   },
+  held_dead_letters: {
+    describe: (finding) => [
+      [
+        queueLink(finding, { tab: "messages", state: "dead_lettering" }),
+        ` keeps ${plural(finding.count, "dead letter")} without a route.`,
+      ],
+      `${capitalize(finding.reason)}. Declare and bind their target, or purge the queue.`,
+    ],
+    more: "with dead letters that have no route",
+  },
   unreplicated: {
     describe: (finding) => [
       [queueLink(finding, { tab: "replicas" }), " is not replicated."],

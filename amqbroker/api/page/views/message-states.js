@@ -22,10 +22,12 @@ export const stateStats = (queue) =>
     countIn(queue, id) > 0 && oldestIn(queue, id) >= 1 && `oldest ${duration(oldestIn(queue, id))}`,
   ]);
 
-// The messages that a purge or move affects. The ready count includes blocked messages.
+// The messages that a move affects. The ready count includes blocked messages.
 export const waitingCount = (queue) => (queue.messages_ready ?? 0) + (queue.messages_delayed ?? 0);
 
+export const purgeableCount = (queue) => waitingCount(queue) + (queue.messages_dead_lettering ?? 0);
+
 // The messages that only deleting the queue discards.
-export const inFlightCount = (queue) => (queue.messages_unacknowledged ?? 0) + (queue.messages_dead_lettering ?? 0);
+export const inFlightCount = (queue) => queue.messages_unacknowledged ?? 0;
 
 export const inFlightWarning = (count) => (count ? `, plus ${plural(count, "message")} in flight,` : "");

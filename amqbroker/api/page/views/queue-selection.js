@@ -7,7 +7,7 @@ import { request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
 import { path } from "../lib/paths.js";
-import { inFlightCount, inFlightWarning, waitingCount } from "./message-states.js";
+import { inFlightCount, inFlightWarning, purgeableCount, waitingCount } from "./message-states.js";
 
 const NAMED_MAX = 5;
 const checkboxes = () => [...document.querySelectorAll(".select")];
@@ -47,6 +47,7 @@ export const SELECT_COLUMN = {
       "data-vhost": queue.vhost,
       "data-name": queue.name,
       "data-waiting": waitingCount(queue),
+      "data-purgeable": purgeableCount(queue),
       "data-in-flight": inFlightCount(queue),
       onchange: updateSelectAll,
     }),
@@ -87,7 +88,7 @@ function purgeSelected() {
   const purge = (resource) => request("DELETE", `${resource}/contents?report=true`);
   confirmAction({
     title: "Purge selected queues",
-    text: `Purge ${plural(sum(queues, "waiting"), "message")} from ${describe(queues)}? This cannot be undone.`,
+    text: `Purge ${plural(sum(queues, "purgeable"), "message")} from ${describe(queues)}? This cannot be undone.`,
     label: "Purge",
     submit: () => applyToAll(queues, purge, (done, messages) => `Purged ${messages} from ${done}.`),
   });
@@ -101,7 +102,7 @@ function deleteSelected() {
     title: "Delete selected queues",
     text:
       `Delete ${describe(queues)}? ` +
-      `This discards ${plural(sum(queues, "waiting"), "message")}${warning} and cannot be undone.`,
+      `This discards ${plural(sum(queues, "purgeable"), "message")}${warning} and cannot be undone.`,
     label: "Delete",
     submit: () => applyToAll(queues, remove, (done, messages) => `Deleted ${done} containing ${messages}.`),
   });

@@ -12,7 +12,7 @@ import { navigate, url } from "../lib/router.js";
 import { queueBindings } from "./bindings.js";
 import { consumersTab } from "./consumers.js";
 import { ledgerCard } from "./ledger.js";
-import { inFlightCount, inFlightWarning, stateStats, waitingCount } from "./message-states.js";
+import { inFlightCount, inFlightWarning, purgeableCount, stateStats } from "./message-states.js";
 import { moveButton, movesCard } from "./moves.js";
 import { publishButton } from "./publish.js";
 import { featureBadges, queueStatus } from "./queue-badges.js";
@@ -106,7 +106,7 @@ function pauseButton({ state }, resource) {
 }
 
 // A queue that is down has no statistics.
-const contents = (data) => (data.state === "down" ? "all messages" : plural(waitingCount(data), "message"));
+const contents = (data) => (data.state === "down" ? "all messages" : plural(purgeableCount(data), "message"));
 
 function confirmPurge(data, resource) {
   const delayed = data.messages_delayed ? ` (${number(data.messages_delayed)} delayed)` : "";
