@@ -74,9 +74,14 @@ def _check_clients(broker: Broker) -> None:
 
 
 def _durable_definitions(broker: Broker) -> dict[bytes, bytes]:
-    """Return the durable definitions, except those that the configuration recreates."""
-    found = broker.journal.definitions.items()
-    return {key: value for key, value in found if key[:1] not in (b"v", b"u")}
+    """Return the durable definitions, except those that the configuration recreates and the
+    checkpoints of dead letters, which a restart prunes.
+    """
+    return {
+        key: value
+        for key, value in broker.journal.definitions.items()
+        if key[:1] not in (b"v", b"u") and not key.startswith(b"dead-letters.", 2)
+    }
 
 
 def _messages(broker: Broker) -> dict[int, list[tuple[int, bytes, bytes, int, int]]]:

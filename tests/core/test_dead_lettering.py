@@ -183,10 +183,9 @@ def test_what_is_said_is_said_once(house: House, ch: Channel) -> None:
     ch.fill("q", b"1", b"2", b"3")
     reject_all(ch, "q", 2)
     reject_all(ch, "q", 1)
-    assert warnings(house) == [
-        "dead letters of queue 'q' in vhost '/' are dropped: "
-        "there is no exchange 'gone' in vhost '/'. Declare it, or change the queue's dead-letter "
-        "exchange"
+    assert [line for line in house.log_lines if "dead letter" in line] == [
+        "queue 'q' in vhost '/' dropped 1 dead letter, because exchange 'gone' is missing or "
+        "routes to no queue. Bind a queue, or set dead-letter-strategy to at-least-once"
     ]
 
 

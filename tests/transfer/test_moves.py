@@ -380,3 +380,19 @@ def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
     move.targets.update_drop_counts()
     assert move.targets.dropped_count() == 2
     move.end()
+
+
+def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, house: House) -> None:
+    ch.declare_queue("parked")
+    for name, target in (("first", "second"), ("second", "parked")):
+        route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+        ch.declare_queue(name, arguments={**route, "x-message-ttl": 100})
+    ch.fill("first", b"m")
+    for _ in range(2):
+        house.advance(1)
+        move = begin(house, "parked", "first")
+        carry_out(house, move)
+        move.end()
+        assert move.moved_count == 1
+    house.advance(1)
+    assert ch.get_bodies("parked") == [b"m"]

@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue
 
+from amqbroker.queues import reasons
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_dead_letters import TO_DEAD
 from tests.cluster.test_mirrored import declared
@@ -118,3 +119,12 @@ def test_a_leader_of_release_0_3_is_not_asked_for_room():
     rejected(ch, BODIES)
     cluster.advance(0.5)
     assert queue(cluster, "b", "dead").ready_count() == len(BODIES)
+
+
+def test_a_remote_target_is_fed_as_soon_as_it_has_room():
+    """No time passes, so no retry timer fires."""
+    cluster = MemoryCluster()
+    limited(cluster, "b", **{"x-max-length": 1})
+    rejected(declared(cluster, "a", **TO_DEAD), BODIES)
+    assert channel(cluster, "b").get_bodies("dead") == BODIES
+    assert queue(cluster, "b", "dead").ledger.counts(reasons.REFUSALS) == {}

@@ -1,0 +1,121 @@
+"""Waiting dead letters continue where they were after a restart or a leader change."""
+
+import pytest
+
+from amqbroker.queues.dead_letter_checkpoint import (
+    COPIED,
+    DIED,
+    DeadLetterCheckpoint,
+    stored_record,
+)
+from amqbroker.queues.states import held_count
+from tests.cluster.nodes import MemoryCluster
+from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, ONE_AT_A_TIME, add_target, reject
+from tests.core.house import PERSISTENT, make_entry, make_queue
+from tests.semantics.peer import Peer
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def channel(cluster, node):
+    peer = Peer(cluster.nodes[node].transport())
+    peer.handshake()
+    return peer.open_channel()
+
+
+def test_a_record_has_the_facts_it_was_made_from():
+    entries = [make_entry(make_queue(), index) for index in range(3)]
+    checkpoint = DeadLetterCheckpoint(b"")
+    checkpoint.add(DIED, entries[0], 2)
+    for target_id in (7, 8):
+        checkpoint.add(COPIED, entries[2], target_id)
+    decoded = DeadLetterCheckpoint(checkpoint.encode())
+    assert [decoded.values_of(DIED, entry) for entry in entries] == [[2], [], []]
+    assert [decoded.values_of(COPIED, entry) for entry in entries] == [[], [], [7, 8]]
+
+
+@pytest.mark.parametrize("clean", [True, False])
+def test_unroutable_dead_letters_are_not_delivered_after_a_restart(house, ch, clean):
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    reject(ch, BODIES)
+    ch.fill("q", b"live", properties=PERSISTENT)
+    for _ in range(2):
+        house.advance(1.0)
+        house.restart(clean=clean)
+    ch = house.channel()
+    assert ch.get_bodies("q") == [b"live"]
+    add_target(ch)
+    letters = [ch.must_get("dead", no_ack=True) for _ in BODIES]
+    assert [letter.body for letter in letters] == BODIES
+    assert {letter.properties.headers["x-first-death-reason"] for letter in letters} == {"rejected"}
+
+
+def test_restored_dead_letters_do_not_count_towards_the_length_limit(house, ch):
+    ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-max-length": 3})
+    reject(ch, BODIES)
+    ch.fill("q", b"live", properties=PERSISTENT)
+    house.restart(clean=True)
+    ch = house.channel()
+    add_target(ch)
+    assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"live"], BODIES)
+
+
+@pytest.mark.parametrize("arguments", [AT_LEAST_ONCE, {"x-dead-letter-exchange": "dlx"}])
+def test_a_clean_restart_repeats_no_copy(house, ch, arguments):
+    add_target(ch, "audit")
+    add_target(ch, "small", ONE_AT_A_TIME)
+    ch.declare_queue("q", durable=True, arguments={**arguments, "x-message-ttl": 100})
+    ch.fill("q", *BODIES, properties=PERSISTENT)
+    for _ in range(3):
+        house.advance(1.0)
+        house.restart(clean=True)
+    ch = house.channel()
+    assert (ch.get_bodies("small"), ch.get_bodies("audit")) == (BODIES, BODIES)
+    house.advance(1.0)
+    assert stored_record(house.queue("q")) == b""
+
+
+def test_the_record_is_deleted_with_its_queue(house, ch):
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    queue = house.queue("q")
+    reject(ch, BODIES)
+    house.advance(1.0)
+    assert stored_record(queue) != b""
+    ch.delete_queue("q")
+    house.advance(1.0)
+    assert not [key for key in house.node.broker.journal.definitions if b"dead-letters" in key]
+
+
+def test_a_new_leader_continues_from_the_checkpoint():
+    cluster = MemoryCluster()
+    ch = channel(cluster, "b")
+    add_target(ch, "audit", QUORUM)
+    add_target(ch, "small", {**QUORUM, **ONE_AT_A_TIME})
+    ch = channel(cluster, "a")
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    cluster.advance(1.0)
+    reject(ch, BODIES)
+    cluster.advance(1.0)
+    cluster.nodes["a"].stop()
+    cluster.advance(5.0)
+    ch = channel(cluster, "b")
+    assert (ch.get_bodies("q"), ch.get_bodies("audit")) == ([], BODIES)
+    # No time passes, so the target's leader must report when it has room.
+    assert ch.get_bodies("small") == BODIES
+
+
+def test_dead_letters_outlive_their_leader_and_a_remote_target():
+    cluster = MemoryCluster()
+    add_target(channel(cluster, "b"), "full", {**QUORUM, **FULL})
+    ch = channel(cluster, "a")
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    cluster.advance(1.0)
+    reject(ch, BODIES)
+    channel(cluster, "b").delete_queue("full")
+    cluster.advance(1.0)
+    assert held_count(cluster.nodes["a"].node.broker.vhosts["/"].queues["q"]) == 3
+    cluster.nodes["a"].stop()
+    cluster.advance(5.0)
+    ch = channel(cluster, "c")
+    add_target(ch)
+    assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([], BODIES)
