@@ -22,7 +22,7 @@ def check_balance(broker):
 
 def check_balance_after_turn(broker):
     """Check the balance, unless the broker has too many queues for a check after every turn."""
-    if len(broker.queues_by_id) <= QUEUES_CHECKED_PER_TURN_MAX:
+    if sum(len(vhost.queues) for vhost in broker.vhosts.values()) <= QUEUES_CHECKED_PER_TURN_MAX:
         check_balance(broker)
 
 
