@@ -510,7 +510,7 @@ class DeadLettering(TimerTarget):
         """
         position: i64 = 0
         for target in targets:
-            if letter.has_bcc or may_have_escaped_headers(message.header):
+            if letter.has_bcc or may_have_escaped_headers(letter.message.header):
                 target.enable_header_hiding()
             position = max(position, self._deliver(pending, letter.message, target, may_wait))
         self._copy_arrived(pending, position)
