@@ -135,7 +135,7 @@ FILE_LINES_MAX = 900
 # feature is unused (like `Queue.retries`). It may not add loose flags or counters.
 ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 37,
-    "store/journal.py:Journal": 51,
+    "store/journal.py:Journal": 52,
     "sessions/client.py:Client": 47,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,

@@ -49,7 +49,12 @@ def restore(broker: Broker, recovered: Recovered) -> None:
     # Avoid reusing any queue id that the journal found in a stored message or definition.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)
     for queue in queues:
-        restore_messages(queue, recovered.messages, may_have_lost_messages=bool(recovered.problems))
+        restore_messages(
+            queue,
+            recovered.messages,
+            may_have_lost_messages=bool(recovered.problems),
+            was_clean=recovered.clean and not recovered.problems,
+        )
     keep_orphans(broker, recovered)
     if not (broker.turn.damage.node_id and has_orphans(broker)):
         move_orphans_to_lost_and_found(broker)

@@ -14,11 +14,16 @@ from amqbroker.queues.states import held_count
 
 
 def restore_messages(
-    queue: Queue, messages: dict[int, list[Entry]], *, may_have_lost_messages: bool
+    queue: Queue,
+    messages: dict[int, list[Entry]],
+    *,
+    may_have_lost_messages: bool,
+    was_clean: bool = False,
 ) -> None:
     """Move a queue's messages and deduplication ids out of `messages`, which is keyed by log id.
 
-    The queue must have opened its logs, and must be empty.
+    The queue must have opened its logs, and must be empty. `was_clean` is true if the messages come
+    from a clean shutdown.
     """
     for line in queue.lines():
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
@@ -28,7 +33,8 @@ def restore_messages(
             restore_ready(line, entries)
         else:
             # Another replica supplies the lost messages, so their offsets must not be skipped.
-            queue.stream.recover(entries, may_have_lost_messages and not has_other_source(queue))
+            must_skip = may_have_lost_messages and not has_other_source(queue)
+            queue.stream.recover(entries, must_skip, was_clean=was_clean)
         if queue.needs_message_checks:
             queue.wake()
     open_ledger(queue, held_count(queue))

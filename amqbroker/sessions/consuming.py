@@ -176,6 +176,8 @@ def cancel(channel: Channel, frame: Frame) -> None:
         queue = consumer.queue
         # Deliver messages that were published before the cancel.
         queue.catch_up()
+        if queue.stream is not None:
+            queue.stream.cursors.let_finish(consumer)
         consumer.leave()
         queue.wake()
         if all(other.queue is not queue for other in channel.consumers.values()):

@@ -52,6 +52,7 @@ class Transaction:
     """The publishes and settlements of a channel since its last commit or rollback."""
 
     __slots__ = (
+        "advances_name",
         "capacity_checked",
         "commit_started",
         "has_refused_publish",
@@ -70,7 +71,9 @@ class Transaction:
         self.commit_started = False
         # Whether the journal writes the whole commit as one batch.
         self.is_atomic = False
-        # The journal position at which the transaction's publishes are durable.
+        # Whether the commit stores the offset of a stream's named consumer, on a single node.
+        self.advances_name = False
+        # The journal position at which the transaction's publishes and that offset are durable.
         self.position = 0
         # Whether a queue has rejected one of the transaction's messages.
         self.has_refused_publish = False

@@ -35,7 +35,7 @@ from amqbroker.queues.unacked import delivery_tag_of
 from amqbroker.sessions.commit_checks import check, current_targets
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
-from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
+from amqbroker.sessions.transaction_buffer import ACK, REJECT, BufferedPublish, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 
@@ -108,8 +108,20 @@ def _begin_commit(channel: Channel, transaction: Transaction) -> None:
     transaction.publishes.reverse()
     for settlement in transaction.settlements:
         settlement.entries.sort(key=delivery_tag_of)
+    transaction.advances_name = broker.cluster is None and _settles_for_a_name(transaction)
     if transaction.is_atomic:
         broker.journal.hold()
+
+
+def _settles_for_a_name(transaction: Transaction) -> bool:
+    """Return whether the transaction acknowledges or rejects a delivery to a named consumer."""
+    for settlement in transaction.settlements:
+        if settlement.outcome in (ACK, REJECT):
+            for entry in settlement.entries:
+                progress = None if entry.consumer is None else entry.consumer.progress
+                if progress is not None and progress.is_named and not entry.line.queue.deleted:
+                    return True
+    return False
 
 
 def apply_commit(channel: Channel, transaction: Transaction) -> bool:
@@ -133,7 +145,7 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
             return False
         broker.cluster.flush_changes()
     journal = broker.journal
-    if transaction.position > 0 and broker.cluster is None:
+    if transaction.advances_name or (transaction.position > 0 and broker.cluster is None):
         journal.begin_replacing()
         try:
             is_complete = _apply_settlements(channel, transaction, work_max)
@@ -143,6 +155,8 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
         is_complete = _apply_settlements(channel, transaction, work_max)
     if not is_complete:
         raise TurnExhausted
+    if transaction.advances_name:
+        transaction.position = max(transaction.position, journal.barrier_position())
     if transaction.is_atomic:
         journal.end_hold(is_atomic=transaction.position > 0)
     return True

@@ -16,6 +16,7 @@ from amqbroker.store.file_format import FileFormat
 from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import SegmentRecord
+from amqbroker.store.replacing import DependentDefinition
 
 
 @final
@@ -68,6 +69,7 @@ class InFlightBatch:
         self.appended_entries: list[Entry] = []
         self.publish_numbers: PendingNumbers | None = None
         self.definitions: list[tuple[bytes, bytes | None]] = []
+        self.dependent_definitions: dict[DependentDefinition, bytes] = {}
         self.rewritten_entries: list[RewrittenEntry] = []
         self.replaced_entries: list[Entry] = []
         self.segment_records: list[SegmentRecord] = []

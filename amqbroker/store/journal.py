@@ -56,6 +56,7 @@ from amqbroker.store.records import (
     header_crc,
 )
 from amqbroker.store.recovery import QueueState, Recovered
+from amqbroker.store.replacing import DependentDefinition
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import segment_name
 from amqbroker.store.snapshot import encode_snapshot
@@ -112,6 +113,7 @@ class Journal:
         self._moved_entries: i64 = 0
         self.moved_bytes: i64 = 0  # size of the pending entries that moved to segments
         self._pending_definitions: list[tuple[bytes, bytes | None]] = []
+        self._dependent_definitions: dict[DependentDefinition, None] = {}
         # Journal position of the latest uncommitted change to each definition, oldest first.
         self.change_positions: dict[bytes, int] = {}
         self._remote_changes_depth: i64 = 0  # number of open calls to `begin_remote_changes`
@@ -136,8 +138,7 @@ class Journal:
         self._rewrites: list[Entry] = []
         self.compaction_policy = CompactionPolicy()
         self.segments = SegmentOutbox(self.format.seed, keyring)
-        # Position of the batch in flight, or 0 if there is none.
-        self._in_flight_position: i64 = 0
+        self._in_flight_position: i64 = 0  # 0 if no batch is in flight
         self._in_flight_batch: InFlightBatch | None = None
         self._mode: i64 = WRITE_ALL
         self._must_create_file = False  # set if a full disk prevented the file's creation
@@ -245,6 +246,7 @@ class Journal:
         """Discard the pending entries of a journal that will not be written again."""
         self.appended = []
         self.replaced = []
+        self._dependent_definitions = {}
         self._redelivered_entries = []
         self._rewrites = []
         self._in_flight_batch = None
@@ -262,6 +264,15 @@ class Journal:
         Return the position to wait for.
         """
         return self._define(key, value, DURABLE | CAN_WAIT if can_wait else DURABLE)
+
+    def update_with_entries(self, definition: DependentDefinition) -> i64:
+        """Update an existing definition in the batch that holds the pending entries, after them.
+        Return the position to wait for.
+        """
+        if not self.broken:
+            self._dependent_definitions[definition] = None
+            self._definitions_are_due = True
+        return self.position
 
     def collect_definitions(self, is_controller: bool) -> None:
         """Start or stop collecting changes in `definitions_to_replicate`, and empty that list."""
@@ -452,6 +463,7 @@ class Journal:
             is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes
         )
         had_pending = bool(self.appended or self._pending_definitions or self.moved_bytes)
+        had_pending = had_pending or bool(self._dependent_definitions)
         encode = self._encode_relief if is_relief else self._encode_all
         sync = encode(number, had_pending, in_flight)
         starts_file = starts_file and not writer.is_empty()
@@ -506,7 +518,7 @@ class Journal:
         snapshot: bytes | None = None
         is_repair = self.health.needs_snapshot and not (keeps_files or in_flight.is_relief)
         if is_repair or (deletable and deletable[-1] >= self._first_uncovered_file):
-            snapshot = encode_snapshot(self, self._writer.sequence, in_flight.replaced_entries)
+            snapshot = encode_snapshot(self, self._writer.sequence, in_flight)
             self._first_uncovered_file = self._file.number
         batch = Batch(number, chunks, starts_file, snapshot, deletable)
         if in_flight.is_relief:
@@ -555,7 +567,21 @@ class Journal:
         for write in in_flight.batch.segments:
             write.mark_readable()
         replacing.release_replaced(in_flight.replaced_entries, self.logs)
+        for definition, value in in_flight.dependent_definitions.items():
+            if definition.key in self.definitions:
+                self._adopt_dependent(definition, value)
         self._skip_idle_positions()
+
+    def _adopt_dependent(self, definition: DependentDefinition, value: bytes) -> None:
+        key = definition.key
+        for index, (pending_key, _) in enumerate(self._pending_definitions):
+            if pending_key == key:
+                # This value was encoded during the write, and would undo the update.
+                value = definition.encode(int(self.synced_position))
+                self._pending_definitions[index] = (key, value)
+        self.health.record_definition(key, self.definitions[key], value)
+        self.definitions[key] = value
+        definition.on_durable()
 
     def await_turn(self) -> None:
         """Delay commits until the current turn ends, even if the turn writes nothing to disk."""
@@ -700,6 +726,7 @@ class Journal:
         self._encode_appended(number, in_flight)
         rewriting.encode(self._writer, self._rewrites, number, in_flight)
         self._encode_segments(in_flight)
+        self._encode_dependent(in_flight)
         sync = not self._writer.is_empty() or self._is_stopping or in_flight.is_atomic
         if sync or not had_pending or self._settles_are_due:
             self._ranges_to_retry = self._deferred_ranges + self._ranges_to_retry
@@ -749,6 +776,14 @@ class Journal:
         in_flight.definitions = self._pending_definitions
         self._pending_definitions = []
         self._definitions_are_due = False
+
+    def _encode_dependent(self, in_flight: InFlightBatch) -> None:
+        for definition in self._dependent_definitions:
+            if definition.key in self.definitions:
+                value = definition.encode(int(self.position))
+                self._writer.define(definition.key, value)
+                in_flight.dependent_definitions[definition] = value
+        self._dependent_definitions = {}
 
     def _encode_appended(self, number: i64, in_flight: InFlightBatch) -> None:
         """Encode the pending entries. Consecutive entries of one message share a single copy."""
@@ -814,6 +849,8 @@ class Journal:
         """Make the records of a failed batch pending again, ahead of any newer records."""
         number = self._file.number
         self._pending_definitions = in_flight.definitions + self._pending_definitions
+        for definition in in_flight.dependent_definitions:
+            self._dependent_definitions[definition] = None
         self._ranges_to_retry = in_flight.ranges + self._ranges_to_retry
         for log, counts in in_flight.delivery_counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):

@@ -5,9 +5,14 @@ message of a full queue, which a new message displaces.
 
 The settlement is recorded by the batch that contains the new entries, never earlier. Until that
 batch is durable, the old entries stay live in their files, so a crash cannot lose both.
+
+A stream records acknowledgements in a definition instead, which follows the same rule.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
+from typing import final
 
 from amqbroker.message import IN_SEGMENT, Entry
 from amqbroker.store.queue_log import QueueLog
@@ -15,6 +20,22 @@ from amqbroker.store.ranges import merged
 from amqbroker.store.records import SETTLED_RANGES, BlockWriter
 
 RangesByQueue = dict[int, list[tuple[int, int]]]
+
+
+@final
+class DependentDefinition:
+    """A node-local definition whose new value is valid only together with new entries.
+
+    `encode` returns the value that is valid once the journal is durable up to a given position.
+    `on_durable` is called when a batch with such a value is on disk.
+    """
+
+    def __init__(
+        self, key: bytes, encode: Callable[[int], bytes], on_durable: Callable[[], None]
+    ) -> None:
+        self.key = key
+        self.encode = encode
+        self.on_durable = on_durable
 
 
 def ranges_of(entries: list[Entry]) -> RangesByQueue:

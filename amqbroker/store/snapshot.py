@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
-from amqbroker.message import Entry
+from amqbroker.store.in_flight import InFlightBatch
 from amqbroker.store.keyring import file_cipher
 from amqbroker.store.records import (
     DELIVERIES,
@@ -23,11 +23,8 @@ if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
 
 
-def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> bytes:
-    """Encode a snapshot that covers all journal blocks up to `sequence`.
-
-    `replaced` lists the superseded entries whose settlement is in the batch being written.
-    """
+def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -> bytes:
+    """Encode a snapshot that covers all journal blocks up to `sequence`, the end of `in_flight`."""
     header = journal.format.header(SNAPSHOT_MAGIC, sequence)
     writer = BlockWriter(0)
     writer.begin(header_crc(header), file_cipher(journal.format.keyring, snapshot_label(sequence)))
@@ -41,9 +38,10 @@ def encode_snapshot(journal: Journal, sequence: i64, replaced: list[Entry]) -> b
         writer.next_index(log.queue_id, log.next_index)
         _encode_segments(writer, log.backlog.segments)
         writer.ranges(DELIVERIES, log.queue_id, log.counts.for_snapshot(log.backlog))
-    encode(writer, in_segments(replaced), journal.logs)
+    encode(writer, in_segments(in_flight.replaced_entries), journal.logs)
+    newer = {each.key: value for each, value in in_flight.dependent_definitions.items()}
     for key, value in journal.definitions.items():
-        writer.define(key, value)
+        writer.define(key, newer.get(key, value))
     writer.end()
     return b"".join([header, *writer.take()])
 

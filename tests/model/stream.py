@@ -1,5 +1,6 @@
 """The model of a stream: a list of messages, and a position for each consumer and each name."""
 
+from collections import defaultdict
 from dataclasses import dataclass, field
 
 from tests.model.rules import UNLIMITED
@@ -39,6 +40,7 @@ class Reader:
     name: str = ""
     filter: tuple | None = None
     wants_link_ids: bool = False
+    is_transactional: bool = False  # if set, it commits each settlement
     position: Position | None = None  # None while it waits for its turn
     held: dict[int, int] = field(default_factory=dict)  # offsets by delivery tag
     requeued: list[int] = field(default_factory=list)
@@ -66,6 +68,9 @@ class Stream:
         self.ids = set()
         self.consumers = []
         self.names = {}  # the position of each name
+        self.cancelled = []  # the consumers that were cancelled, while their channels are open
+        self.received = defaultdict(set)  # by name: the offsets that it has received
+        self.reached = defaultdict(int)  # by name: the end of the offsets that may count as repeats
 
     def end(self):
         return len(self.messages)
@@ -96,13 +101,26 @@ class Stream:
         """Return the consumers with this name, the active one first."""
         return [reader for reader in self.consumers if reader.name == name]
 
+    def move_name(self, name, offset):
+        """Give a name a new position, and return it."""
+        if name in self.names:
+            self.reached[name] = max(self.reached[name], self.names[name].next)
+        self.names[name] = Position(offset)
+        return self.names[name]
+
+    def delete_name(self, name):
+        for by_name in (self.names, self.received, self.reached):
+            by_name.pop(name, None)
+
     def deliveries_to(self, reader):
         """Yield each offset that a consumer receives now, and whether it had been requeued."""
         if reader.position is None:
             if self.named(reader.name)[0] is not reader:
                 return
-            resumed = Position(self.names[reader.name].resume_offset())
-            reader.position = self.names[reader.name] = resumed
+            stored = self.names[reader.name]
+            if any(each.held and each.position is stored for each in self.cancelled):
+                return
+            reader.position = self.move_name(reader.name, stored.resume_offset())
         position = reader.position
         while len(reader.held) < reader.prefetch and (
             reader.requeued or position.next < self.end()

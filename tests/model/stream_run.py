@@ -14,7 +14,7 @@ from amqbroker.queues.streams.progress import Progress
 from tests.model.driver import Driver
 from tests.model.node import Node
 from tests.model.rules import ID_HEADER, TICK_MS
-from tests.model.stream import OVERHEAD_MAX, OVERHEAD_MIN, Position, Reader, Stream
+from tests.model.stream import OVERHEAD_MAX, OVERHEAD_MIN, Reader, Stream
 from tests.semantics.transports import WALL_AT_ZERO
 
 STREAM = "log"
@@ -74,8 +74,12 @@ class StreamRun(Driver):
     def _check_delivery(self, reader, shown, is_requeued):
         message = self.stream.messages[shown.offset]
         assert shown.body == message.body, f"{shown} is not {message}"
-        # A consumer that takes over a name may also see the flag.
-        is_right = shown.redelivered == is_requeued or (shown.redelivered and reader.name)
+        if reader.name:
+            received = self.stream.received[reader.name]
+            assert shown.redelivered or shown.offset not in received, f"{shown} is a repeat"
+            received.add(shown.offset)
+        may_repeat = shown.offset < self.stream.reached[reader.name]
+        is_right = shown.redelivered == is_requeued or (shown.redelivered and may_repeat)
         assert is_right, f"{shown} has the wrong redelivered flag"
         is_due = message.has_link_id and reader.wants_link_ids
         assert bool(shown.link_id) == is_due, f"{shown} has the wrong link id"
@@ -118,7 +122,7 @@ class StreamRun(Driver):
 
     def disconnect(self):
         """Forget all channels, because the node has restarted."""
-        self.wires, self.stream.consumers = {}, []
+        self.wires, self.stream.consumers, self.stream.cancelled = {}, [], []
         self.publisher = self.node.house.channel()
 
 
@@ -203,6 +207,9 @@ def consume(run):
         arguments["x-stream-match-unfiltered"] = None in reader.filter
     run.wires[reader] = run.node.house.channel()
     run.call(reader, Basic.Qos(prefetch_count=reader.prefetch), Basic.QosOk)
+    reader.is_transactional = run.chance(0.3)
+    if reader.is_transactional:
+        run.call(reader, Tx.Select(), Tx.SelectOk)
     method = Basic.Consume(queue=STREAM, consumer_tag=reader.tag, arguments=arguments)
     run.call(reader, method, Basic.ConsumeOk)
     run.stream.add(reader, offset)
@@ -227,7 +234,12 @@ def settle(run):
         run.call(reader, method)
         is_multiple = getattr(method, "multiple", False)
         tags = [each for each in reader.held if each == tag or (is_multiple and each < tag)]
-        reader.settle(tags, requeue=getattr(method, "requeue", False))
+        is_requeued = getattr(method, "requeue", False)
+        reader.settle(tags, requeue=is_requeued)
+        if reader.is_transactional:
+            run.call(reader, Tx.Commit(), Tx.CommitOk)
+            if not is_requeued and run.stream.names.get(reader.name) is reader.position:
+                run.stored_offsets[reader.name] = reader.position.resume_offset()
         run.follow()
 
 
@@ -240,10 +252,11 @@ def recover(run):
 
 
 def cancel(run):
-    """Cancel a consumer. Its acknowledgements still count until another one takes its turn."""
+    """Cancel a consumer. It keeps its name until it has settled its deliveries."""
     if reader := run.pick(run.stream.consumers):
         run.call(reader, Basic.Cancel(consumer_tag=reader.tag), Basic.CancelOk)
         run.stream.consumers.remove(reader)
+        run.stream.cancelled.append(reader)
         run.follow()
 
 
@@ -255,6 +268,7 @@ def close(run):
         run.tell(f"{reader} disconnects")
         run.wires.pop(reader).peer.drop()
         run.stream.consumers = [each for each in run.stream.consumers if each is not reader]
+        run.stream.cancelled = [each for each in run.stream.cancelled if each is not reader]
         run.follow()
 
 
@@ -278,10 +292,10 @@ def change_name(run):
     try:
         if offset is None:
             run.ctl("delete_stream_offset", name=STREAM, consumer_name=name)
-            stream.names.pop(name, None)
+            stream.delete_name(name)
         else:
             run.ctl("set_stream_offset", name=STREAM, consumer_name=name, offset=offset)
-            stream.names[name] = Position(offset)
+            stream.move_name(name, offset)
     except CommandError as error:
         refusal = error.text
     else:
@@ -297,7 +311,8 @@ def inherit_name(run):
     if not run.stream.named(name):
         run.tell(f"{name} is stored at offset {FAR_OFFSET}")
         run.node.house.queue(STREAM).stream._set_bookmark(name, Progress(FAR_OFFSET, 0, True))
-        run.stream.names[name], run.stored_offsets[name] = Position(FAR_OFFSET), FAR_OFFSET
+        run.stream.move_name(name, FAR_OFFSET)
+        run.stored_offsets[name] = FAR_OFFSET
         run.follow()
 
 
@@ -362,7 +377,9 @@ def restart(run):
         newest = stream.names[name].resume_offset()
         oldest = newest if clean else run.stored_offsets.get(name, 0)
         assert oldest <= offset <= newest, f"{name} is at {offset}, not {oldest} to {newest}"
-        stream.names[name] = Position(offset)
+        stream.move_name(name, offset)
+        if not clean:
+            stream.reached[name] = max(stream.reached[name], stream.end())
     run.adopt_retention()
     run.follow()
 

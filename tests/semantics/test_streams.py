@@ -647,6 +647,18 @@ def test_acks_that_follow_a_cancel_still_advance_the_name(stream):
 
 
 @differs_on_reference(NO_NAMES)
+def test_a_cancelled_consumer_finishes_before_the_next_one_starts(stream):
+    stream.fill(4)
+    active = stream.read("first", BILLING, prefetch=2).expect([0, 1])
+    standby = stream.read("first", BILLING)
+    active.ch.cancel(active.tag)
+    active.ch.ack(1)
+    standby.expect([])
+    active.ch.ack(2)
+    assert not any(message.redelivered for message in standby.expect([2, 3]).messages)
+
+
+@differs_on_reference(NO_NAMES)
 def test_a_named_consumer_gets_a_requeued_message_again(stream):
     stream.fill(3)
     reader = stream.read("first", BILLING, prefetch=2).expect([0, 1])

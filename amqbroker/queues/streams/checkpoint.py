@@ -3,11 +3,13 @@
 Each node stores this state in one node-local record. The leader writes the record at most once a
 second, and sends it to the mirrors. It never passes through the controller. A record that is out of
 date makes consumers repeat messages, but never skip any.
+
+On a single node, a transaction that advances a name also writes the record, in its own batch.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -15,6 +17,7 @@ from mypy_extensions import i64
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.storage import Storage
 from amqbroker.store.local_records import local_key, write_local_record
+from amqbroker.store.replacing import DependentDefinition
 from amqbroker.wire.tables import decode_table, encode_table
 
 if TYPE_CHECKING:
@@ -31,7 +34,7 @@ BODIES_ONLY: Final = 1 << 62
 class Bookmark:
     """The position that the broker stores for a consumer name."""
 
-    __slots__ = ("created_position", "progress")
+    __slots__ = ("created_position", "progress", "repeats_until")
 
     def __init__(self, progress: Progress) -> None:
         # The progress of the last active consumer. It is kept after that consumer is
@@ -39,6 +42,12 @@ class Bookmark:
         self.progress = progress
         # The journal position at which the name is durable on all in-sync replicas.
         self.created_position: i64 = 0
+        # Messages below this offset may have been delivered before the last active consumer began.
+        self.repeats_until: i64 = 0
+
+    def delivered_until(self) -> i64:
+        """Return the offset from which no message has been delivered under the name."""
+        return max(self.repeats_until, self.progress.next_offset if self.progress.is_active else 0)
 
 
 @final
@@ -67,6 +76,11 @@ class Checkpoint:
         # (journal position, progress, offset) of the acknowledgements of transactions whose
         # publishes may not be on disk yet.
         self._transactional_acks: deque[tuple[int, Progress, int]] = deque()
+        self._definition = DependentDefinition(
+            local_key(self._record_name), self.encode, self._on_transaction_durable
+        )
+        # Whether the loaded record says how far each name had received messages.
+        self.has_delivery_marks = False
 
     def load(self) -> None:
         """Adopt the stored record, if there is one."""
@@ -74,14 +88,19 @@ class Checkpoint:
         if record is not None:
             self._decode(record)
 
-    def save(self) -> None:
-        """Store and replicate the state if it has changed."""
+    def assume_delivered(self, end: i64) -> None:
+        """Treat every message below offset `end` as possibly delivered under every name."""
+        for bookmark in self.bookmarks.values():
+            bookmark.repeats_until = end
+
+    def save(self, *, is_forced: bool = False) -> None:
+        """Store and replicate the state if it has changed, or if `is_forced`."""
         self.apply_transactional_acks()
         record = self.encode()
         stored = self._stored_record()
         is_empty = not self.bookmarks and self.committed_offset == 0 and self.unreadable_until == 0
         is_empty = is_empty and self.full_size_from == BODIES_ONLY
-        if record != stored and (stored is not None or not is_empty):
+        if (record != stored or is_forced) and (stored is not None or not is_empty):
             if self._queue.replicator is not None:
                 self.serial += 1
                 record = self.encode()
@@ -91,7 +110,8 @@ class Checkpoint:
 
     def commit(self) -> i64:
         """Save the state, and return the position at which all in-sync replicas have it."""
-        self.save()
+        # A transaction that is being written is about to change the stored record.
+        self.save(is_forced=self.apply_transactional_acks())
         if self._queue.replicator is not None:
             self._queue.replicator.await_mirrors()
         return self._storage.journal().barrier_position()
@@ -113,14 +133,13 @@ class Checkpoint:
     def settle(self, progress: Progress, offset: i64) -> None:
         """Record a named consumer's acknowledgement.
 
-        In a transaction, it counts only once the transaction's publishes are on disk. A full disk
-        would otherwise accept the new offset without them.
+        In a transaction, it is stored with the transaction's publishes, and counts only once they
+        are on disk. A full disk would otherwise accept the new offset without them.
         """
         journal = self._storage.journal()
         if journal.replacing_depth > 0:
-            self._transactional_acks.append(
-                (int(journal.barrier_position()), progress, int(offset))
-            )
+            position = journal.update_with_entries(self._definition)
+            self._transactional_acks.append((int(position), progress, int(offset)))
         else:
             progress.settled(offset)
 
@@ -132,13 +151,33 @@ class Checkpoint:
             progress.settled(offset)
         return bool(acks)
 
-    def encode(self) -> bytes:
-        """Encode the state as a record (docs/internals/formats/streams.md)."""
-        names: FieldArray = [
-            [name, int(bookmark.progress.resume_offset()), int(bookmark.progress.since_ms)]
-            for name, bookmark in self.bookmarks.items()
-        ]
+    def awaits_transaction(self, progress: Progress) -> bool:
+        """Return whether a consumer has acknowledgements in a transaction that is being stored."""
+        if self._storage.journal().broken:
+            return False
+        return any(owner is progress for _, owner, _ in self._transactional_acks)
+
+    def _on_transaction_durable(self) -> None:
+        self.apply_transactional_acks()
+        # The name's next consumer may be waiting.
+        self._queue.wake()
+
+    def encode(self, position: int = 0) -> bytes:
+        """Encode the state as a record (docs/internals/formats/streams.md), including the
+        acknowledgements of the transactions up to a journal position.
+        """
+        settled: defaultdict[Progress, set[int]] = defaultdict(set)
+        for ack_position, progress, offset in self._transactional_acks:
+            if ack_position <= position:
+                settled[progress].add(offset)
+        names: FieldArray = []
+        for name, bookmark in self.bookmarks.items():
+            progress = bookmark.progress
+            offset = int(progress.resume_offset_after(settled[progress]))
+            names.append([name, offset, int(progress.since_ms)])
         table: FieldTable = {"committed": int(self.committed_offset), "names": names}
+        if names and self._queue.placement is None:
+            table["delivered"] = [int(each.delivered_until()) for each in self.bookmarks.values()]
         if self.unreadable_until > 0:
             table["unreadable_until"] = int(self.unreadable_until)
         if self.set_back_from_ms > 0:
@@ -177,6 +216,12 @@ class Checkpoint:
             assert isinstance(offset, int), row
             assert isinstance(since_ms, int), row
             self.bookmarks[str(name)] = Bookmark(Progress(offset, since_ms, True))
+        marks = table.get("delivered", [])
+        assert isinstance(marks, list), marks
+        self.has_delivery_marks = bool(marks)
+        for bookmark, mark in zip(self.bookmarks.values(), marks, strict=bool(marks)):
+            assert isinstance(mark, int), marks
+            bookmark.repeats_until = mark
 
     def _stored_record(self) -> bytes | None:
         return self._storage.journal().definitions.get(local_key(self._record_name))

@@ -5,7 +5,8 @@ Settling it removes nothing: it gives the consumer credit, and advances a named 
 
 As in RabbitMQ, a requeued message is not delivered again, unless the consumer has a name. Of the
 consumers with the same name, only one is active and receives messages. When it leaves, the next one
-continues at the name's first unacknowledged offset.
+continues at the name's first unacknowledged offset. A consumer that its client cancels keeps the
+name until it has settled its deliveries.
 """
 
 from __future__ import annotations
@@ -32,6 +33,8 @@ from amqbroker.queues.streams.subscription import Subscription
 MESSAGES_PER_TURN: Final = 4096
 # The minimum interval between two warnings that retention has overtaken the same consumer.
 WARNING_INTERVAL_S: Final = 60.0
+# A cancelled consumer loses its name if it settles no delivery for this long.
+FINISH_TIMEOUT_S: Final = 30.0
 
 
 @final
@@ -47,8 +50,8 @@ class Cursor:
         self.reader.since_ms = progress.since_ms
         # False while a named consumer waits to become active, and after the consumer has left.
         self.is_active = not progress.is_named
-        # Messages below this offset have been delivered under the consumer's name before.
-        self._repeats_until: i64 = 0
+        # The state of the consumer's name, once the consumer is active.
+        self._bookmark: Bookmark | None = None
         # A heap of the offsets to deliver again, and the reader that fetches their messages.
         self._requeued: list[int] = []
         self._requeued_reader = Reader(storage, 0)
@@ -62,7 +65,10 @@ class Cursor:
         After a failover, the consumer's own progress is usually ahead of the stored one.
         """
         progress, stored = self.progress, bookmark.progress
-        self._repeats_until = max(progress.next_offset, stored.next_offset)
+        bookmark.repeats_until = bookmark.delivered_until()
+        if progress.is_active:
+            bookmark.repeats_until = max(bookmark.repeats_until, progress.next_offset)
+        self._bookmark = bookmark
         progress.restart(max(progress.resume_offset(), stored.resume_offset()))
         progress.since_ms = self.reader.since_ms = stored.since_ms
         progress.is_active = self.is_active = True
@@ -72,6 +78,7 @@ class Cursor:
     def deliver(self, end: i64, count_max: i64) -> i64:
         """Deliver messages with offsets below `end`. Return the number of messages examined."""
         consumer, reader = self.consumer, self.reader
+        repeats_until: i64 = 0 if self._bookmark is None else self._bookmark.repeats_until
         count: i64 = 0
         while count < count_max and self.is_active and (reader.offset < end or self._requeued):
             if not consumer.can_take():
@@ -86,7 +93,7 @@ class Cursor:
                     break
                 if self._wants(message):
                     offset = reader.offset - 1
-                    self._send(message, offset, offset < self._repeats_until)
+                    self._send(message, offset, offset < repeats_until)
             count += 1
         self.progress.next_offset = reader.offset
         return count
@@ -177,6 +184,27 @@ class Cursor:
 
 
 @final
+class CancelledConsumer:
+    """A named consumer that its client has cancelled, and that is finishing its deliveries."""
+
+    def __init__(self, consumer: Consumer) -> None:
+        self._consumer = consumer
+        self._unacked: i64 = consumer.unacked
+        self._deadline = consumer.queue.turn.now + FINISH_TIMEOUT_S
+
+    def keeps(self, bookmark: Bookmark | None) -> bool:
+        """Return whether the consumer still keeps its name. Each settlement extends its time."""
+        consumer = self._consumer
+        now = consumer.queue.turn.now
+        if consumer.unacked < self._unacked:
+            self._unacked = consumer.unacked
+            self._deadline = now + FINISH_TIMEOUT_S
+        # An operator may have deleted the name or set its offset.
+        is_owner = bookmark is not None and bookmark.progress is consumer.progress
+        return is_owner and consumer.unacked > 0 and now < self._deadline
+
+
+@final
 class Cursors:
     """The cursors of all consumers of one stream."""
 
@@ -189,6 +217,8 @@ class Cursors:
         self._rotation: i64 = 0
         # Whether a name may have consumers of which none is active.
         self._must_activate = False
+        # The cancelled consumers that still keep their names, by name.
+        self.finishing: dict[str, CancelledConsumer] = {}
         # The number of messages that retention has removed before a consumer received them.
         self.overtaken_count: i64 = 0
 
@@ -196,6 +226,14 @@ class Cursors:
         """Add a consumer. A named one becomes active in the next delivery pass at the earliest."""
         self._by_consumer[consumer] = Cursor(self._storage, consumer, progress)
         self._must_activate = self._must_activate or progress.is_named
+
+    def let_finish(self, consumer: Consumer) -> None:
+        """Let a consumer that is about to be removed keep its name until it has settled its
+        deliveries.
+        """
+        cursor = self._by_consumer.get(consumer)
+        if cursor is not None and cursor.is_active and cursor.progress.is_named:
+            self.finishing[cursor.subscription.name] = CancelledConsumer(consumer)
 
     def remove(self, consumer: Consumer) -> None:
         """Remove a consumer, if it has a cursor."""
@@ -209,6 +247,7 @@ class Cursors:
         for cursor in self._by_consumer.values():
             cursor.close()
         self._by_consumer = {}
+        self.finishing = {}
 
     def close_readers(self) -> None:
         """Make every cursor look up its next message again."""
@@ -255,9 +294,13 @@ class Cursors:
 
     def _activate_named_consumers(self) -> None:
         """Give every name an active consumer: the one that was active before a failover, or else
-        the oldest.
+        the oldest. A name whose previous consumer has not finished is tried again in the next pass.
         """
-        self._must_activate = False
+        bookmarks = self._checkpoint.bookmarks
+        self.finishing = {
+            name: each for name, each in self.finishing.items() if each.keeps(bookmarks.get(name))
+        }
+        self._must_activate = bool(self.finishing)
         self._checkpoint.apply_transactional_acks()
         chosen: dict[str, Cursor] = {}
         for cursor in self._by_consumer.values():
@@ -266,8 +309,12 @@ class Cursors:
                 if rival is None or _precedence(cursor) > _precedence(rival):
                     chosen[cursor.subscription.name] = cursor
         for name, cursor in chosen.items():
-            if not cursor.is_active:
-                cursor.activate(self._checkpoint.bookmarks[name])
+            if cursor.is_active or name in self.finishing:
+                continue
+            if self._checkpoint.awaits_transaction(bookmarks[name].progress):
+                self._must_activate = True
+            else:
+                cursor.activate(bookmarks[name])
 
 
 def _precedence(cursor: Cursor) -> int:

@@ -49,6 +49,11 @@ class Progress:
         """
         return min(self._unsettled) if self._unsettled else self.next_offset
 
+    def resume_offset_after(self, settled: set[int]) -> i64:
+        """Return the offset at which to continue if the given offsets are settled too."""
+        remaining = self._unsettled.keys() - settled
+        return min(remaining) if remaining else self.next_offset
+
     def restart(self, offset: i64) -> None:
         """Discard the recorded deliveries, and continue at `offset`."""
         self.next_offset = offset

@@ -118,12 +118,16 @@ class Stream(TimerTarget):
         self.checkpoint.load()
         self._continue_numbering()
 
-    def recover(self, entries: list[QueueEntry], may_have_lost_messages: bool) -> None:
-        """Adopt the entries recovered from the journal."""
+    def recover(
+        self, entries: list[QueueEntry], may_have_lost_messages: bool, *, was_clean: bool
+    ) -> None:
+        """Adopt the entries recovered from the journal. `was_clean` describes the last shutdown."""
         replica = self.storage.replica()
         replica.entries = {int(entry.index): entry for entry in entries}
         replica.step_down([])
         self._continue_numbering()
+        if not (was_clean and self.checkpoint.has_delivery_marks):
+            self.checkpoint.assume_delivered(self._next_offset)
         if may_have_lost_messages:
             self._next_offset += OFFSETS_PER_RESERVATION
             self.checkpoint.committed_offset = self._next_offset
@@ -169,6 +173,7 @@ class Stream(TimerTarget):
         # An earlier takeover may have been abandoned.
         self._stop()
         self._continue_numbering()
+        self.checkpoint.assume_delivered(self._next_offset)
         first_new = self.storage.first_new_offset()
         doubtful = self.storage.locate(self.checkpoint.committed_offset)
         if doubtful is not None and doubtful.offset < first_new:
@@ -338,6 +343,8 @@ class Stream(TimerTarget):
         if progress is not None and progress.is_named and not self._queue.deleted:
             self.checkpoint.settle(progress, entry.index)
             self._schedule_upkeep()
+            if self.cursors.finishing:
+                self._queue.wake()
 
     def requeue(self, entries: list[QueueEntry]) -> None:
         """Handle requeued deliveries."""
@@ -353,6 +360,8 @@ class Stream(TimerTarget):
         queue.is_delivering = True
         if self._reissue is not None and self._reissue.advance():
             self._reissue = None
+            # The copies repeat messages under new offsets.
+            self.checkpoint.assume_delivered(self._next_offset)
             # A reader that is inside a segment would continue into the removed originals.
             self.cursors.close_readers()
             for peek in self._peeks:
@@ -461,7 +470,9 @@ class Stream(TimerTarget):
             raise StreamError(
                 f"the stream has {NAMES_MAX} consumer names already: delete one that is unused"
             )
+        repeats_until = bookmarks[name].delivered_until() if name in bookmarks else 0
         bookmark = bookmarks[name] = Bookmark(progress)
+        bookmark.repeats_until = repeats_until
         bookmark.created_position = self.checkpoint.commit()
         return bookmark.created_position
 
@@ -498,6 +509,9 @@ class Stream(TimerTarget):
             self._schedule_upkeep()
         if self._peeks or self._reissue is not None or self.cursors.any_awaits_write():
             # When the disk is full, a segment becomes readable from memory without any event.
+            queue.wake()
+        if self.cursors.finishing:
+            # The delivery pass checks the time limit of the cancelled consumers.
             queue.wake()
 
     def _save_checkpoint(self) -> None:

@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Tx
 
 from amqbroker.errors import DiskFullError
 from amqbroker.queues.streams.checkpoint import NAMES_MAX
+from amqbroker.queues.streams.cursors import FINISH_TIMEOUT_S
 from amqbroker.queues.streams.stream import StreamError
 from tests.core.house import core, items
 
@@ -116,6 +117,108 @@ def test_a_transaction_advances_a_name_only_together_with_its_publishes(house, s
     house.restart(clean=False)
     assert house.queue("results").ready_count() == 1
     assert names(house) == [("billing", 1, 4, 0)]
+
+
+def transactional_channel(house):
+    ch = Reader(house.channel(), arguments=BILLING).ch
+    declare(ch, name="results")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    items(ch)
+    return ch
+
+
+def commit_result(ch, tag):
+    ch.publish(b"result", key="results")
+    ch.ack(tag)
+    ch.send(Tx.Commit())
+
+
+@pytest.mark.parametrize("has_result", [False, True])
+def test_a_committed_offset_survives_a_crash(house, stream, has_result):
+    ch = transactional_channel(house)
+    if has_result:
+        ch.publish(b"result", key="results")
+    ch.ack(2, multiple=True)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    house.restart(clean=False)
+    assert house.queue("results").ready_count() == has_result
+    assert names(house) == [("billing", 2, 3, 0)]
+
+
+def test_a_snapshot_in_a_transactions_batch_has_the_new_offset(house, stream):
+    ch = transactional_channel(house)
+    house.disk_is_slow = True
+    core(house.node).journal.hold()
+    commit_result(ch, 1)
+    core(house.node).journal.replace_files()
+    core(house.node).journal.end_hold(is_atomic=False)
+    house.disk_is_slow = False
+    ch.expect(Tx.CommitOk)
+    house.restart(clean=False)
+    assert names(house) == [("billing", 1, 4, 0)]
+
+
+def test_a_checkpoint_during_a_transactions_write_does_not_undo_its_offset(house, stream):
+    ch = transactional_channel(house)
+    write = house._disk.write
+
+    def save_during_write(batch):
+        house._disk.write = write
+        stream.set_named_offset("audit", 5)
+        write(batch)
+
+    house._disk.write = save_during_write
+    commit_result(ch, 1)
+    ch.expect(Tx.CommitOk)
+    house.restart(clean=False)
+    assert names(house) == [("audit", 5, 0, 0), ("billing", 1, 4, 0)]
+
+
+def test_the_next_consumer_waits_for_a_commit_that_is_being_written(house, stream):
+    ch = transactional_channel(house)
+    standby = Reader(house.channel(), arguments=BILLING)
+    house.disk_is_slow = True
+    commit_result(ch, 1)
+    ch.peer.drop()
+    assert standby.numbers() == []
+    house.disk_is_slow = False
+    assert standby.numbers() == [1, 2, 3, 4]
+
+
+def flags(reader):
+    reader.receive()
+    return [(int(each.body), each.redelivered) for each in reader.messages]
+
+
+def test_a_cancelled_consumer_loses_its_name_once_it_stops_settling(house, stream):
+    old = Reader(house.channel(), arguments=BILLING, prefetch=3)
+    new = Reader(house.channel(), arguments=BILLING)
+    old.receive()
+    old.ch.cancel(old.tag)
+    house.advance(FINISH_TIMEOUT_S - 2)
+    old.ch.ack(1)
+    house.advance(FINISH_TIMEOUT_S - 2)
+    assert new.numbers() == []
+    house.advance(4.0)
+    assert flags(new) == [(1, True), (2, True), (3, False), (4, False)]
+
+
+def test_repeats_are_marked_after_several_takeovers_and_a_rewind(house, stream):
+    for prefetch in (3, 1):
+        Reader(house.channel(), arguments=BILLING, prefetch=prefetch).ch.peer.drop()
+    house.run()
+    stream.set_named_offset("billing", 1)
+    reader = Reader(house.channel(), arguments=BILLING)
+    assert flags(reader) == [(1, True), (2, True), (3, False), (4, False)]
+
+
+@pytest.mark.parametrize(("clean", "marked"), [(True, 2), (False, 5)])
+def test_repeats_are_marked_after_a_restart(house, stream, clean, marked):
+    Reader(house.channel(), arguments=BILLING, prefetch=2).receive()
+    house.restart(clean=clean)
+    publish(house.channel(), [5])
+    reader = Reader(house.channel(), arguments=BILLING)
+    assert flags(reader) == [(number, number < marked) for number in range(6)]
 
 
 def test_deleting_a_stream_deletes_its_checkpoint_and_frees_its_memory(house, stream):

@@ -169,6 +169,7 @@ class Consumer(Client):
             subscription = self.subscriptions[item.method.consumer_tag]
             offset = item.headers["x-stream-offset"]
             self.history.delivered(subscription, offset, item.body)
+            self.history.check_flag(subscription, offset, item.redelivered)
             self.part.check_committed(self.history, item.body)
             self.held[item.tag] = subscription, offset
             if subscription is self.subscription:

@@ -52,6 +52,8 @@ class History:
         self.subscriptions = []
         # The time at which an offset was first acknowledged or rejected, by (name, offset).
         self.settled_at = {}
+        # The (name, offset) pairs that were delivered without the redelivered flag.
+        self._first_deliveries = set()
         # The time of the latest forced recovery, or 0. Earlier messages may have new offsets.
         self.forced_at = 0
         # The time of the latest forced recovery that may have lost messages, or 0.
@@ -83,6 +85,17 @@ class History:
             _, last = subscription.deliveries[-1]
             assert offset > last, f"{self.name}: {subscription} got offset {offset} after {last}"
         subscription.deliveries.append((next(self._clock), offset))
+
+    def check_flag(self, subscription, offset, redelivered):
+        """Check that a name receives an offset at most once without the redelivered flag.
+
+        Two consumers may read their deliveries in another order than the broker sent them. A forced
+        leader may not know the name.
+        """
+        if subscription.name and not redelivered and not self.forced_at:
+            key = subscription.name, offset
+            assert key not in self._first_deliveries, f"{self.name}: {key} is an unmarked repeat"
+            self._first_deliveries.add(key)
 
     def settled(self, subscription, offset):
         """Record that a consumer is about to acknowledge or reject a message."""
