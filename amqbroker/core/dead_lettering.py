@@ -544,7 +544,7 @@ class DeadLettering(TimerTarget):
         exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
         if exchange is None or not exchange.delays:
             return message, []
-        remaining_ms = remaining_delay_ms(message, int(self._broker.wall_ms()))
+        remaining_ms = remaining_delay_ms(message, self._broker.turn)
         if remaining_ms > 0:
             return message, [delay_queue_for(self._broker, vhost, exchange, remaining_ms)]
         message = without_deadline_header(message)

@@ -6,6 +6,7 @@ from amqbroker.message import Entry
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.expiry import trust_stored_deadline
 from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
@@ -30,6 +31,7 @@ def restore_messages(
         if line.log is not None:
             line.next_index = line.offered_index = line.log.next_index
         if queue.stream is None:
+            trust_stored_deadline(queue, _latest_deadline(line, entries), is_copy=False)
             restore_ready(line, entries)
         else:
             # Another replica supplies the lost messages, so their offsets must not be skipped.
@@ -42,6 +44,19 @@ def restore_messages(
         restore_checkpoint(queue)
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))
+
+
+def _latest_deadline(line: Line, entries: list[QueueEntry]) -> int:
+    """Return an upper bound for the deadlines of a line's messages, or 0 if none expires."""
+    latest = 0
+    for entry in entries:
+        latest = max(latest, int(entry.expires_at))
+    if line.log is not None:
+        for segment in line.log.backlog.segments:
+            if segment.expires_from != 0:
+                # A segment has no latest deadline if one of its messages never expires.
+                latest = max(latest, int(segment.expires_until) or 1 << 62)
+    return latest
 
 
 def _queue_entry(line: Line, entry: Entry) -> QueueEntry:

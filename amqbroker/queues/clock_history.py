@@ -92,12 +92,20 @@ class ClockHistory:
             self._trusted_until[log_id] = deadline_ms
             self._has_unsaved_change = True
 
-    def trust_recovered(self, log_id: i64, deadline_ms: i64, ttl_ms: i64, wall_ms: i64) -> None:
-        """Trust a deadline found at startup, unless the current TTL or a step explains it.
+    def trust_earlier_ttl(self, log_id: i64, ttl_ms: i64, wall_ms: i64) -> None:
+        """Trust all deadlines that a TTL can have made, because it is lowered or removed now."""
+        self.trust(log_id, max(wall_ms, max(self.latest_ms, self.set_back_from_ms)) + ttl_ms)
 
-        An older release may have lowered the TTL without recording that.
+    def trust_found(
+        self, log_id: i64, deadline_ms: i64, ttl_ms: i64, wall_ms: i64, *, is_copy: bool
+    ) -> None:
+        """Trust a recovered or copied deadline that is too late for the current TTL.
+
+        An older release may have lowered the TTL, or another node before this one had a replica. A
+        recorded step explains only the deadlines that this node recovers from its own disk.
         """
-        if self.set_back_from_ms == 0 and deadline_ms - ttl_ms > wall_ms + TOLERANCE_MS:
+        is_explained = self.set_back_from_ms != 0 and not is_copy
+        if not is_explained and deadline_ms - ttl_ms > wall_ms:
             self.trust(log_id, deadline_ms)
 
     def is_trusted(self, log_id: i64, deadline_ms: i64) -> bool:
@@ -120,7 +128,7 @@ class ClockHistory:
         trusted = table["trusted"]
         assert isinstance(trusted, dict), trusted
         if self.set_back_from_ms != 0:
-            # Otherwise `trust_recovered` finds the deadlines that still exist.
+            # Otherwise `trust_found` finds the deadlines that still exist.
             self._trusted_until = {int(key): _integer(value) for key, value in trusted.items()}
 
     def save(self, journal: Journal, wall_ms: i64, now: float, *, is_stopping: bool) -> None:

@@ -213,17 +213,17 @@ class DeduplicationCache(TimerTarget):
         if not message_id:
             return False
         wall_ms = self._queue.turn.wall_ms()
-        if self._contains(self._header_digest, wall_ms):
+        if self._is_remembered(self._header_digest, wall_ms):
             return True
         has_unknown_types = wall_ms < self._unknown_types_until
         if is_number(message_id):
             types = NUMBER_TYPES if has_unknown_types else self._number_types
             for other in encode_in_other_widths(message_id, types):
-                if self._contains(digest_of(other), wall_ms):
+                if self._is_remembered(digest_of(other), wall_ms):
                     return True
         elif has_unknown_types and is_compound(message_id):
             # Release 0.3 stores compound ids without normalizing their numbers.
-            return self._contains(digest_of(message_id), wall_ms)
+            return self._is_remembered(digest_of(message_id), wall_ms)
         return False
 
     def _id_to_check(self, message: Message) -> bytes:
@@ -231,6 +231,18 @@ class DeduplicationCache(TimerTarget):
         if message_id and not self._is_link_id and _is_exempt_from_deduplication(message):
             return NO_ID
         return message_id
+
+    def _is_remembered(self, digest: bytes, wall_ms: i64) -> bool:
+        deadline: i64 = self._deadlines[digest[0] % SHARD_COUNT].get(digest, 0)
+        return deadline > wall_ms and self._due_ms(deadline, wall_ms) > wall_ms
+
+    def _due_ms(self, deadline: i64, wall_ms: i64) -> i64:
+        """Return when an id expires, allowing for a clock that was set back (clock_history.py)."""
+        queue = self._queue
+        history = queue.turn.wall_clock.history
+        if history.set_back_from_ms == 0 or history.is_trusted(-queue.id, deadline):
+            return deadline
+        return history.deadline_ms(deadline, queue.rules.cache_ttl_ms, wall_ms, queue.turn.now)
 
     def _contains(self, digest: bytes, wall_ms: i64) -> bool:
         return self._deadlines[digest[0] % SHARD_COUNT].get(digest, 0) > wall_ms
@@ -274,7 +286,7 @@ class DeduplicationCache(TimerTarget):
             self._number_types += message_id[:1]
         digest = self._header_digest
         queue = self._queue
-        deadline = int(queue.turn.wall_ms() + queue.rules.cache_ttl_ms)
+        deadline = int(queue.turn.wall_clock.stamp_ms(queue.turn.now) + queue.rules.cache_ttl_ms)
         self._deadlines[digest[0] % SHARD_COUNT][digest] = deadline
         is_persistent = message.persistent or queue.line.stores_transient
         out = self._pending_persistent if is_persistent else self._pending_transient
@@ -386,7 +398,18 @@ class DeduplicationCache(TimerTarget):
                 digest = body[offset + DIGEST_OFFSET : offset + RECORD_BYTES]
                 self._load_digest(digest, read_i64_be(body, offset))
                 offset += RECORD_BYTES
+        self._trust_loaded_deadlines(is_copy=False)
         self._evict_batch()
+
+    def _trust_loaded_deadlines(self, *, is_copy: bool) -> None:
+        queue = self._queue
+        queue.turn.wall_clock.history.trust_found(
+            -queue.id,
+            self._unknown_types_until,
+            queue.rules.cache_ttl_ms,
+            queue.turn.wall_ms(),
+            is_copy=is_copy,
+        )
 
     def _load_digest(self, digest: bytes, deadline: i64) -> None:
         """Cache a digest that was read from disk or received from another node."""
@@ -439,6 +462,11 @@ class DeduplicationCache(TimerTarget):
         if self.count() > self._queue.rules.cache_size:
             self._set_timer(EVICTION_PAUSE_S)
 
+    def clock_changed(self) -> None:
+        """Schedule an eviction pass, because the timer no longer matches the wall clock."""
+        if self._timer is not None:
+            self._set_timer(EVICTION_PAUSE_S)
+
     def _set_timer(self, wait_s: float) -> None:
         turn = self._queue.turn
         self._cancel_timer()
@@ -456,7 +484,7 @@ class DeduplicationCache(TimerTarget):
         budget = EVICTION_BATCH_SIZE
         while self._entries and budget > 0:
             deadline = read_i64_be(self._entries[0].message.body, self._oldest_record_offset)
-            if deadline > wall_ms:
+            if self._due_ms(deadline, wall_ms) > wall_ms:
                 if excess <= 0:
                     break
                 self._warn_full()
@@ -466,9 +494,8 @@ class DeduplicationCache(TimerTarget):
         if self._entries and budget == 0:
             self._set_timer(EVICTION_PAUSE_S)
         elif self._entries and self._timer is None:
-            wait_ms = (
-                read_i64_be(self._entries[0].message.body, self._oldest_record_offset) - wall_ms
-            )
+            deadline = read_i64_be(self._entries[0].message.body, self._oldest_record_offset)
+            wait_ms = self._due_ms(deadline, wall_ms) - wall_ms
             self._set_timer(max(float(wait_ms) / 1000, EVICTION_INTERVAL_S))
 
     def _evict_oldest(self, deadline: i64) -> bool:
@@ -637,16 +664,21 @@ class DeduplicationCache(TimerTarget):
 
     def add_records(self, records: bytes) -> None:
         """Add records received from the leader."""
+        wall_ms = self._queue.turn.wall_ms()
         offset: i64 = 0
         while offset < len(records):
             record = records[offset : offset + RECORD_BYTES]
             deadline = read_i64_be(record, 0)
+            cached = self._deadlines[record[DIGEST_OFFSET] % SHARD_COUNT].get(
+                record[DIGEST_OFFSET:], 0
+            )
             # An id that was reused after it expired has two records.
-            if not self._contains(record[DIGEST_OFFSET:], deadline - 1):
+            if cached < deadline or self._due_ms(cached, wall_ms) < self._due_ms(deadline, wall_ms):
                 self._load_digest(record[DIGEST_OFFSET:], deadline)
                 self._pending_persistent.write(record)
                 self._schedule_write()
             offset += RECORD_BYTES
+        self._trust_loaded_deadlines(is_copy=True)
 
 
 def _is_exempt_from_deduplication(message: Message) -> bool:

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from amqbroker.exchanges.base import Table
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
 
 # The internal header with the end of the delay, in Unix milliseconds. Clients never see it.
 DEADLINE_HEADER: Final = "x-delayed-until"
@@ -50,10 +51,9 @@ def with_jitter_margin(remaining_ms: int) -> int:
 
 def enqueue(queue: Queue, message: Message) -> i64:
     """Enqueue a delayed message."""
-    wall_ms = queue.turn.wall_ms()
+    wall_ms = queue.turn.wall_clock.stamp_ms(queue.turn.now)
     headers: Table = dict(headers_of(message.header) or {})
     delay = delay_ms(headers)
-    until = _int_or_zero(headers.get(DEADLINE_HEADER))
     if delay > 0:
         # The message is newly published, so any deadline header in it is untrusted.
         until = int(wall_ms) + delay
@@ -63,13 +63,24 @@ def enqueue(queue: Queue, message: Message) -> i64:
             # The dead-letter marker must remain the first header.
             header = with_last_entries(header, [DELAY, DEADLINE_HEADER])
         message = _with_header(message, header)
+    else:
+        until = _due_ms(headers, queue.turn)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
-def remaining_delay_ms(message: Message, wall_ms: int) -> int:
+def remaining_delay_ms(message: Message, turn: Turn) -> int:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
     headers: Table = dict(headers_of(message.header) or {})
-    return _int_or_zero(headers.get(DEADLINE_HEADER)) - wall_ms
+    return _due_ms(headers, turn) - int(turn.wall_ms())
+
+
+def _due_ms(headers: Table, turn: Turn) -> int:
+    """Return the end of a waiting message's delay, allowing for a clock that was set back."""
+    until, delay = _int_or_zero(headers.get(DEADLINE_HEADER)), -_int_or_zero(headers.get(DELAY))
+    history = turn.wall_clock.history
+    if history.set_back_from_ms == 0 or delay <= 0:
+        return until
+    return int(history.deadline_ms(until, delay, turn.wall_ms(), turn.now))
 
 
 def without_deadline_header(message: Message) -> Message:

@@ -14,6 +14,8 @@ A segment's earliest and latest deadlines are known without reading it (store/ba
 read for expiry until the earliest has passed. Once the latest has passed, it is dropped unread,
 unless the queue has a dead-letter exchange.
 
+After the wall clock was set back, a message can be due before its stored deadline (`due_ms`).
+
 Source: RabbitMQ's `rabbit_amqqueue_process` (`calculate_msg_expiry`, `drop_expired_msgs`).
 """
 
@@ -25,7 +27,7 @@ from mypy_extensions import i64
 
 from amqbroker.queues import reasons
 from amqbroker.queues.discard import EXPIRED
-from amqbroker.queues.rules import NO_LIMIT
+from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.wire import properties
 
 if TYPE_CHECKING:
@@ -47,6 +49,46 @@ def deadline_of(queue: Queue, message: Message) -> i64:
     if ttl_ms == NO_LIMIT:
         return 0
     return max(queue.turn.wall_clock.arrival_ms(queue.turn.now) + ttl_ms, 1)
+
+
+def due_ms(queue: Queue, entry: QueueEntry) -> i64:
+    """Return when a message expires, or 0 for never. This is its stored deadline, unless that was
+    stamped before the clock was set back (clock_history.py).
+    """
+    turn = queue.turn
+    history = turn.wall_clock.history
+    if history.set_back_from_ms == 0 or entry.expires_at == 0:
+        return entry.expires_at
+    ttl_ms: i64 = -1 if queue.is_delay_queue else properties.expiration_ms(entry.message.header)
+    queue_ttl_ms = queue.rules.message_ttl_ms
+    if ttl_ms < 0:
+        if queue_ttl_ms == NO_LIMIT or history.is_trusted(queue.id, entry.expires_at):
+            return entry.expires_at
+        ttl_ms = queue_ttl_ms
+    return history.deadline_ms(entry.expires_at, ttl_ms, turn.wall_ms(), turn.now)
+
+
+def trust_stored_deadline(queue: Queue, expires_at: i64, *, is_copy: bool) -> None:
+    """Keep `due_ms` from shortening a recovered or copied deadline that came from a longer TTL."""
+    if expires_at != 0:
+        turn, ttl_ms = queue.turn, queue.rules.message_ttl_ms
+        ttl_ms = 0 if ttl_ms == NO_LIMIT else ttl_ms
+        turn.wall_clock.history.trust_found(
+            queue.id, expires_at, ttl_ms, turn.wall_ms(), is_copy=is_copy
+        )
+
+
+def trust_earlier_ttls(queue: Queue, rules: Rules) -> None:
+    """Keep the deadlines of a queue's messages and ids, because `rules` may lower their TTLs."""
+    old, turn = queue.rules, queue.turn
+    history = turn.wall_clock.history
+    is_lower = rules.message_ttl_ms == NO_LIMIT or rules.message_ttl_ms < old.message_ttl_ms
+    is_used = max([line.next_index for line in queue.lines()]) > 0
+    if old.message_ttl_ms != NO_LIMIT and is_lower and is_used:
+        history.trust_earlier_ttl(queue.id, old.message_ttl_ms, turn.wall_ms())
+    cache = queue.deduplication
+    if cache is not None and rules.cache_ttl_ms < old.cache_ttl_ms and cache.count() > 0:
+        history.trust_earlier_ttl(-queue.id, old.cache_ttl_ms, turn.wall_ms())
 
 
 def is_head_live(queue: Queue, wall_ms: i64) -> bool:
@@ -88,7 +130,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
                 break
         else:
             entry = ready.head()
-            if entry.expires_at == 0 or entry.expires_at > wall_ms:
+            if entry.expires_at == 0 or due_ms(queue, entry) > wall_ms:
                 break
             if not include_new and entry.index >= line.offered_index:
                 break
@@ -110,9 +152,9 @@ def _take_expired_blocked_or_skipped(
 ) -> list[QueueEntry]:
     """Remove and return expired messages that are blocked or at the head of the skipped list."""
     expired: list[QueueEntry] = []
-    while (
-        entry := _next_expiring_blocked_or_skipped(queue)
-    ) is not None and entry.expires_at <= wall_ms:
+    while (entry := _next_expiring_blocked_or_skipped(queue)) is not None and due_ms(
+        queue, entry
+    ) <= wall_ms:
         if len(expired) >= count_max:
             queue.ensure_pruner().is_overdue = True
             break
@@ -143,7 +185,16 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bo
     backlog = line.backlog
     assert backlog is not None, queue.name
     segment = backlog.next_segment()
-    if segment.expires_from == 0 or segment.expires_from > wall_ms:
+    if segment.expires_from == 0:
+        return False
+    if segment.expires_from > wall_ms:
+        pruner = queue.ensure_pruner()
+        if queue.turn.wall_clock.history.set_back_from_ms != 0 and (
+            pruner.inspected_index != segment.first
+        ):
+            # Only the message itself tells whether its deadline was stamped in the future.
+            pruner.inspected_index = segment.first
+            pruner.needs_head_read = True
         return False
     if (
         queue.rules.dead_letter_exchange is None
@@ -162,7 +213,7 @@ def _head_expiry(queue: Queue) -> i64:
     if line.ready.count == 0 or line.is_head_uncommitted():
         return 0
     if line.is_head_loaded():
-        return line.ready.head().expires_at
+        return due_ms(queue, line.ready.head())
     backlog = line.backlog
     assert backlog is not None, queue.name
     # No timer is needed while the head is being read: the completed read wakes the queue.
@@ -175,8 +226,8 @@ def next_expiry(queue: Queue) -> i64:
     """
     expires_at = _head_expiry(queue)
     waiting = _next_expiring_blocked_or_skipped(queue)
-    if waiting is not None and (expires_at == 0 or waiting.expires_at < expires_at):
-        return waiting.expires_at
+    if waiting is not None and (expires_at == 0 or due_ms(queue, waiting) < expires_at):
+        return due_ms(queue, waiting)
     return expires_at
 
 
@@ -185,4 +236,7 @@ def handle_clock_jump(queue: Queue, step_s: float) -> None:
     if queue.retries is not None and step_s > 0:
         queue.retries.advance_clock(step_s)
     if queue.pruner is not None and queue.pruner.cancel_timer():
+        queue.pruner.inspected_index = -1
         queue.wake()
+    if queue.deduplication is not None:
+        queue.deduplication.clock_changed()

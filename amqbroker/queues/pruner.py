@@ -32,6 +32,9 @@ class Pruner(TimerTarget):
         self._timer: Timer | None = None
         # Whether the first message must be read from disk before pruning can continue.
         self.needs_head_read = False
+        # The first index of the segment that was read because the clock has been set back. It is
+        # read again only when the timer fires.
+        self.inspected_index: i64 = -1
         # Whether more messages are due to be dropped than this turn's budget allowed.
         self.is_overdue = False
         # How far requeued messages have pushed the queue over its length limits. Deliveries stop
@@ -104,6 +107,7 @@ class Pruner(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         self._timer = None
+        self.inspected_index = -1
         if not self._queue.deleted:
             self._queue.wake()
 
@@ -111,5 +115,6 @@ class Pruner(TimerTarget):
         """Abandon all unfinished work, because another node now leads the queue."""
         self.cancel_timer()
         self.clear_surplus()
+        self.inspected_index = -1
         self.needs_head_read = False
         self.is_overdue = False

@@ -24,7 +24,7 @@ from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
 from amqbroker.queues.deduplication import close_deduplication_log, create_deduplication_cache
 from amqbroker.queues.discard import DROP_REASONS
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.expiry import drop_expired, is_head_live
+from amqbroker.queues.expiry import drop_expired, is_head_live, trust_earlier_ttls
 from amqbroker.queues.groups import groups_for
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.ledger import Ledger
@@ -217,6 +217,7 @@ class Queue:
         """
         if self.retries is not None and has_shorter_delay(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
+        trust_earlier_ttls(self, rules)
         self.rules = rules
         self.groups = groups_for(self, self.groups)
         self.has_hidden_headers = self.has_hidden_headers or rules.has_link_ids

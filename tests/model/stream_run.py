@@ -5,6 +5,7 @@ offset, because retention runs once a second and removes whole segments, and the
 after a crash.
 """
 
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from pamqp.commands import Basic, Channel, Queue, Tx
@@ -43,10 +44,19 @@ class StreamRun(Driver):
         self.arguments = dict.fromkeys(chosen, True)
         self.link_ids = {}  # by offset
         self.stored_offsets = {}  # by name: the lowest offset that a crash may leave
+        self.future_offsets = []  # the messages that were stamped by a wrong clock
+        self.stored_step_age_ms = 0  # their age after a crash
         self.publisher = self.node.house.channel()
 
     def now_ms(self):
         return round((WALL_AT_ZERO + self.node.now) * 1000)
+
+    def set_age_of_future_stamps(self, age_ms):
+        """Set the age of the messages that were stamped by a wrong clock."""
+        self.stored_step_age_ms = age_ms
+        for offset in self.future_offsets:
+            message = self.stream.messages[offset]
+            self.stream.messages[offset] = replace(message, time_ms=self.now_ms() - age_ms)
 
     def readers(self):
         """Return the channels that have unsettled deliveries, even if they no longer consume."""
@@ -166,6 +176,28 @@ def publish(run):
             *(Tx.Rollback(), Tx.RollbackOk) if is_rolled_back else (Tx.Commit(), Tx.CommitOk)
         )
         channel.close()
+    run.follow()
+
+
+def publish_with_wrong_clock(run):
+    """Publish while the clock is a year ahead. Such messages count as arriving at the last step."""
+    stream, node = run.stream, run.node
+    # The jump forward would end the age limit and the ids, like a long sleep of the machine.
+    if "max-age" in stream.options or "message-deduplication" in stream.options:
+        return
+    end = stream.end()
+    for ahead_s in (365 * 86400, 0):
+        run.tell(f"the clock is {ahead_s} s ahead")
+        node.tick()
+        run.adopt_retention()
+        node.house.clock_set_s = ahead_s
+        node.node.check_clock(node.now)
+        while ahead_s and stream.end() == end:
+            publish(run)
+    run.future_offsets += range(end, stream.end())
+    run.set_age_of_future_stamps(0)
+    node.tick()
+    run.adopt_retention()
     run.follow()
 
 
@@ -371,7 +403,12 @@ def restart(run):
             for channel in (run.publisher, *run.wires.values()):
                 channel.peer.drop()
         run.node.run()
+    # The age of a clock step excludes the downtime, and a crash loses its unsaved part.
+    age_ms = run.stored_step_age_ms
+    if clean and run.future_offsets:
+        age_ms = run.now_ms() - stream.messages[run.future_offsets[0]].time_ms
     run.node.restart(clean=clean)
+    run.set_age_of_future_stamps(age_ms)
     run.disconnect()
     for name, (offset, _, _) in run.named_offsets().items():
         newest = stream.names[name].resume_offset()
@@ -400,7 +437,7 @@ def start_afresh(run):
         run.node = Node(pages=run.pages)
         run.node.ctl("import_definitions", definitions=document)
     options, run.stream = run.stream.options, Stream()
-    run.link_ids, run.stored_offsets = {}, {}
+    run.link_ids, run.stored_offsets, run.future_offsets = {}, {}, []
     run.disconnect()
     declare(run)
     run.stream.options = options
@@ -410,6 +447,7 @@ OPENING = [publish, consume]
 # Relative frequencies of the steps after the opening.
 WEIGHTS = {
     publish: 14,
+    publish_with_wrong_clock: 1.5,
     consume: 10,
     settle: 36,
     recover: 2,

@@ -1,6 +1,7 @@
 """A clock that was wrong for a moment neither keeps messages for long nor removes them early."""
 
 import pytest
+from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from tests.core.house import core
@@ -103,3 +104,100 @@ def test_a_clock_that_was_behind_removes_nothing_from_a_stream(house, correct_cl
     assert house.queue("s").stream.last_offset() == 2 * count - 1
     house.advance(20)
     assert house.queue("s").stream.first_offset() is None
+
+
+def send(house, body, exchange="", **properties):
+    properties = Basic.Properties(delivery_mode=2, **properties)
+    house.channel().publish(body, exchange=exchange, key="q", properties=properties)
+    house.run()
+
+
+def set_options(house, definition):
+    set_policy(core(house.node), "/", "p", "^q$", definition, 0, "queues")
+    house.run()
+
+
+@pytest.mark.parametrize("is_paged_out", [False, True])
+@pytest.mark.parametrize("expiration", [None, "100000"])
+def test_a_deadline_in_the_future_does_not_block_expiry(
+    house, ch, correct_clock, expiration, is_paged_out
+):
+    ch.declare_queue("q", durable=True, arguments={} if expiration else {"x-message-ttl": 100_000})
+    if is_paged_out:
+        core(house.node).memory.bytes_max = 1
+    set_clock(house, YEAR_S)
+    for _ in range(30):
+        send(house, bytes(SIZE), expiration=expiration)
+    assert bool(house.queue("q").line.log.backlog.segments) == is_paged_out
+    correct_clock()
+    house.advance(50)
+    send(house, b"later", expiration=expiration)
+    house.advance(45)
+    assert house.queue("q").ready_count() == 31
+    house.advance(10)
+    assert house.queue("q").ready_count() == 1
+    house.advance(50)
+    assert house.queue("q").ready_count() == 0
+
+
+def test_a_policy_that_is_applied_at_startup_is_not_a_lowered_ttl(house, ch, correct_clock):
+    ch.declare_queue("q", durable=True, arguments={"x-message-ttl": 500_000})
+    set_options(house, {"message-ttl": 100_000})
+    set_clock(house, YEAR_S)
+    send(house, b"first")
+    correct_clock()
+    house.advance(105)
+    assert house.queue("q").ready_count() == 0
+
+
+def test_a_delay_that_began_in_the_future_ends(house, ch, correct_clock):
+    arguments = {"x-delayed-type": "fanout"}
+    ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)
+    ch.declare_queue("q", durable=True)
+    ch.bind("q", "x")
+    set_clock(house, YEAR_S)
+    send(house, b"first", "x", headers={"x-delay": 150_000})
+    correct_clock()
+    house.advance(20)
+    send(house, b"second", "x", headers={"x-delay": 150_000})
+    for seconds, count in ((85, 0), (40, 0), (10, 1), (20, 2)):
+        house.advance(seconds)
+        assert house.queue("q").ready_count() == count
+
+
+def test_an_id_from_the_future_is_forgotten(house, ch, correct_clock):
+    arguments = {"x-message-deduplication": True, "x-cache-ttl": 100_000}
+    ch.declare_queue("q", durable=True, arguments=arguments)
+    set_clock(house, YEAR_S)
+    send(house, b"first", headers={"x-deduplication-header": "a"})
+    correct_clock()
+    house.advance(95)
+    send(house, b"duplicate", headers={"x-deduplication-header": "a"})
+    house.advance(10)
+    assert house.queue("q").deduplication.count() == 0
+    for body in (b"second", b"duplicate"):
+        send(house, body, headers={"x-deduplication-header": "a"})
+    assert house.channel().get_bodies("q") == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("ahead_s", [600, -YEAR_S])
+@pytest.mark.parametrize("lowered", ["never", "with a record", "by an older release"])
+def test_a_wrong_clock_does_not_shorten_earlier_deadlines(
+    house, ch, correct_clock, ahead_s, lowered
+):
+    ch.declare_queue("q", durable=True, arguments={"x-message-deduplication": True})
+    set_options(house, {"message-ttl": 700_000, "cache-ttl": 700_000})
+    send(house, b"first", headers={"x-deduplication-header": "a"})
+    if lowered != "never":
+        set_options(house, {"message-ttl": 200_000, "cache-ttl": 200_000})
+    if lowered == "by an older release":
+        # A crash before the next check of the clock leaves no record either.
+        house.restart(clean=False)
+    set_clock(house, ahead_s)
+    send(house, b"second", headers={"x-deduplication-header": "b"})
+    correct_clock()
+    house.advance(690)
+    send(house, b"duplicate", headers={"x-deduplication-header": "a"})
+    bodies = house.channel().get_bodies("q")
+    assert bodies[0] == b"first"
+    assert b"duplicate" not in bodies

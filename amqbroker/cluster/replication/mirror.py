@@ -22,6 +22,7 @@ from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.core.broker import Broker
 from amqbroker.queues.dead_letter_checkpoint import store_record
 from amqbroker.queues.deduplication import DeduplicationCache
+from amqbroker.queues.expiry import trust_stored_deadline
 from amqbroker.queues.holes import HoleReader
 from amqbroker.queues.line import Line
 from amqbroker.queues.placement import Placement
@@ -216,6 +217,7 @@ class MirroredQueues:
             return
         if append.is_catch_up:
             replica.caught_up_to = append.index
+            trust_stored_deadline(replica.line.queue, append.expires_at, is_copy=True)
         self._publish_numbers.record_replicated(
             append.queue_id,
             append.source_id,
