@@ -4,8 +4,10 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
+from tests.cluster.nodes import MemoryCluster
 from tests.core.house import core
 from tests.queues.streams.clients import Reader, declare, publish
+from tests.semantics.peer import Peer
 
 YEAR_S = 365 * 86400
 SIZE = 1000
@@ -201,3 +203,28 @@ def test_a_wrong_clock_does_not_shorten_earlier_deadlines(
     bodies = house.channel().get_bodies("q")
     assert bodies[0] == b"first"
     assert b"duplicate" not in bodies
+
+
+def test_a_cluster_that_started_with_a_wrong_clock_recovers_after_a_restart():
+    cluster = MemoryCluster()
+
+    def restart_with_clock(ahead_s):
+        for node in cluster.nodes.values():
+            node.node.check_clock(cluster.now)
+        cluster.advance(1)
+        for node in cluster.nodes.values():
+            node.clock_set_s = ahead_s
+        cluster.restart(clean=False)
+        peer = Peer(cluster.transport())
+        peer.handshake()
+        return peer.open_channel()
+
+    ch = restart_with_clock(YEAR_S)
+    ch.declare_queue(
+        "q", durable=True, arguments={"x-queue-type": "quorum", "x-message-ttl": 30_000}
+    )
+    ch.fill("q", b"first", properties=Basic.Properties(delivery_mode=2))
+    ch = restart_with_clock(0)
+    assert ch.declare_queue("q", passive=True).message_count == 1
+    cluster.advance(31)
+    assert ch.declare_queue("q", passive=True).message_count == 0
