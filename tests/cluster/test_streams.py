@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
+from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.features import STREAMS
 from tests.cluster.nodes import MemoryCluster
@@ -58,6 +59,19 @@ def contents(cluster, node):
 
 def numbered(numbers, first_offset=0):
     return list(enumerate(numbers, first_offset))
+
+
+@pytest.mark.parametrize(("is_old_leader", "kept"), [(False, 3), (True, 10)])
+def test_a_new_leader_counts_headers_only_if_the_old_one_did(cluster, is_old_leader, kept):
+    publish(channel(cluster, "b"), range(10), headers={"context": "x" * 1000})
+    if is_old_leader:
+        # Release 0.4 sends its checkpoints without this field.
+        stream(cluster, "b").checkpoint.full_size_from = BODIES_ONLY
+    cluster.advance(1.5)
+    kill(cluster, "b")
+    set_policy(cluster.administered, "/", "p", "^s$", {"max-length-bytes": 3000}, 0, "streams")
+    cluster.advance(2.5)
+    assert [stream(cluster, node).storage.count() for node in "ac"] == [kept, kept]
 
 
 def test_every_node_marks_its_data_directory(cluster):

@@ -346,6 +346,7 @@ def inherit_name(run):
         run.stream.move_name(name, FAR_OFFSET)
         run.stored_offsets[name] = FAR_OFFSET
         run.follow()
+        list_findings(run)
 
 
 def list_findings(run):
@@ -455,7 +456,7 @@ WEIGHTS = {
     close: 5,
     peek: 2,
     change_name: 2,
-    inherit_name: 0.3,
+    inherit_name: 0.5,
     list_findings: 1,
     limit_memory: 1,
     change_retention: 2,

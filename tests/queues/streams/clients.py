@@ -2,6 +2,7 @@
 
 from pamqp.commands import Basic
 
+from amqbroker.management.policies import set_policy
 from amqbroker.store.local_records import write_local_record
 from amqbroker.wire.tables import encode_table
 from tests.core.house import core, items
@@ -20,6 +21,12 @@ def publish(ch, numbers, size=0, name="s", headers=None):
     with ch.peer.one_write():
         for number in numbers:
             ch.publish(str(number).ljust(size).encode(), key=name, headers=headers)
+
+
+def limit(house, definition):
+    """Give `s` these limits, and let retention run."""
+    set_policy(core(house.node), "/", "p", "^s$", definition, 0, "streams")
+    house.advance(1.1)
 
 
 def store_as_release_0_4(house, names=()):
