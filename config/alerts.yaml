@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
           description: "Damage may stay unnoticed. Raise store.verify_bytes_per_second."
+      - alert: PlaintextNode
+        expr: max by (job) (rabbitmq_plaintext_nodes) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} nodes store plaintext, although they have an empty key source or encrypted peers"
+          description: "The log and the web UI name the nodes. Give each a key, and run `amqbroker journal convert --in-place`."
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m

@@ -227,14 +227,17 @@ store:
 
 # Encryption of the data directory and its backups. Needs the extra `encryption`. Set at most one source of keys. A key is 64
 # hexadecimal digits (openssl rand -hex 32). The first key encrypts, and all keys decrypt. A reload reads the keys again. To
-# encrypt an existing data directory, use `amqbroker journal convert`.
+# encrypt an existing data directory, use `amqbroker journal convert --in-place`.
 encryption:
   # The keys themselves, separated by commas. Usually set with the variable AMQBROKER_ENCRYPTION_KEYS.
   keys: ""
-  # A file with one key per line. It must be outside the data directory.
+  # A file with one key per line. It must be outside the data directory. `amqbroker keys` creates and changes it.
   key_file: ""
   # A command that prints the keys within 30 seconds. It runs without a shell.
   key_command: ""
+  # allow, warn or refuse: what to do if no source of keys is set. Use refuse to require encryption. allow becomes warn if the
+  # variable of a source is set but empty, or if this section lists only one or two of the sources and leaves them empty.
+  plaintext: allow
   # repair, stop or skip. Damaged data may have been tampered with, so with stop it stops the start or its queue. With repair, a
   # cluster node starts and is repaired from the other replicas, and a single broker stops. Use skip, temporarily, to continue
   # without that data, as an unencrypted broker does.

@@ -158,11 +158,14 @@ ENTRY_POINTS = {
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
+    "amqbroker.cli.keys",
     *("amqbroker.management.users", "amqbroker.management.vhosts"),
 }
 
 # Modules without a test file of their own name, and the file that tests them.
 TESTED_BY = {
+    "cli/node_keys.py": "cli/test_keys.py",
+    "cli/key_file.py": "cli/test_keys.py",
     "api/api.py": "api/test_server.py",
     "api/connections.py": "api/test_nodes.py",
     "api/metric_table.py": "api/test_metrics.py",

@@ -11,7 +11,7 @@ from tests.cli.commands import invoke
 from tests.server.process import wait_until
 from tests.test_documents import ROOT, blocks
 
-USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS = blocks(ROOT / "docs" / "LINKS.md", "sh")
+USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS, REMOVAL = blocks(ROOT / "docs" / "LINKS.md", "sh")
 
 
 def run(script, sites):
@@ -55,7 +55,7 @@ def test_shovel(sites, channels):
     channels[0].basic_publish("", "orders", b"order 17")
     await_bodies(sites["west"], "orders", [b"order 17"])
     assert channels[1].basic_get("orders")[1].headers is None
-    run(OPERATIONS, sites)
+    run(OPERATIONS + REMOVAL, sites)
     assert invoke(sites["east"], "shovel_status", "--json").stdout == "[]\n"
 
 

@@ -546,6 +546,13 @@ NODE_METRIC_SPECS: Final = (
     ),
     MetricSpec(
         None,
+        "plaintext_nodes",
+        GAUGE,
+        "Unencrypted nodes that have an empty key source or encrypted peers",
+        _column_source("plaintext_nodes"),
+    ),
+    MetricSpec(
+        None,
         "global_publishers",
         GAUGE,
         "Channels that have published",

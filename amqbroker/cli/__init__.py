@@ -3,6 +3,7 @@
 `serve` (the default) and `check-config` are in serve.py. `journal` (journal.py) reads the data
 directory of a stopped node. `ctl` (ctl/) manages a running broker; its `status` and `backup` are
 also top-level commands. `rabbitmqctl` (rabbitmq/) imitates RabbitMQ's tools for existing scripts.
+`keys` (keys.py) manages the file of encryption keys.
 
 Exit codes are 0 for success, 1 for failure and 2 for an invalid option or configuration. Commands
 that connect to a broker use the codes in client.py. Errors are printed on standard error, never as
@@ -17,6 +18,7 @@ from __future__ import annotations
 from amqbroker.cli.serve import main as main
 
 main.add_lazy_command("journal", "amqbroker.cli.journal", "journal_commands")
+main.add_lazy_command("keys", "amqbroker.cli.keys", "key_commands")
 main.add_lazy_command("ctl", "amqbroker.cli.ctl.group", "ctl")
 main.add_lazy_command("rabbitmqctl", "amqbroker.cli.rabbitmq.tool", "rabbitmqctl")
 main.add_lazy_command("status", "amqbroker.cli.control", "status")

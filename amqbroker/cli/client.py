@@ -214,6 +214,11 @@ def request(command: str, **arguments: object) -> Response:
     )
 
 
+def request_in(directory: Path, command: str) -> Response:
+    """Send a command to the broker that uses a data directory. Raises BrokerError."""
+    return _request(command, {}, RESPONSE_TIMEOUT_S, directory=directory)
+
+
 def request_rows(command: str, **arguments: object) -> tuple[list[str], list[Row]]:
     """Send a list command and return its columns and rows. Raises BrokerError."""
     rows: list[Row] = []
@@ -242,8 +247,9 @@ def _request(
     arguments: Response,
     timeout_s: float | None,
     on_rows: Callable[[list[Row]], None] | None = None,
+    directory: Path | None = None,
 ) -> Response:
-    path = data_dir()
+    path = directory or data_dir()
     timeout_s = timeout_or(timeout_s)
     try:
         with ControlClient(path, timeout_s, _node()) as client:

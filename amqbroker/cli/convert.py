@@ -1,7 +1,7 @@
-"""`amqbroker journal convert`: an encrypted or decrypted copy of a stopped node's data directory.
+"""`amqbroker journal convert`: encrypts, re-encrypts or decrypts a stopped node's data directory.
 
-The copy is built as `<destination>.partial` and renamed once it is durable. The original is only
-read, so an interruption cannot harm it.
+With --in-place, the files are replaced atomically (store/in_place.py). With --to, a copy is built
+as `<destination>.converting` and renamed once it is durable, and the original is only read.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -29,8 +29,11 @@ from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
     from amqbroker.config import Config
+    from amqbroker.store.conversion import Conversion
     from amqbroker.store.disk import Disk
     from amqbroker.store.keyring import Keyring
+
+STAGING_SUFFIX: Final = ".converting"
 
 
 def load_keyring_or_exit(config: Config, data_dir: Path) -> Keyring | None:
@@ -43,21 +46,43 @@ def load_keyring_or_exit(config: Config, data_dir: Path) -> Keyring | None:
         fail(EXIT_USAGE, str(error))
 
 
+def refuse_half_converted(data_dir: Path) -> None:
+    """Exit if the directory cannot be read until its conversion is finished. Raises DiskError."""
+    from amqbroker.store.files import RealDisk
+    from amqbroker.store.in_place import is_half_converted
+
+    if is_half_converted(RealDisk(data_dir)):
+        fail(
+            EXIT_FAILED,
+            f"the conversion of {data_dir} is unfinished: repeat it, or start the broker",
+        )
+
+
 @click.command()
 @data_dir_options
-@click.option("--to", "destination", metavar="DIR", required=True, help="The directory to create.")
+@click.option("--in-place", is_flag=True, help="Convert the data directory itself.")
+@click.option("--to", "destination", metavar="DIR", help="Create a converted copy instead.")
 @click.option("--plain", is_flag=True, help="Decrypt the data instead of encrypting it.")
-def convert(config_file: str | None, data_dir: str | None, destination: str, plain: bool) -> None:
-    """Encrypt or decrypt a data directory, or retire old keys.
+def convert(
+    config_file: str | None,
+    data_dir: str | None,
+    in_place: bool,
+    destination: str | None,
+    plain: bool,
+) -> None:
+    """Encrypt or decrypt a data directory, or free it from old keys.
 
-    Writes a copy that is encrypted with the first configured key, or not at all with --plain. The
-    original is not changed. Start the broker on the copy, and then delete the original.
+    Encrypts all data with the first configured key, or decrypts it with --plain. The broker must be
+    stopped, and the disk needs room for a second copy of the data. The command is safe to interrupt
+    and to repeat.
     """
     from amqbroker.errors import DiskError
-    from amqbroker.store.directory import SET_ASIDE_PREFIX
     from amqbroker.store.files import DirectoryLock
 
-    source, target = find_data_dir(config_file, data_dir), Path(destination).absolute()
+    if in_place == (destination is not None):
+        raise click.UsageError("use either --in-place or --to DIR")
+    source = find_data_dir(config_file, data_dir)
+    target = None if destination is None else Path(destination).absolute()
     _check_paths(source, target)
     keyring = load_keyring_or_exit(load_config(config_file, {}), source)
     if keyring is None and not plain:
@@ -69,106 +94,170 @@ def convert(config_file: str | None, data_dir: str | None, destination: str, pla
     try:
         lock = DirectoryLock(source)
         try:
-            size, omitted = _convert(source, target, keyring, plain)
+            if target is None:
+                lines = _convert_in_place(source, keyring, None if plain else keyring)
+            else:
+                lines = _convert_to(source, target, keyring, None if plain else keyring)
         finally:
             lock.release()
     except DiskError as error:
         fail(EXIT_FAILED, str(error))
-    form = "not encrypted" if plain or not keyring else f"encrypted with key {keyring.key_ids[0]}"
-    click.echo(printable(f"{target}: {format_size(size)}, {form}"))
-    if omitted:
-        click.echo(printable(f"Not copied: {', '.join(omitted)}"))
-    for name in omitted:
-        if name.startswith(SET_ASIDE_PREFIX):
-            click.echo(printable(f"{source / name} may hold the only copy of messages: keep it."))
-    click.echo(printable(f"Start the broker on the copy, and then delete {source}."))
+    for line in lines:
+        click.echo(printable(line))
 
 
-def _check_paths(source: Path, target: Path) -> None:
+def _check_paths(source: Path, target: Path | None) -> None:
     from amqbroker.store.records import journal_number
 
     try:
-        names = os.listdir(source)
+        owners = {
+            (source / name).stat().st_uid for name in filter(journal_number, os.listdir(source))
+        }
     except OSError as error:
         fail(EXIT_USAGE, f"cannot read {source}: {error.strerror}")
-    if not any(map(journal_number, names)):
+    if not owners:
         fail(EXIT_USAGE, f"{source} is not a data directory: it has no journal file")
-    if Path(os.path.realpath(target)).is_relative_to(os.path.realpath(source)):
+    if target is None:
+        if os.geteuid() not in owners:
+            fail(
+                EXIT_USAGE,
+                f"the files in {source} belong to user {min(owners)}: run the command as that"
+                " user, so that the broker can read the converted files",
+            )
+        return
+    real_source = Path(os.path.realpath(source))
+    if Path(os.path.realpath(target)).is_relative_to(real_source):
         fail(EXIT_USAGE, f"{target} is inside the data directory {source}")
     if os.path.lexists(target):
         fail(EXIT_USAGE, f"{target} already exists, and a conversion never overwrites")
+    if real_source.is_relative_to(os.path.realpath(_staging_path(target))):
+        fail(EXIT_USAGE, f"{source} is the unfinished result of an earlier conversion")
 
 
-def _convert(
-    source: Path, target: Path, keyring: Keyring | None, plain: bool
-) -> tuple[int, list[str]]:
-    """Write the copy. Return the size of the converted data, and the files that were omitted."""
-    from amqbroker.store.conversion import Conversion
+def _convert_in_place(path: Path, keyring: Keyring | None, new: Keyring | None) -> list[str]:
+    """Convert a locked directory to the first key of `new`, and return the report."""
     from amqbroker.store.features import ENCRYPTION
     from amqbroker.store.files import RealDisk
+    from amqbroker.store.in_place import convert_in_place, settle
+    from amqbroker.store.key_usage import bytes_by_key, stored_features
+
+    disk = RealDisk(path)
+    settle(disk)
+    stored_keys = list(bytes_by_key(disk)) if stored_features(disk) & ENCRYPTION else []
+    if stored_keys == ([] if new is None else new.key_ids[:1]):
+        lines = [f"{path}: {_form(new)}, nothing left to convert"]
+    else:
+        conversion = _conversion(disk, keyring, new)
+        with _progress_bar(conversion) as progress:
+            convert_in_place(disk, conversion, progress)
+        lines = [f"{path}: {format_size(conversion.total_bytes)}, {_form(new)}"]
+    if foreign := _foreign_files(disk):
+        lines.append(f"Not converted, so possibly in plaintext: {', '.join(foreign)}")
+    if new is None:
+        lines.append("Remove the key source from the configuration before you start the broker.")
+    return lines
+
+
+def _convert_to(
+    source: Path, target: Path, keyring: Keyring | None, new: Keyring | None
+) -> list[str]:
+    """Write a converted copy of a locked directory, and return the report."""
+    from amqbroker.store.conversion import write_file
+    from amqbroker.store.directory import SET_ASIDE_PREFIX
+    from amqbroker.store.files import RealDisk
+
+    refuse_half_converted(source)
+    disk = RealDisk(source)
+    with _staged_directory(target) as staging:
+        conversion, copy = _conversion(disk, keyring, new), RealDisk(staging)
+        for name in disk.list_names():
+            if name in _files_without_data():
+                write_file(copy, name, [disk.read(name)])
+        with _progress_bar(conversion) as progress:
+            for size in conversion.write_to(copy):
+                progress(size)
+    lines = [f"{target}: {format_size(conversion.total_bytes)}, {_form(new)}"]
+    if omitted := _foreign_files(disk):
+        lines.append(f"Not copied: {', '.join(omitted)}")
+    lines += [
+        f"{source / name} may hold the only copy of messages: keep it."
+        for name in omitted
+        if name.startswith(SET_ASIDE_PREFIX)
+    ]
+    return [*lines, f"Start the broker on the copy, and then delete {source}."]
+
+
+def _conversion(disk: Disk, keyring: Keyring | None, new: Keyring | None) -> Conversion:
+    from amqbroker.store.conversion import Conversion
+    from amqbroker.store.features import ENCRYPTION
     from amqbroker.store.key_usage import stored_features
     from amqbroker.store.records import SEED_BYTES
 
-    disk = RealDisk(source)
-    source_keyring = keyring if stored_features(disk) & ENCRYPTION else None
-    with _staged_directory(target) as partial:
-        conversion = Conversion(
-            disk, source_keyring, None if plain else keyring, os.urandom(SEED_BYTES)
-        )
-        copy = RealDisk(partial)
-        omitted = _copy_other_files(disk, copy)
-        size = conversion.total_bytes
-        with click.progressbar(length=size, label="Converting", file=sys.stderr) as progress:
-            for done in conversion.write_to(copy):
-                progress.update(done)
-    return size, omitted
+    old = keyring if stored_features(disk) & ENCRYPTION else None
+    return Conversion(disk, old, new, os.urandom(SEED_BYTES))
 
 
-def _copy_other_files(source: Disk, target: Disk) -> list[str]:
-    """Copy the files that hold no data. Return the damaged and unknown files, which are omitted.
+def _form(keyring: Keyring | None) -> str:
+    return "not encrypted" if keyring is None else f"encrypted with key {keyring.key_ids[0]}"
 
-    Such files may contain plaintext, so they must not end up in an encrypted directory.
-    """
+
+@contextmanager
+def _progress_bar(conversion: Conversion) -> Iterator[Callable[[int], None]]:
+    size = conversion.total_bytes
+    with click.progressbar(length=size, label="Converting", file=sys.stderr) as bar:
+        yield bar.update
+
+
+def _files_without_data() -> tuple[str, ...]:
+    """Return the names of the files that are the same with and without encryption."""
     from amqbroker.cli.rabbitmq.plugins import FILE_NAME as PLUGINS_FILE_NAME
-    from amqbroker.store.conversion import write_file
-    from amqbroker.store.directory import DAMAGED_SUFFIX, ID_FILE_NAME, LOCK_NAME, REASON_NAME
+    from amqbroker.store.directory import ID_FILE_NAME, REASON_NAME
+    from amqbroker.store.salvage import NEEDS_REPAIR_NAME
+
+    return ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, PLUGINS_FILE_NAME
+
+
+def _foreign_files(disk: Disk) -> list[str]:
+    """Return the damaged, set-aside and unknown files, which may contain plaintext."""
+    from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
     from amqbroker.store.inspect import KNOWN_NAMES
     from amqbroker.store.mark import MARK_NEW_NAME
     from amqbroker.store.records import SNAPSHOT_NEW_NAME, journal_number
-    from amqbroker.store.salvage import NEEDS_REPAIR_NAME
     from amqbroker.store.segments import SEGMENTS_DIRECTORY
 
-    known = (*KNOWN_NAMES, LOCK_NAME, MARK_NEW_NAME, SNAPSHOT_NEW_NAME)
-    omitted = []
-    for name in source.list_names():
-        if name in (ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, PLUGINS_FILE_NAME):
-            write_file(target, name, [source.read(name)])
-        elif name not in known and journal_number(name) is None:
-            omitted.append(name)
-    segments = source.list_names(SEGMENTS_DIRECTORY)
-    return omitted + [
+    known = (*KNOWN_NAMES, *_files_without_data(), LOCK_NAME, MARK_NEW_NAME, SNAPSHOT_NEW_NAME)
+    names = [name for name in disk.list_names() if name not in known and not journal_number(name)]
+    segments = disk.list_names(SEGMENTS_DIRECTORY)
+    return names + [
         f"{SEGMENTS_DIRECTORY}/{name}" for name in segments if name.endswith(DAMAGED_SUFFIX)
     ]
+
+
+def _staging_path(target: Path) -> Path:
+    return target.with_name(target.name + STAGING_SUFFIX)
 
 
 @contextmanager
 def _staged_directory(target: Path) -> Iterator[Path]:
     """Yield a new directory, which becomes `target` if the block succeeds and is removed if not."""
-    from amqbroker.errors import DiskError
-    from amqbroker.store.backup import PARTIAL_SUFFIX
-    from amqbroker.store.files import RealDisk
+    from amqbroker.store.files import DirectoryLock, RealDisk
+    from amqbroker.store.open_file import OsErrors
 
-    partial = target.with_name(target.name + PARTIAL_SUFFIX)
+    staging = _staging_path(target)
+    with OsErrors(staging, "create"):
+        if staging.exists():
+            # A killed run has left the directory, unless it is locked.
+            DirectoryLock(staging).release()
+            shutil.rmtree(staging)
+        staging.mkdir(mode=0o700)
+    lock = None
     try:
-        partial.mkdir(mode=0o700)
-    except FileExistsError:
-        raise DiskError(f"{partial} is left from an interrupted run: delete it first") from None
-    except OSError as error:
-        raise DiskError(f"cannot create {partial}: {error.strerror}") from None
-    try:
-        yield partial
+        lock = DirectoryLock(staging)
+        yield staging
         parent = RealDisk(target.parent)
-        parent.rename(partial.name, target.name)
+        parent.rename(staging.name, target.name)
         parent.sync_directory()
     finally:
-        shutil.rmtree(partial, ignore_errors=True)
+        shutil.rmtree(staging, ignore_errors=True)
+        if lock is not None:
+            lock.release()

@@ -27,7 +27,7 @@ from amqbroker.cli.common import (
     load_config,
     print_json,
 )
-from amqbroker.cli.convert import convert, load_keyring_or_exit
+from amqbroker.cli.convert import convert, load_keyring_or_exit, refuse_half_converted
 from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
@@ -172,6 +172,7 @@ def _require_stopped(path: Path, force: bool) -> Iterator[None]:
         if pid:
             hint = "stop it first, or use --force"
             fail(EXIT_USAGE, f"the data directory {path} is in use by process {pid}: {hint}")
+        refuse_half_converted(path)
         yield
         pid = "" if force else lock_holder(path)
         if pid:

@@ -21,7 +21,7 @@ from msgspec import inspect, structs
 from amqbroker.config.addresses import listeners_overlap, parse_allowed_network, parse_listener
 from amqbroker.config.auth import auth_problems
 from amqbroker.config.clusters import cluster_problems
-from amqbroker.config.encryption import encryption_problems
+from amqbroker.config.encryption import encryption_problems, with_empty_sources_noted
 from amqbroker.config.environment import DEFAULT_PREFIX, from_environment, from_rabbitmq
 from amqbroker.config.hashes import check_hash
 from amqbroker.config.model import (
@@ -86,7 +86,7 @@ def load(
         checker.check_names(config, tree)
     if problems or not isinstance(config, Config):
         raise ConfigError(problems)
-    return config
+    return with_empty_sources_noted(config, tree, environ)
 
 
 def configured_data_dir(

@@ -318,6 +318,7 @@ class Encryption(Struct, frozen=True, forbid_unknown_fields=True):
     keys: str = ""
     key_file: Path = ""
     key_command: str = ""
+    plaintext: Literal["allow", "warn", "refuse"] = "allow"
     on_damage: Literal["repair", "stop", "skip"] = "repair"
 
 

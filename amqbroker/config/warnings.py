@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from amqbroker.config.encryption import key_sources
+from amqbroker.config.encryption import is_unexpectedly_plain, key_sources
 from amqbroker.config.model import EXTERNAL, Config
 from amqbroker.config.text import has_fences
 from amqbroker.config.tree import Problem
@@ -32,6 +32,12 @@ def config_warnings(config: Config, text: str, source: str) -> list[Problem]:
             "generate a secret with `openssl rand -hex 32`"
         )
         warnings.append(Problem(source or "AMQBROKER_CLUSTER_SECRET", text))
+    if is_unexpectedly_plain(config.encryption):
+        text = (
+            "data is stored in plaintext, because the encryption key source is empty: set "
+            "encryption.key_file, encryption.key_command or AMQBROKER_ENCRYPTION_KEYS to a value"
+        )
+        warnings.append(Problem(source, text))
     if (
         key_sources(config.encryption)
         and config.cluster.name

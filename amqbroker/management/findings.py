@@ -42,6 +42,7 @@ DISK_DAMAGE: Final = "disk_damage"  # A node has found `count` damaged files sin
 MESSAGES_LOST: Final = "messages_lost"  # A node has skipped `count` unreadable messages.
 RECORDS_LOST: Final = "records_lost"  # A node with unreplicated data started on a damaged journal.
 SET_ASIDE: Final = "set_aside"  # A node's directory `reason` holds data that its cluster lacks.
+PLAINTEXT: Final = "plaintext"  # A node is not encrypted, although `reason` suggests it should be.
 CRITICAL_KINDS: Final = (LINK_FAILED, DAMAGED_QUEUE, MESSAGES_LOST, RECORDS_LOST, SET_ASIDE)
 # The minor release that added BLOCKED findings. An older node's web UI fails on unknown kinds.
 BLOCKED_FINDING_RELEASE: Final = 4
@@ -51,6 +52,9 @@ BLOCKED_FINDING_RELEASE: Final = 4
 HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"
 # The `reason` of a BEHIND finding if the mirrors have left because of the node's disk.
 SLOW_DISK_REASON: Final = "the node's disk is slow"
+# The `reason` of a PLAINTEXT finding.
+EMPTY_KEY_SOURCE_REASON: Final = "its key source is empty"
+MIXED_CLUSTER_REASON: Final = "other nodes are encrypted"
 
 CRITICAL: Final = "critical"
 WARNING: Final = "warning"

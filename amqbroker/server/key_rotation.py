@@ -40,7 +40,7 @@ class KeyRotation:
             raise ManagementError(
                 REFUSED,
                 "encryption cannot be turned on or off while the broker runs: stop the broker, and"
-                " use `amqbroker journal convert`",
+                " use `amqbroker journal convert --in-place`",
             )
         if keyring is not None:
             await self._check_unused(set(keyring.key_ids) - set(map(key_id, keys)))
@@ -66,7 +66,7 @@ class KeyRotation:
         if not removed:
             return
         # Check memory first: a file that is about to be written moves from there to the disk.
-        needed = self._keys_in_memory()
+        needed = keys_in_memory(self._broker)
         try:
             needed |= set(await self._directory.bytes_by_key())
         except DiskError as error:
@@ -75,16 +75,17 @@ class KeyRotation:
             raise ManagementError(
                 REFUSED,
                 f"stored data still needs key {', '.join(missing)}: list it after the new key until"
-                " `amqbroker status` shows 0 bytes for it, or retire it with `amqbroker journal"
-                " convert`",
+                " `amqbroker status` shows 0 bytes for it, or stop the broker and run `amqbroker"
+                " journal convert --in-place`",
             )
 
-    def _keys_in_memory(self) -> set[str]:
-        """Return the keys of the files in use, some of which may not be on disk yet."""
-        journal = self._broker.journal
-        formats = [journal.format, *(file.format for file in journal.files_by_number.values())]
-        seeds = {each.seed for each in formats if each is not None}
-        for line in self._broker.all_lines():
-            if line.backlog is not None:
-                seeds.update(segment.seed for segment in line.backlog.segments)
-        return set(map(key_id_in, seeds))
+
+def keys_in_memory(broker: Broker) -> set[str]:
+    """Return the keys of the files in use, some of which may not be on disk yet."""
+    journal = broker.journal
+    formats = [journal.format, *(file.format for file in journal.files_by_number.values())]
+    seeds = {each.seed for each in formats if each is not None}
+    for line in broker.all_lines():
+        if line.backlog is not None:
+            seeds.update(segment.seed for segment in line.backlog.segments)
+    return set(map(key_id_in, seeds))

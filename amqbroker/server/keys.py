@@ -10,6 +10,7 @@ import os
 import selectors
 import shlex
 import signal
+import stat
 import subprocess
 import time
 from contextlib import suppress
@@ -27,6 +28,10 @@ KEYS_BYTES_MAX: Final = 64 * 1024
 
 class KeySourceError(Exception):
     """The configured keys cannot be loaded."""
+
+
+class KeysUnavailableError(KeySourceError):
+    """The source has no keys at the moment, but may have them later."""
 
 
 def load_keyring(encryption: Encryption, data_dir: Path) -> Keyring | None:
@@ -57,13 +62,29 @@ def load_keys(
             content = _run_command(shlex.split(encryption.key_command), timeout_s)
         else:
             content = encryption.keys.encode(errors="replace")
+    except MissingExtraError as error:
+        raise KeySourceError(str(error)) from None
+    except KeysUnavailableError as error:
+        raise KeysUnavailableError(f"{setting}: {error}") from None
+    except ValueError as error:
+        raise KeySourceError(f"{setting}: {error}") from None
+    try:
         if len(content) > KEYS_BYTES_MAX:
             raise ValueError(f"expected a list of keys, got more than {KEYS_BYTES_MAX} bytes")
         return parse_keys(content.decode("utf-8-sig", "replace"))
-    except MissingExtraError as error:
-        raise KeySourceError(str(error)) from None
     except ValueError as error:
-        raise KeySourceError(f"{setting}: {error}") from None
+        # A command may print the error page of its service, and an agent may yet fill a file.
+        is_temporary = bool(encryption.key_command) or not content
+        failure = KeysUnavailableError if is_temporary else KeySourceError
+        raise failure(f"{setting}: {error}") from None
+
+
+def key_file_warning(encryption: Encryption) -> str:
+    """Return a warning if every user may read the key file, or ""."""
+    with suppress(OSError):
+        if encryption.key_file and os.stat(encryption.key_file).st_mode & stat.S_IROTH:
+            return f"every user may read the key file {encryption.key_file}: run `chmod o-r` on it"
+    return ""
 
 
 def _read_file(path: Path, data_dir: Path) -> bytes:
@@ -76,7 +97,8 @@ def _read_file(path: Path, data_dir: Path) -> bytes:
         with path.open("rb") as file:
             return file.read(KEYS_BYTES_MAX + 1)
     except OSError as error:
-        raise ValueError(f"cannot read {path}: {error.strerror}") from None
+        # At boot, the volume or the agent that provides the file may not be ready.
+        raise KeysUnavailableError(f"cannot read {path}: {error.strerror}") from None
 
 
 def _run_command(words: list[str], timeout_s: float) -> bytes:
@@ -97,12 +119,14 @@ def _run_command(words: list[str], timeout_s: float) -> bytes:
         try:
             output = _read_until(process.stdout, deadline)
             if len(output) <= KEYS_BYTES_MAX and process.wait(deadline - time.monotonic()) != 0:
-                raise ValueError(
+                raise KeysUnavailableError(
                     f"{words[0]} exited with status {process.returncode}:"
                     " run the command by hand to see its output"
                 )
         except (TimeoutError, subprocess.TimeoutExpired):
-            raise ValueError(f"{words[0]} did not finish within {timeout_s:g} s") from None
+            raise KeysUnavailableError(
+                f"{words[0]} did not finish within {timeout_s:g} s"
+            ) from None
         finally:
             if process.returncode is None:
                 with suppress(OSError):

@@ -59,7 +59,12 @@ from amqbroker.server.cluster.set_aside import SetAside, pause_links_of_a_copy
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.guest import warn_about_guest
 from amqbroker.server.key_rotation import KeyRotation
-from amqbroker.server.keys import KeySourceError, load_keyring
+from amqbroker.server.keys import (
+    KeySourceError,
+    KeysUnavailableError,
+    key_file_warning,
+    load_keyring,
+)
 from amqbroker.server.listeners import Listeners, StartConfigError, StartError
 from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
 from amqbroker.server.oauth.service import enable_tokens
@@ -265,9 +270,11 @@ def _watch_disk(
 
 
 def _open_directory(config: Config, data_dir: Path) -> DataDirectory:
-    """Load the keys and recover the data directory. Raises StartConfigError or DiskError."""
+    """Load the keys and recover the data directory. Raises StartError or DiskError."""
     try:
         keyring = load_keyring(config.encryption, data_dir)
+    except KeysUnavailableError as error:
+        raise StartError(str(error)) from None
     except KeySourceError as error:
         raise StartConfigError(str(error)) from None
     directory = open_data_directory(
@@ -276,6 +283,8 @@ def _open_directory(config: Config, data_dir: Path) -> DataDirectory:
     directory.writer.allows_direct_writes = config.store.small_writes == "direct"
     if keyring is not None:
         logger.info("new data is encrypted with key %s", keyring.key_ids[0])
+    if warning := key_file_warning(config.encryption):
+        logger.warning("%s", warning)
     return directory
 
 

@@ -70,7 +70,7 @@ class _SegmentRecords(RecordVisitor):
 class Conversion:
     """A copy of the data in `source`. A keyring of None means an unencrypted directory.
 
-    The source is only read. Every step raises DiskError if a key is missing or data is damaged.
+    The source's files are only read. Every step raises DiskError for a missing key or damage.
     """
 
     def __init__(
@@ -95,30 +95,31 @@ class Conversion:
             segment.size for segment in self._segments
         )
 
-    def write_to(self, target: Disk) -> Iterator[int]:
-        """Write and sync the copy in an empty directory. Yield progress towards `total_bytes`."""
+    def write_to(self, target: Disk, suffix: str = "") -> Iterator[int]:
+        """Write and sync the copy, with `suffix` on each name. Yield progress to `total_bytes`."""
         recovered = self._recovered
         target.make_directory(SEGMENTS_DIRECTORY)
         for segment in self._segments:
-            write_file(target, segment.name, self._convert_segment(segment))
+            write_file(target, segment.name + suffix, self._convert_segment(segment))
             yield segment.size
         for file in recovered.files:
             name = journal_name(file.number)
-            write_file(target, name, self._convert_file(name, name, JOURNAL_MAGIC, file.number))
+            chunks = self._convert_file(name, name, JOURNAL_MAGIC, file.number)
+            write_file(target, name + suffix, chunks)
             yield file.size
         if recovered.snapshot_name:
             covered = recovered.snapshot_sequence
             label = snapshot_label(covered)
             chunks = self._convert_file(recovered.snapshot_name, label, SNAPSHOT_MAGIC, covered)
             for name in SNAPSHOT_NAMES:
-                write_file(target, name, chunks)
+                write_file(target, name + suffix, chunks)
         mark = Mark(
             recovered.marked_number,
             recovered.marked_sequence,
             recovered.marked_oldest_file,
             self._format.features,
         )
-        write_file(target, MARK_NAME, [mark.encode()])
+        write_file(target, MARK_NAME + suffix, [mark.encode()])
         target.sync_directory(SEGMENTS_DIRECTORY)
         target.sync_directory()
 

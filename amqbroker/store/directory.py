@@ -373,7 +373,7 @@ class JournalFiles:
         if self._mark_file is not None:
             self._mark_file.close()
             self._mark_file = None
-        _write_mark(self._disk, self._make_mark(batch))
+        write_mark(self._disk, self._make_mark(batch))
         self._marked_file_number = self._file_number
         self._mark_file = self._disk.open_overwrite(MARK_NAME)
 
@@ -419,7 +419,7 @@ class JournalFiles:
         self._synced_size = size
 
 
-def _write_mark(disk: Disk, mark: Mark) -> None:
+def write_mark(disk: Disk, mark: Mark) -> None:
     """Atomically replace the mark file. The journal data that `mark` names must be synced."""
     if MARK_NEW_NAME in disk.list_names():
         disk.delete(MARK_NEW_NAME)
@@ -542,7 +542,7 @@ def _open_directory(
     else:
         try:
             oldest = numbers[0] if numbers else 0
-            _write_mark(disk, Mark(number, recovered.sequence, oldest, file_format.features))
+            write_mark(disk, Mark(number, recovered.sequence, oldest, file_format.features))
             # Delete empty journal files only now, because the old mark file may have listed one of
             # them.
             _remove_empty_journal_files(disk, recovered)

@@ -11,6 +11,9 @@ from typing import Final
 
 ENCRYPTION: Final = 1
 STREAMS: Final = 2
+# Marks a directory whose files are being replaced (in_place.py). It is not in FEATURE_NAMES, so
+# that every release refuses to recover such a directory.
+CONVERTING: Final = 128
 
 FEATURE_NAMES: Final[dict[int, str]] = {ENCRYPTION: "encryption", STREAMS: "streams"}
 FEATURE_FLAGS: Final = (1, 2, 4, 8, 16, 32, 64, 128)

@@ -24,6 +24,7 @@ from anyio import to_thread
 from amqbroker.errors import DiskError
 from amqbroker.store.backup import Backup, GrowingFiles
 from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
+from amqbroker.store.in_place import settle
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, Journal
 from amqbroker.store.key_usage import bytes_by_key
 from amqbroker.store.keyring import Keyring
@@ -483,6 +484,7 @@ def open_data_directory(
     lock = DirectoryLock(path)
     try:
         real_disk = RealDisk(path)
+        settle(real_disk)
         disk = PinnedDisk(real_disk)
         seed = os.urandom(SEED_BYTES)
         recovered, journal, files = open_directory(

@@ -30,8 +30,8 @@ def check_encryption(name: str, features: int, keyring: Keyring | None) -> None:
         )
     if not features & ENCRYPTION and keyring is not None:
         raise DiskError(
-            f"{name} is not encrypted, but a key is configured: make an encrypted copy of the data"
-            " directory with `amqbroker journal convert --to DIR`, or remove the key"
+            f"{name} is not encrypted, but a key is configured: encrypt the data directory with"
+            " `amqbroker journal convert --in-place`, or remove the key"
         )
 
 
@@ -54,11 +54,15 @@ def stored_features(disk: Disk) -> int:
     return features
 
 
-def bytes_by_key(disk: Disk) -> dict[str, int]:
-    """Return the total size of the files that each key encrypts, by key id."""
+def bytes_by_key(disk: Disk, suffix: str = "") -> dict[str, int]:
+    """Return the total size of the files that each key encrypts, by key id.
+
+    With a `suffix`, count the files that were renamed with it instead.
+    """
     totals: dict[str, int] = {}
     for name, size in _file_sizes(disk):
-        header = None if name == MARK_NAME else _header_of(disk, name)
+        is_counted = name.endswith(suffix) and name != MARK_NAME + suffix
+        header = _header_of(disk, name, suffix) if is_counted else None
         if header is not None:
             key = key_id_in(header.seed)
             totals[key] = totals.get(key, 0) + size
@@ -71,15 +75,16 @@ def _file_sizes(disk: Disk) -> Iterator[tuple[str, int]]:
         yield f"{SEGMENTS_DIRECTORY}/{name}", size
 
 
-def _header_of(disk: Disk, name: str) -> FileHeader | None:
+def _header_of(disk: Disk, name: str, suffix: str = "") -> FileHeader | None:
     """Return a file's header, or None if it has none, is damaged, or was just deleted."""
-    if journal_number(name) is not None:
+    original = name.removesuffix(suffix)
+    if journal_number(original) is not None:
         magic = JOURNAL_MAGIC
-    elif name in SNAPSHOT_NAMES:
+    elif original in SNAPSHOT_NAMES:
         magic = SNAPSHOT_MAGIC
-    elif name == MARK_NAME:
+    elif original == MARK_NAME:
         magic = MARK_MAGIC
-    elif name.endswith(SEGMENT_SUFFIX):
+    elif original.endswith(SEGMENT_SUFFIX):
         magic = SEGMENT_MAGIC
     else:
         return None

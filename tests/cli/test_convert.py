@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -84,7 +85,7 @@ def test_an_interrupted_conversion_leaves_only_the_original(
     before, open_file = files_in(plain), os.open
 
     def fail_at_journal(path: Path, *args: int, **options: int) -> int:
-        if path == tmp_path / "copy.partial" / journal_name(1):
+        if path == tmp_path / "copy.converting" / journal_name(1):
             raise error
         return open_file(path, *args, **options)
 
@@ -99,22 +100,64 @@ def test_an_interrupted_conversion_leaves_only_the_original(
     [
         ("plain", "copy", (), "no key is configured"),
         ("plain", "plain/copy", (1,), "is inside the data directory"),
-        ("plain", "killed.partial", (1,), "already exists"),
-        ("plain", "killed", (1,), "is left from an interrupted run"),
+        ("plain", "empty", (1,), "already exists"),
         ("plain", "missing/copy", (1,), "No such file or directory"),
         ("missing", "copy", (1,), "No such file or directory"),
-        ("killed.partial", "copy", (1,), "is not a data directory"),
+        ("empty", "copy", (1,), "is not a data directory"),
     ],
 )
 def test_bad_arguments_change_nothing(
     plain: Path, tmp_path: Path, source: str, target: str, keys: tuple[int, ...], error: str
 ) -> None:
-    (tmp_path / "killed.partial").mkdir()
+    (tmp_path / "empty").mkdir()
     result = journal(
         "convert", "--data-dir", tmp_path / source, "--to", tmp_path / target, keys=keys
     )
     assert error in result.stderr
-    assert sorted(tmp_path.iterdir()) == [tmp_path / "killed.partial", plain]
+    assert sorted(tmp_path.iterdir()) == [tmp_path / "empty", plain]
+
+
+def test_a_conversion_does_not_take_its_source_for_a_leftover(plain: Path, tmp_path: Path) -> None:
+    source = plain.rename(tmp_path / "copy.converting")
+    before = files_in(source)
+    result = journal("convert", "--data-dir", source, "--to", tmp_path / "copy", keys=(1,))
+    assert (result.exit_code, files_in(source)) == (2, before)
+
+
+def test_a_conversion_in_place_names_the_files_that_stay_in_plaintext(plain: Path) -> None:
+    (plain / "queues/9-1.seg").write_bytes(b"secret of a transient queue")
+    (plain / "definitions.new").write_bytes(b"secret")
+    result = journal("convert", "--data-dir", plain, "--in-place", keys=(1,))
+    assert f"possibly in plaintext: notes.txt, {SEGMENT}.damaged\n" in result.stdout
+    files = files_in(plain)
+    assert {name for name in files if b"secret" in files[name]} == {
+        "notes.txt",
+        f"{SEGMENT}.damaged",
+    }
+    assert list(plain.parent.iterdir()) == [plain]
+    assert "'secret'" in journal("dump", "--data-dir", plain, keys=(1,)).stdout
+    repeated = journal("convert", "--data-dir", plain, "--in-place", keys=(1,))
+    assert ("nothing left to convert" in repeated.stdout, files_in(plain)) == (True, files)
+
+
+def test_a_conversion_in_place_keeps_a_hard_linked_backup(plain: Path, tmp_path: Path) -> None:
+    backup = shutil.copytree(plain, tmp_path / "backup", copy_function=os.link)
+    before = files_in(backup)
+    assert journal("convert", "--data-dir", plain, "--in-place", keys=(1,)).exit_code == 0
+    assert files_in(backup) == before
+
+
+def test_only_the_owner_converts_in_place(plain: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    before, owner = files_in(plain), os.geteuid()
+    monkeypatch.setattr(os, "geteuid", lambda: owner + 1)
+    result = journal("convert", "--data-dir", plain, "--in-place", keys=(1,))
+    assert (f"belong to user {owner}" in result.stderr, files_in(plain)) == (True, before)
+
+
+@pytest.mark.parametrize("options", [(), ("--in-place", "--to", "copy")])
+def test_a_conversion_needs_one_destination(plain: Path, options: tuple[str, ...]) -> None:
+    result = journal("convert", "--data-dir", plain, *options, keys=(1,))
+    assert (result.exit_code, "either --in-place or --to" in result.stderr) == (2, True)
 
 
 def test_a_running_node_is_not_converted(plain: Path, tmp_path: Path) -> None:

@@ -47,3 +47,33 @@ def test_an_encrypted_cluster_without_tls_gets_a_warning() -> None:
     config = load(options={"cluster": cluster, "encryption": {"keys": ONE}})
     (warning,) = config_warnings(config, "", "")
     assert "set cluster.tls" in warning.text
+
+
+ALL_EMPTY = "encryption: {keys: '', key_file: '', key_command: '', plaintext: allow}"
+
+
+@pytest.mark.parametrize(
+    ("text", "environ", "is_reported"),
+    [
+        ("", {"AMQBROKER_ENCRYPTION_KEYS": ""}, True),
+        ("", {"AMQBROKER_DEFAULT_ENCRYPTION_KEY_FILE": ""}, True),
+        ("encryption: {key_file: ''}", {}, True),
+        ("encryption:\n  key_command:\n", {}, True),
+        ("encryption: {plaintext: warn}", {}, True),
+        (ALL_EMPTY, {"AMQBROKER_ENCRYPTION_KEYS": ""}, True),
+        (ALL_EMPTY, {}, False),
+        ("encryption: {on_damage: stop}", {}, False),
+        ("encryption: {key_file: keys}", {"AMQBROKER_ENCRYPTION_KEYS": ""}, False),
+        ("encryption: {keys: '', plaintext: refuse}", {"AMQBROKER_ENCRYPTION_KEYS": ONE}, False),
+    ],
+)
+def test_an_empty_key_source_gets_a_warning(
+    text: str, environ: dict[str, str], is_reported: bool
+) -> None:
+    warnings = config_warnings(load(text, "", environ), text, "")
+    assert any("stored in plaintext" in warning.text for warning in warnings) == is_reported
+
+
+def test_a_missing_key_is_an_error_if_plaintext_is_refused() -> None:
+    with pytest.raises(ConfigError, match=r"file:1.*encryption\.plaintext: encryption is required"):
+        load("encryption: {plaintext: refuse}", "file", {"AMQBROKER_ENCRYPTION_KEYS": ""})

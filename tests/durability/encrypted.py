@@ -1,13 +1,12 @@
 """Crash rounds on an encrypted data directory.
 
 Every round rotates the key under load, shortly before the broker is killed. Every other round then
-retires the old keys with `amqbroker journal convert`, so the broker restarts with the new key only.
+converts the directory and retires the old keys, so the broker restarts with the new key only.
 """
 
 from __future__ import annotations
 
 import secrets
-import shutil
 import signal
 import subprocess
 import sys
@@ -21,16 +20,15 @@ from .rounds import QUEUES, Rounds
 PLAINTEXT = (*(name.encode() for name in QUEUES), b"$argon2", b"permissions")
 
 
-def convert(data: Path, *arguments: str) -> None:
-    """Replace a stopped node's data directory with a converted copy."""
-    copy = data.with_name(f"{data.name}.converted")
-    command = [sys.executable, "-m", "amqbroker", "journal", "convert", "--data-dir", data]
-    done = subprocess.run(
-        [*command, "--to", copy, *arguments], capture_output=True, text=True, check=False
-    )
+def run_offline(data: Path, *arguments: str) -> None:
+    """Run a command on a stopped node's data directory."""
+    command = [sys.executable, "-m", "amqbroker", *arguments, "--data-dir", data]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    shutil.rmtree(data)
-    copy.rename(data)
+
+
+def convert(data: Path, *arguments: str) -> None:
+    run_offline(data, "journal", "convert", "--in-place", *arguments)
 
 
 def leaks(data: Path, texts: tuple[bytes, ...]) -> list[str]:
@@ -75,6 +73,8 @@ class EncryptedRounds(Rounds):
         problems = leaks(self._directory, PLAINTEXT)
         if next(self._converts):
             convert(self._directory, "--config", str(self._config_file))
-            self._write_keys(self._keys[:1])
+            run_offline(self._directory, "keys", "retire", "--config", str(self._config_file))
+            self._keys = self._key_file.read_text().split()
+            assert len(self._keys) == 1
             problems += leaks(self._directory, PLAINTEXT)
         return problems

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from amqbroker.config.model import Encryption
-from amqbroker.server.keys import KeySourceError, load_keys
+from amqbroker.server.keys import KeySourceError, KeysUnavailableError, load_keys
+from tests.server.process import broker_process
 
 KEY = "5e" * 32
 
@@ -50,7 +51,7 @@ def test_a_bad_source_is_named_without_its_content(
 
 @pytest.mark.parametrize("script", ["sleep 60; :", "exec >&-; sleep 60; :"])
 def test_a_command_that_hangs_is_killed(script: str, tmp_path: Path) -> None:
-    with pytest.raises(KeySourceError, match=r"sh did not finish within 0\.05 s"):
+    with pytest.raises(KeysUnavailableError, match=r"sh did not finish within 0\.05 s"):
         load_keys(Encryption(key_command=f"sh -c '{script}'"), tmp_path, timeout_s=0.05)
 
 
@@ -58,3 +59,34 @@ def test_a_missing_extra_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(KeySourceError, match=r"pip install 'amqbroker\[encryption\]'"):
         load_keys(Encryption(keys=KEY), tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("source", "value", "status"),
+    [
+        ("key_command", "false", 1),
+        ("key_command", "echo Service Unavailable", 1),
+        ("key_file", "/dev/null", 1),
+        ("key_file", "/missing/keys", 1),
+        ("key_file", __file__, 2),
+        ("key_command", "/missing/command", 2),
+    ],
+)
+def test_only_a_permanent_failure_exits_with_the_status_that_prevents_a_restart(
+    source: str, value: str, status: int, tmp_path: Path
+) -> None:
+    with broker_process(tmp_path / "data", encryption={source: value}) as process:
+        assert process.wait() == status
+        assert process.find_log(f"encryption.{source}: ")
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(("mode", "is_reported"), [(0o644, True), (0o640, False)])
+def test_a_key_file_that_everyone_may_read_is_reported(
+    mode: int, is_reported: bool, tmp_path: Path
+) -> None:
+    file = tmp_path / "keys"
+    file.write_text(KEY)
+    file.chmod(mode)
+    with broker_process(tmp_path / "data", encryption={"key_file": str(file)}) as process:
+        assert bool(process.find_log("WARNING.* every user may read the key file")) == is_reported

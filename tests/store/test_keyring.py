@@ -26,26 +26,9 @@ from amqbroker.store.records import (
     journal_name,
 )
 from tests.store.fake_disk import FakeDisk
+from tests.store.filled import SEGMENT, filled_disk
 from tests.store.helpers import SEED, Store, bodies
 from tests.store.keys import blocks_of, flipped, make_key, make_keyring, tampered, with_valid_crcs
-from tests.store.test_backlog import SegmentStore
-
-SEGMENT = "queues/1-1.seg"
-
-
-def filled_disk(*, is_encrypted: bool = True) -> FakeDisk:
-    """Return a disk with a snapshot, journal files 2 and 3, and a segment of two blocks."""
-    disk = FakeDisk(is_encrypted=is_encrypted)
-    store = SegmentStore(disk)
-    store.journal.define(b"secret name", b"secret hash")
-    store.move(store.put(1, 2))
-    store.move(store.put(3))
-    store.commit()
-    for body in (b"secret one", b"secret two"):
-        store = SegmentStore(disk)
-        store.publish(body, 2)
-        store.commit()
-    return disk
 
 
 def contents(disk: FakeDisk) -> dict[str, bytes]:

@@ -30,6 +30,7 @@ from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.server.cluster.coordination import Coordination
+from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.runner import Runner
 
 READY: Final = "ready"
@@ -53,11 +54,13 @@ class ClusterCommands:
         cluster: Cluster,
         gateway: ClusterGateway,
         coordination: Coordination,
+        encryption: EncryptionWatch,
     ) -> None:
         self._runner = runner
         self._cluster = cluster
         self._gateway = gateway
         self._coordination = coordination
+        self._encryption = encryption
         commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.CONTROLLER, self.apply_configuration)
         commands.add(On.CONTROLLER, self.forget_cluster_node)
@@ -92,6 +95,7 @@ class ClusterCommands:
         """Report the cluster's members as this node knows them."""
         register = self._cluster.election.register
         replaced = self._cluster.election.replaced_nodes()
+        plaintext = self._encryption.plaintext_nodes()
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
             status = self._gateway.statuses.status_of(member.id)
@@ -110,6 +114,7 @@ class ClusterCommands:
                     "disk_hangs": status.disk_hangs,
                     "disk_slow": self._gateway.has_slow_disk(member.id),
                     "replaced": member.id in replaced,
+                    "plaintext": member.id in plaintext,
                 }
             )
         return {

@@ -6,6 +6,7 @@ from typing import Annotated, Final, final
 
 import anyio.lowlevel
 
+from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
@@ -45,7 +46,7 @@ class DiagnosticCommands:
     async def list_findings(self, vhost: str = "", disk: Annotated[bool, Since(5)] = False) -> Rows:
         """List the queues of this node that need attention.
 
-        `disk` adds the findings about disk damage, which an older node's API would misread.
+        `disk` adds the findings about damage and encryption, which older nodes would misread.
         """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
@@ -60,6 +61,8 @@ class DiagnosticCommands:
         rows = found.rows()
         if disk:
             rows += DiskHealth(broker).finding_rows(queues) + findings.drop_findings(broker, vhost)
+            for node, reason in (await plaintext_nodes(broker, self._commands)).items():
+                rows.append([findings.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
         return Rows(list(findings.COLUMNS), iter(rows))
 
     async def _should_report_unreplicated(self) -> bool:

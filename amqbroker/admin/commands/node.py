@@ -33,6 +33,7 @@ from amqbroker.errors import DiskError
 from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
+from amqbroker.server.key_rotation import keys_in_memory
 from amqbroker.server.monitor import resident_bytes
 from amqbroker.store.backup import GrowingFiles
 from amqbroker.store.files import DataDirectory
@@ -98,15 +99,20 @@ class NodeCommands:
         return {**await self.usage(), "encryption_keys": await self._encryption_keys()}
 
     async def _encryption_keys(self) -> list[Result]:
-        """Return each configured key's id, and the size of the files that it encrypts."""
+        """Return each configured key's id, the size of its files, and whether it is in use."""
         keyring = self._node.broker.journal.format.keyring
         if keyring is None:
             return []
+        has_old_keys = len(keyring.key_ids) > 1
+        in_use = keys_in_memory(self._node.broker) if has_old_keys else set(keyring.key_ids)
         try:
             sizes = await self._directory.bytes_by_key()
         except DiskError as error:
             raise CommandError(FAILED, str(error)) from error
-        return [{"id": key, "bytes": sizes.get(key, 0)} for key in keyring.key_ids]
+        return [
+            {"id": key, "bytes": sizes.get(key, 0), "in_use": key in in_use or key in sizes}
+            for key in keyring.key_ids
+        ]
 
     async def usage(self) -> Result:
         """Return the part of the status that needs no disk access."""

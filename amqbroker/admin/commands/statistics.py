@@ -13,6 +13,7 @@ import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
@@ -98,6 +99,7 @@ class Statistics:
             "disk_health": status["disk_health"],
             "ledger": node_totals(broker),
             "disk_is_slow": cluster is not None and cluster.has_slow_disk(cluster.node_id),
+            "plaintext_nodes": len(await plaintext_nodes(broker, self._admin.commands)),
             "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],

@@ -24,7 +24,7 @@ def cluster_status() -> None:
 
     `leads` is the number of queues that the node leads, and `lacking` is how many of those are
     under-replicated. In `alarms`, `replaced` marks the former disk of a node that has returned with
-    another data directory.
+    another data directory, and `plaintext` an unencrypted node among encrypted ones.
     """
     status = request("cluster_status")
     members = status["members"]
@@ -33,9 +33,10 @@ def cluster_status() -> None:
     for member in members:
         alarms = [name for name in ("memory", "disk") if member[f"{name}_alarm"]]
         alarms += ["disk hangs"] if member["disk_hangs"] else []
-        # Brokers before 0.5.0 do not report these two.
+        # Brokers before 0.5.0 do not report these three.
         alarms += ["disk slow"] if member.get("disk_slow") else []
         alarms += ["replaced"] if member.get("replaced") else []
+        alarms += ["plaintext"] if member.get("plaintext") else []
         rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
     if not wants_json():
         print_info(f"node '{status['node']}' is {status['state']}")

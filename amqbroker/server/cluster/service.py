@@ -33,6 +33,7 @@ from amqbroker.config.clusters import advertised_address
 from amqbroker.core.apply_config import config_differences
 from amqbroker.core.definitions import KeyReader
 from amqbroker.server.cluster.coordination import Coordination
+from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from amqbroker.server.definitions_file import check_file, import_file
@@ -189,17 +190,21 @@ class ClusterService:
             self.apply_register,
         )
         self._dispatcher = CommandDispatcher(runner, commands, gateway)
-        ClusterCommands(runner, commands, cluster, gateway, self._coordination)
+        is_encrypted = runner.node.broker.journal.format.keyring is not None
+        self._encryption = EncryptionWatch(cluster.nodes, commands, is_encrypted=is_encrypted)
+        ClusterCommands(runner, commands, cluster, gateway, self._coordination, self._encryption)
         self._joined = anyio.Event()
         self._join_refusal = ""
         self._logged_members = ""
         runner.after_turn_callback = self._on_turn_end
 
     async def run(self) -> None:
-        """Accept peers and synchronize the register until cancelled."""
+        """Accept peers, synchronize the register and watch for plaintext nodes until cancelled."""
         try:
             await self._peers.listen(self._local_node.bound_socket)
-            await self._coordination.run()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._encryption.run)
+                await self._coordination.run()
         finally:
             self._runner.after_turn_callback = None
             self._peers.close()

@@ -269,6 +269,7 @@ OTHERS: Settings = {
     "encryption.keys": "",
     "encryption.key_file": "",
     "encryption.key_command": "",
+    "encryption.plaintext": "warn",
     "encryption.on_damage": "skip",
     "links.allowed": ["127.0.0.0/8"],
     "memory.high_watermark": 0.5,

@@ -163,6 +163,12 @@ const KINDS = {
       `Recover what you need from ${reason} in its data directory, then remove that directory.`,
     ],
   },
+  plaintext: {
+    describe: ({ name, reason }) => [
+      `Node ${name} stores its data in plaintext.`,
+      `${capitalize(reason)}. Give it a key, and convert its data directory.`,
+    ],
+  },
   behind: {
     describe: ({ name, count, reason }) => [
       `Node ${name} has out-of-sync replicas of ${plural(count, "queue")}.`,
