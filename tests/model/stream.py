@@ -104,7 +104,7 @@ class Stream:
     def move_name(self, name, offset):
         """Give a name a new position, and return it."""
         if name in self.names:
-            self.reached[name] = max(self.reached[name], self.names[name].next)
+            self.reached[name] = min(max(self.reached[name], self.names[name].next), self.end())
         self.names[name] = Position(offset)
         return self.names[name]
 

@@ -472,7 +472,8 @@ class Stream(TimerTarget):
             )
         repeats_until = bookmarks[name].delivered_until() if name in bookmarks else 0
         bookmark = bookmarks[name] = Bookmark(progress)
-        bookmark.repeats_until = repeats_until
+        # The previous offset may have been beyond the end.
+        bookmark.repeats_until = min(repeats_until, self._next_offset)
         bookmark.created_position = self.checkpoint.commit()
         return bookmark.created_position
 

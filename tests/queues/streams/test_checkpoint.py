@@ -212,6 +212,13 @@ def test_repeats_are_marked_after_several_takeovers_and_a_rewind(house, stream):
     assert flags(reader) == [(1, True), (2, True), (3, False), (4, False)]
 
 
+def test_new_messages_are_not_marked_after_a_rewind_from_beyond_the_end(house, stream):
+    Reader(house.channel(), 100, BILLING).ch.close()
+    stream.set_named_offset("billing", 5)
+    publish(house.channel(), [5])
+    assert flags(Reader(house.channel(), arguments=BILLING)) == [(5, False)]
+
+
 @pytest.mark.parametrize(("clean", "marked"), [(True, 2), (False, 5)])
 def test_repeats_are_marked_after_a_restart(house, stream, clean, marked):
     Reader(house.channel(), arguments=BILLING, prefetch=2).receive()
