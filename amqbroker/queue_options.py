@@ -305,9 +305,9 @@ _TABLE: Final = [
         "Dead-letter strategy",
         DEAD_LETTERS,
         _one_of("at-most-once", "at-least-once", reason="invalid_dlx_strategy"),
-        "What happens when the target queue refuses a dead-lettered message. With `at-least-once` "
-        "(the default), the message stays in this queue until it is accepted. With `at-most-once`, "
-        "the message is dropped.",
+        "What happens to a dead letter that no queue accepts. If unset, it waits in this queue "
+        "while its target is full or unavailable, and is dropped if it has no target. With "
+        "`at-least-once`, it also waits until it has a target. With `at-most-once`, it never waits.",
         argument_types=(QUORUM,),
         policy_noun="dead letter strategy",
         affects_retention=True,

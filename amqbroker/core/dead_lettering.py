@@ -269,6 +269,9 @@ class DeadLettering(TimerTarget):
     def rules_changed(self, queue: Queue) -> None:
         """Retry the dead letters that wait in or for a queue whose rules have changed."""
         self.unroutable.request_sweep(queue)
+        if queue.blocked_dead_letters() > 0:
+            # What the checkpoint records depends on the strategy.
+            self._request_checkpoint(queue)
         self.check_capacity(queue)
 
     def queue_deleted(self, queue: Queue) -> int:
@@ -588,7 +591,8 @@ class DeadLettering(TimerTarget):
         self, pending: PendingDeadLetter, letter: DeadLetter, routed: list[Queue]
     ) -> None:
         """Give up the copies for those targets that would form a cycle, and log its path."""
-        pending.drop_reason = reasons.CYCLE
+        if not _without_cycles(letter, routed):
+            pending.drop_reason = reasons.CYCLE
         vhost = _vhost_of(pending.queue)
         for target in routed:
             if letter.deaths.is_cycle(target.name):

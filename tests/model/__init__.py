@@ -13,6 +13,8 @@
     operators.py  operator steps, and the passing of time
     stream.py     model of a stream, its consumers and their names
     stream_run.py one run with a stream, and its steps
+    dead_letters.py     model of dead-letter chains, cycles, fanouts and missing targets
+    dead_letter_run.py  one run with such routes, and its steps
     machine.py    generates the steps from a seed, and shrinks a failing run
 
 The model implements the documented behaviour and shares no code with the broker. Where the

@@ -1,19 +1,21 @@
 """Generate and play a run: declare all queues, then take random steps.
 
 Each step has its own seed, so a failing run can be replayed with some steps removed. The last
-digit of a run's seed selects its subject: queues, queues with link ids, or a stream.
+digit of a run's seed selects its subject: queues, queues with link ids, or a stream. Two
+seeds in twenty have dead-letter routes as their subject instead.
 """
 
 import traceback
 from dataclasses import dataclass
 from random import Random
 
-from tests.model import clients, operators, stream_run
+from tests.model import clients, dead_letter_run, operators, stream_run
 from tests.model.rules import QUEUES
 from tests.model.run import Run
 
 STEPS_A_RUN = 100
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
+DEAD_LETTER_REMAINDERS = (8, 9)
 OPENING = [clients.select, clients.publish, clients.consume, clients.publish, clients.open_channel]
 # Relative frequencies of the steps after the opening.
 WEIGHTS = {
@@ -58,7 +60,10 @@ class Outcome:
 
 def play(seed, steps=range(STEPS_A_RUN)):
     """Play the given steps of the run with this seed."""
-    if seed % 10 in STREAM_DIGITS:
+    if seed % 20 in DEAD_LETTER_REMAINDERS:
+        run, declare = dead_letter_run.DeadLetterRun(Random(seed)), dead_letter_run.declare_all
+        opening, weights = dead_letter_run.OPENING, dead_letter_run.WEIGHTS
+    elif seed % 10 in STREAM_DIGITS:
         run, declare = stream_run.StreamRun(Random(seed)), stream_run.declare
         opening, weights = stream_run.OPENING, stream_run.WEIGHTS
     else:

@@ -12,6 +12,7 @@ from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.links import changes, link
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
+from amqbroker.core import dead_lettering
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
@@ -326,6 +327,21 @@ def _omit_unsettled(patch):
     patch(changes.Run, "omit", omit_all)
 
 
+def _drop_unroutable(patch):
+    """An `at-least-once` queue gives up a dead letter that no queue has."""
+    patch(dead_lettering.PendingDeadLetter, "must_be_kept", lambda self: False)
+
+
+def _trust_deleted_target(patch):
+    """A dead letter counts as delivered when the target that it waits for is deleted."""
+
+    def settle(self, pending):
+        self._forget_sent(pending)
+        pending.entry.line.settle(pending.entry, pending.removal_reason())
+
+    patch(dead_lettering.DeadLettering, "_settle_source", settle)
+
+
 BREAKS = {
     "controller-counts-late": _counts_late(election),
     "controller-adds-behind": _controller_adds_behind,
@@ -360,6 +376,8 @@ BREAKS = {
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
     "omit-unsettled": _omit_unsettled,
+    "drop-unroutable": _drop_unroutable,
+    "trust-deleted-target": _trust_deleted_target,
     **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
@@ -378,6 +396,8 @@ PARTS = {
     "keep-ids": "republishing",
     "lead-without-ids": "republishing",
     "two-of-a-key": "groups",
+    "drop-unroutable": "dead-letters",
+    "trust-deleted-target": "dead-letters",
 }
 
 

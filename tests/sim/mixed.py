@@ -5,6 +5,7 @@ import random
 from tests.sim import messages
 from tests.sim.administrators import Administrators
 from tests.sim.changed_queues import ChangedQueues
+from tests.sim.dead_letters import DeadLetters
 from tests.sim.firewalls import Firewalls
 from tests.sim.frozen_processes import FrozenProcesses
 from tests.sim.full_disks import FullDisks
@@ -24,6 +25,7 @@ from tests.sim.transactions import Transactions
 PARTS = {
     "administrators": Administrators,
     "changed-queues": ChangedQueues,
+    "dead-letters": DeadLetters,
     "firewalls": Firewalls,
     "frozen": FrozenProcesses,
     "full-disks": FullDisks,

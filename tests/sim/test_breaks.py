@@ -41,6 +41,8 @@ SEEDS = {
     "lead-without-ids": 301,
     "two-of-a-key": 330,
     "omit-unsettled": 3,
+    "drop-unroutable": 0,
+    "trust-deleted-target": 0,
     "slow-delays-all": 0,
     "slow-ack-ignores-mirrors": 0,
     "slow-ack-ignores-leader": 0,

@@ -1,0 +1,227 @@
+"""The model of dead-letter routing: chains, cycles, fanouts, and targets that come and go.
+
+Any queue may dead-letter to any others, including itself. No queue has a TTL of 0 or drops its
+head, so a message takes at most one hop in a step. The order in which different queues' dead
+letters arrive is unspecified, so the model takes it from the node.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field, replace
+
+from tests.model.rules import UNLIMITED
+
+FANOUT, DIRECT = "all", "some"
+EXCHANGES = {FANOUT: "fanout", DIRECT: "direct"}
+AT_LEAST_ONCE, AT_MOST_ONCE = "at-least-once", "at-most-once"
+
+
+@dataclass(frozen=True)
+class Content:
+    """A body and its deaths, newest first. Each death is (queue, reason, count)."""
+
+    body: str
+    deaths: tuple = ()
+    # The queues in which it has died since it was last rejected or moved.
+    visited: frozenset = field(default=frozenset(), compare=False, repr=False)
+
+    def dead(self, queue, reason):
+        """Return the dead letter for this message."""
+        same = [each for each in self.deaths if each[:2] == (queue, reason)]
+        others = [each for each in self.deaths if each not in same]
+        deaths = ((queue, reason, 1 + sum(each[2] for each in same)), *others)
+        visited = frozenset() if reason == "rejected" else self.visited | {queue}
+        return Content(self.body, deaths, visited)
+
+
+@dataclass(eq=False)
+class Message:
+    """A message in one queue. It is a waiting dead letter once it has a `reason`."""
+
+    content: Content
+    expires_at: float
+    reason: str | None = None
+    is_delivered: bool = False
+    is_unroutable: bool = False
+    drop_reason: str = ""  # why it leaves if no queue receives its dead letter
+    copies_pending: int = 0
+    served: list = field(default_factory=list)  # the queues that have received its dead letter
+    served_earlier: list = field(default_factory=list)  # those before the last restart
+    is_restored: bool = False  # it is ready, but will be dead-lettered again at the head
+    old_reason: str | None = None
+
+
+@dataclass(eq=False)
+class Copy:
+    """A dead letter on its way to one target."""
+
+    source: "Queue"
+    message: Message
+    content: Content
+    may_wait: bool
+
+
+@dataclass(eq=False)
+class Queue:
+    """A durable queue. `options` are its arguments without the prefix."""
+
+    name: str
+    options: dict
+    deleted: bool = False
+    messages: list = field(default_factory=list)
+    incoming: list = field(default_factory=list, repr=False)  # copies, the oldest first
+    was_crowded: bool = False  # in this step, it may have refused a copy although it now has room
+    removed: Counter = field(default_factory=Counter)  # since the node started, by reason
+
+    @property
+    def keeps(self):
+        """Whether it keeps dead letters that have no route."""
+        is_asked = self.options.get("dead-letter-strategy") == AT_LEAST_ONCE
+        return is_asked and "dead-letter-exchange" in self.options and not self.deleted
+
+    def ready(self):
+        return [each for each in self.messages if not each.reason and not each.is_delivered]
+
+    def waiting(self):
+        """Return the dead letters that it still holds."""
+        return [each for each in self.messages if each.reason]
+
+    def room(self):
+        """Return how many more messages it accepts."""
+        return max(self.options.get("max-length", UNLIMITED) - len(self.ready()), 0)
+
+    def remove(self, message, reason):
+        self.messages.remove(message)
+        self.removed[reason] += 1
+
+
+class Broker:
+    """One virtual host."""
+
+    def __init__(self):
+        self.now = 0
+        self.queues = {}
+        self.bindings = {}  # for each exchange that exists, a set of (queue name, key)
+
+    def append(self, queue, content):
+        expires_at = self.now + queue.options.get("message-ttl", UNLIMITED)
+        queue.messages.append(Message(content, expires_at))
+
+    def targets(self, queue):
+        """Return the queues to which a queue's dead letters are routed now."""
+        exchange, key = (
+            queue.options[f"dead-letter-{each}"] for each in ("exchange", "routing-key")
+        )
+        names = {key} if exchange == "" else set()
+        for name, bound in self.bindings.get(exchange, ()):
+            names |= {name} if exchange == FANOUT or bound == key else set()
+        return [self.queues[name] for name in sorted(names) if name in self.queues]
+
+    def die(self, queue, message, reason):
+        """Route a message's dead letter, keep it for lack of a route, or drop it."""
+        if "dead-letter-exchange" not in queue.options:
+            return queue.remove(message, reason)
+        message.reason, message.is_restored, message.is_delivered = reason, False, False
+        content = message.content.dead(queue.name, reason)
+        routed = self.targets(queue)
+        targets = [each for each in routed if each.name not in content.visited]
+        may_wait = queue.options.get("dead-letter-strategy") != AT_MOST_ONCE
+        for target in targets:
+            if target not in message.served_earlier:
+                message.copies_pending += 1
+                target.incoming.append(Copy(queue, message, content, may_wait))
+        message.is_unroutable = queue.keeps and not targets and not message.served_earlier
+        message.drop_reason = "cycle" if routed and not targets else "no_dead_letter_target"
+        if not message.copies_pending and not message.is_unroutable:
+            self._leave(queue, message)
+        return None
+
+    def _leave(self, queue, message):
+        has_arrived = message.served or message.served_earlier
+        queue.remove(message, "dead_lettered" if has_arrived else message.drop_reason)
+
+    def _finish(self, target, copy):
+        """End a copy's journey. The message leaves its source with the last one."""
+        target.incoming.remove(copy)
+        source, message = copy.source, copy.message
+        message.copies_pending -= 1
+        if message.copies_pending:
+            return
+        if source.keeps and not message.served and not message.served_earlier:
+            self.die(source, message, message.reason)
+        else:
+            self._leave(source, message)
+
+    def purge(self, queue):
+        """Drop the ready messages and the waiting dead letters, and return their number."""
+        for target in self.queues.values():
+            target.incoming = [each for each in target.incoming if each.source is not queue]
+        count, queue.messages = len(queue.messages), []
+        queue.removed["purged"] += count
+        return count
+
+    def delete(self, queue):
+        """Delete a queue, and return the number of messages that are lost with it.
+
+        Its dead letters that wait for a full target are still delivered.
+        """
+        del self.queues[queue.name]
+        queue.deleted = True
+        for exchange, bindings in self.bindings.items():
+            self.bindings[exchange] = {each for each in bindings if each[0] != queue.name}
+        count = sum(not each.copies_pending for each in queue.messages)
+        for copy in list(queue.incoming):
+            self._finish(queue, copy)
+        return count
+
+    def move(self, source, message, target):
+        self.append(target, replace(message.content, visited=frozenset()))
+        source.remove(message, "moved")
+
+    def restart(self):
+        """Make the waiting dead letters ready. Their progress is remembered."""
+        for queue in self.queues.values():
+            queue.incoming, queue.removed = [], Counter()
+            for message in queue.waiting():
+                message.served_earlier = message.served_earlier + message.served
+                message.is_restored, message.old_reason = queue.keeps, message.reason
+                message.reason, message.is_unroutable = None, False
+                message.copies_pending, message.served = 0, []
+
+    def settle(self, shown):
+        """Finish a step. `shown` maps each queue's name to the node's ready messages."""
+        queues = list(self.queues.values())
+        for queue in queues:
+            queue.was_crowded = "max-length" in queue.options and bool(queue.incoming)
+        for queue in queues:
+            for message in [each for each in queue.waiting() if each.is_unroutable]:
+                self.die(queue, message, message.reason)
+            self._expire(queue)
+        for queue in queues:
+            self._admit(queue, shown.get(queue.name, []))
+
+    def _expire(self, queue):
+        for message in queue.ready():
+            is_resumed = message.is_restored and queue.keeps
+            if not is_resumed and message.expires_at > self.now:
+                break
+            queue.was_crowded = "max-length" in queue.options
+            self.die(queue, message, message.old_reason if is_resumed else "expired")
+
+    def _admit(self, queue, shown):
+        """Let copies enter while there is room, in the order that the node shows. None may overtake
+        an earlier one from the same source that waits."""
+        for content in shown[len(queue.ready()) :]:
+            copy = next((each for each in queue.incoming if each.content == content), None)
+            assert copy and queue.room(), f"{queue.name} should not have received {content}"
+            for earlier in queue.incoming[: queue.incoming.index(copy)]:
+                is_overtaken = earlier.source is copy.source and earlier.may_wait
+                assert not is_overtaken, f"{content} has overtaken {earlier.content}"
+            self.append(queue, copy.content)
+            copy.message.served.append(queue)
+            self._finish(queue, copy)
+        for copy in list(queue.incoming):
+            may_be_refused = not queue.room() or (queue.was_crowded and not copy.may_wait)
+            assert may_be_refused, f"{queue.name} has room, and lacks {copy.content}"
+            if not copy.may_wait:
+                copy.message.drop_reason = "dead_letter_refused"
+                self._finish(queue, copy)
