@@ -307,7 +307,8 @@ _TABLE: Final = [
         _one_of("at-most-once", "at-least-once", reason="invalid_dlx_strategy"),
         "What happens to a dead letter that no queue accepts. If unset, it waits in this queue "
         "while its target is full or unavailable, and is dropped if it has no target. With "
-        "`at-least-once`, it also waits until it has a target. With `at-most-once`, it never waits.",
+        "`at-least-once`, it also waits until it has a target. With `at-most-once`, it never "
+        "waits.",
         argument_types=(QUORUM,),
         policy_noun="dead letter strategy",
         affects_retention=True,

@@ -212,7 +212,8 @@ class Broker:
         an earlier one from the same source that waits."""
         for content in shown[len(queue.ready()) :]:
             copy = next((each for each in queue.incoming if each.content == content), None)
-            assert copy and queue.room(), f"{queue.name} should not have received {content}"
+            assert copy, f"{queue.name} should not have received {content}"
+            assert queue.room(), f"{queue.name} had no room for {content}"
             for earlier in queue.incoming[: queue.incoming.index(copy)]:
                 is_overtaken = earlier.source is copy.source and earlier.may_wait
                 assert not is_overtaken, f"{content} has overtaken {earlier.content}"
