@@ -27,7 +27,7 @@ from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import find_header, with_edited_headers
 
-KEYS: Final = ("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange")
+KEYS: Final[tuple[str, ...]] = ("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange")
 MARK_HEADER: Final = "x-shovel-mark"
 
 
