@@ -27,7 +27,14 @@ ADD_FULL_TARGET = (
 )
 DELETE_FULL_TARGET = (Queue.Delete(queue=FULL),)
 DELETE_EXCHANGE = (Exchange.Delete(exchange=EXCHANGE),)
-CHANGES = (ADD_ROUTE, REMOVE_ROUTE, ADD_FULL_TARGET, DELETE_FULL_TARGET, DELETE_EXCHANGE)
+CHANGES = (
+    ADD_ROUTE,
+    REMOVE_ROUTE,
+    ADD_FULL_TARGET,
+    ADD_FULL_TARGET + REMOVE_ROUTE,
+    DELETE_FULL_TARGET,
+    DELETE_EXCHANGE,
+)
 # The restored route has delivered all dead letters by then.
 REST_S = 3.0
 
