@@ -35,10 +35,9 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
+from amqbroker.core.dead_letter_warnings import DeadLetterWarnings
 from amqbroker.core.delay_queues import delay_queue_for, is_shared
-from amqbroker.core.names import queue_resource
 from amqbroker.core.unroutable import record_unroutable
 from amqbroker.core.unroutable_letters import FailedRoute, UnroutableLetters
 from amqbroker.core.vhost import VirtualHost
@@ -46,7 +45,13 @@ from amqbroker.exchanges.base import Exchange
 from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
-from amqbroker.queues.dead_letter_checkpoint import COPIED, DIED, DeadLetterCheckpoint, store_record
+from amqbroker.queues.dead_letter_checkpoint import (
+    AWAITED,
+    COPIED,
+    DIED,
+    DeadLetterCheckpoint,
+    store_record,
+)
 from amqbroker.queues.dead_letters import (
     BCC_FIELD,
     CC_FIELD,
@@ -94,8 +99,6 @@ RETRY_INTERVAL_S: Final = 1.0
 CAPACITY_REQUEST_MAX: Final = 256
 # The value of `PendingDeadLetter.position` once the entry has left its source queue.
 REMOVED: Final = -1
-# The maximum number of warnings that are remembered to avoid repeating them.
-WARNINGS_MAX: Final = 1_000
 # The delay between a change of the waiting dead letters and the saving of their checkpoint.
 CHECKPOINT_DELAY_S: Final = 0.25
 # The maximum number of a queue's unroutable dead letters that its checkpoint lists.
@@ -201,7 +204,7 @@ class DeadLettering(TimerTarget):
         self._unsynced_entries: list[tuple[int, PendingDeadLetter]] = []
         # Unconfirmed dead letters sent to other nodes, keyed by `id(message)` and target queue id.
         self._sent_letters: dict[tuple[int, int], OutgoingLetter] = {}
-        self._logged_warnings: dict[str, bool] = {}
+        self._warnings = DeadLetterWarnings()
         # Whether blocked dead letters should be retried, because a target may have capacity again.
         self.should_retry = False
         self.unsynced_max: i64 = UNSYNCED_MAX
@@ -406,7 +409,7 @@ class DeadLettering(TimerTarget):
             for letter in letters:
                 checkpoint = checkpoints.get(letter.pending.queue.id)
                 if checkpoint is not None:
-                    self._record_progress(letter.pending, checkpoint)
+                    self._record_progress(letter, checkpoint)
         for queue_id, queue in queues.items():
             store_record(queue, checkpoints[queue_id].encode())
 
@@ -425,21 +428,21 @@ class DeadLettering(TimerTarget):
             kept.add_to(checkpoint, CHECKPOINT_UNROUTABLE_MAX)
         return checkpoint
 
-    def _record_progress(
-        self, pending: PendingDeadLetter, checkpoint: DeadLetterCheckpoint
-    ) -> None:
+    def _record_progress(self, letter: OutgoingLetter, checkpoint: DeadLetterCheckpoint) -> None:
         """Add a blocked dead letter to a checkpoint, with those of its copies that are durable."""
+        pending = letter.pending
         entry = pending.entry
         if entry.state not in (PENDING, WRITTEN):
             return
         if pending.queue.rules.keeps_dead_letters:
             checkpoint.add(DIED, entry, pending.reason)
+            if _has_lasting_id(letter.target):
+                checkpoint.add(AWAITED, entry, letter.target.id)
         if not self._broker.is_durable(pending.position):
             self._request_checkpoint(pending.queue)
             return
         for target in pending.served:
-            # The id of any other queue may be reused after a restart.
-            if target.durable and is_shared(target.name):
+            if _has_lasting_id(target):
                 checkpoint.add(COPIED, entry, target.id)
 
     # Routing a single dead letter.
@@ -458,12 +461,17 @@ class DeadLettering(TimerTarget):
             return 1
         routed = self._route(queue, letter)
         targets = routed if reason == REJECTED else _without_cycles(letter, routed)
+        if len(targets) < len(routed):
+            self._drop_cyclic(pending, letter, routed)
+        restored = queue.ensure_dead_letters().restored
+        if restored is not None:
+            # The route may have gone since the dead letter began to wait for these targets.
+            awaited = restored.awaited_targets(pending.entry, _vhost_of(queue).queues)
+            targets = targets + [target for target in awaited if target not in targets]
         if not targets and pending.must_be_kept():
             cyclic = [target.name for target in routed]
             self._keep(pending, FailedRoute(queue, reason, letter.keys, cyclic))
             return 1
-        if len(targets) < len(routed):
-            self._drop_cyclic(pending, letter, routed)
         may_wait = reason != MAXLEN and not queue.rules.at_most_once
         return self._deliver_all(pending, letter, targets, may_wait)
 
@@ -522,13 +530,8 @@ class DeadLettering(TimerTarget):
     def _keep(self, pending: PendingDeadLetter, route: FailedRoute) -> None:
         """Keep a dead letter that reaches no queue."""
         queue = pending.queue
-        self._warn_once(
-            f"{queue.id} unroutable",
-            f"dead letters of {queue_resource(queue.name, _vhost_of(queue).name)} are held, "
-            f"because exchange '{route.exchange}' routes them to no queue"
-            f"{' outside a cycle' if route.cyclic else ''}. Declare and bind their target, or "
-            "purge the queue",
-        )
+        if not route.cyclic:
+            self._warnings.no_route(queue)
         self._begin_waiting(pending)
         self.unroutable.keep(queue, pending.entry, route)
 
@@ -593,16 +596,9 @@ class DeadLettering(TimerTarget):
         """Give up the copies for those targets that would form a cycle, and log its path."""
         if not _without_cycles(letter, routed):
             pending.drop_reason = reasons.CYCLE
-        vhost = _vhost_of(pending.queue)
         for target in routed:
             if letter.deaths.is_cycle(target.name):
-                path = ", ".join([target.name, *letter.deaths.queues()])
-                self._warn_once(
-                    path,
-                    f"dead letters are dropped in vhost '{vhost.name}', because they form a cycle "
-                    f"and no consumer rejected them. Change the dead-letter exchange of one of "
-                    f"these queues (most recent first): {path}",
-                )
+                self._warnings.cycle(pending.queue, letter, target)
 
     def _deliver(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -758,10 +754,10 @@ class DeadLettering(TimerTarget):
         """Log a warning after another node has reported that the target is full."""
         letters = self.blocked_letters.get(target.id)
         if letters is not None:
-            self._warn_blocked(letters[0])
+            self._warnings.target_refuses(letters[0].pending.queue, target)
 
     def _warn_and_block(self, letter: OutgoingLetter) -> None:
-        self._warn_blocked(letter)
+        self._warnings.target_refuses(letter.pending.queue, letter.target)
         self._block(letter)
 
     def _begin_waiting(self, pending: PendingDeadLetter) -> None:
@@ -781,17 +777,6 @@ class DeadLettering(TimerTarget):
             queue.is_suspended = True
         self.blocked_letters.setdefault(target.id, []).append(letter)
         self._set_timer()
-
-    def _warn_blocked(self, letter: OutgoingLetter) -> None:
-        queue = letter.pending.queue
-        target = letter.target
-        assert target.vhost is not None
-        self._warn_once(
-            f"{queue.id} {target.id}",
-            f"dead letters of {queue_resource(queue.name, target.vhost.name)} are held, because "
-            f"{queue_resource(target.name, target.vhost.name)} is full or cannot be reached. "
-            "Consume from that queue, raise its limit, or start the nodes of its replicas",
-        )
 
     def _must_suspend(self, queue: Queue) -> bool:
         if queue.ensure_dead_letters().is_blocked_limit_reached(
@@ -858,19 +843,16 @@ class DeadLettering(TimerTarget):
             queue.wake()
         self._request_checkpoint(queue)
 
-    def _warn_once(self, key: str, text: str) -> None:
-        """Log a warning unless one with the same key was already logged."""
-        if key not in self._logged_warnings:
-            if len(self._logged_warnings) >= WARNINGS_MAX:
-                self._logged_warnings = {}
-            self._logged_warnings[key] = True
-            self._broker.log(log.WARNING, text)
-
 
 def _vhost_of(queue: Queue) -> VirtualHost:
     vhost = queue.vhost
     assert isinstance(vhost, VirtualHost), queue.name
     return vhost
+
+
+def _has_lasting_id(queue: Queue) -> bool:
+    """Return whether no other queue can have this queue's id after a restart."""
+    return queue.durable and is_shared(queue.name)
 
 
 def _without_cycles(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:

@@ -61,6 +61,9 @@ class FailedRoute:
     def has_changed(self, queue: Queue, vhost: VirtualHost) -> bool:
         """Return whether routing one of the dead letters again could have another result."""
         rules = queue.rules
+        if rules.dead_letter_exchange is None:
+            # The policy may only be absent while it is being replaced.
+            return False
         if (
             not rules.keeps_dead_letters
             or rules.dead_letter_exchange != self.exchange

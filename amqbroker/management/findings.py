@@ -150,7 +150,10 @@ class Findings:
         held = self._broker.dead_letters.unroutable.count_of(queue)
         if held > 0 and self._reports_blocked:
             age = states.oldest_age_s(queue, state_names.DEAD_LETTERING)
-            reason = f"exchange '{queue.rules.dead_letter_exchange}' routes them to no queue"
+            exchange = queue.rules.dead_letter_exchange
+            reason = f"exchange '{exchange}' routes them to no queue, or only into a cycle"
+            if exchange is None:
+                reason = "the queue no longer has a dead-letter exchange"
             row = _finding_row(HELD_DEAD_LETTERS, queue, held, 0.0, age, reason, "", "")
             self._rows[HELD_DEAD_LETTERS].append(row)
         if queue.traffic.dead_lettered > 0:

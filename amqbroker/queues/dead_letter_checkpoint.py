@@ -1,11 +1,12 @@
 """The progress of a queue's waiting dead letters, which outlives a restart or a leader change.
 
 The journal stores a waiting dead letter as an ordinary message, so it is recovered as ready. The
-checkpoint adds two facts about it:
+checkpoint adds these facts about it:
 
 - The targets that already have a copy. They get no second one.
 - In an `at-least-once` queue, the reason for its death. When the message reaches the head of the
   queue, it is dead-lettered again instead of being delivered.
+- In such a queue, the targets that it waits for. They get it even if the route has gone.
 
 Each node stores the checkpoint in one node-local record, which the leader sends to the mirrors. A
 record that is missing or out of date can cause an extra copy or delivery, but no loss. It may list
@@ -28,9 +29,10 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-# The kinds of facts. The value of a DIED fact is a reason, and that of a COPIED fact a queue id.
+# The kinds of facts. The value of a DIED fact is a reason, and that of the others a queue id.
 DIED: Final = 0
 COPIED: Final = 1
+AWAITED: Final = 2
 # One row of the record: kind, line id, value, first index and last index.
 ROW: Final = Struct(">Bqqqq")
 
@@ -39,11 +41,13 @@ ROW: Final = Struct(">Bqqqq")
 class DeadLetterCheckpoint:
     """A set of facts about the messages of one queue."""
 
-    __slots__ = ("_facts",)
+    __slots__ = ("_awaited_queues", "_facts")
 
     def __init__(self, record: bytes) -> None:
         # Maps (kind, line id, value) to the indexes of the messages for which the fact holds.
         self._facts: dict[tuple[int, int, int], Ranges] = {}
+        # The queues of the AWAITED facts, by id. They are looked up when first needed.
+        self._awaited_queues: dict[int, Queue] | None = None
         for kind, line_id, value, first, last in ROW.iter_unpack(record):
             self._indexes(kind, line_id, value).add(first, last)
 
@@ -64,6 +68,18 @@ class DeadLetterCheckpoint:
             for key, indexes in self._facts.items()
             if key[0] == kind and key[1] == entry.queue_id and indexes.contains(entry.index)
         ]
+
+    def awaited_targets(self, entry: QueueEntry, queues: dict[str, Queue]) -> list[Queue]:
+        """Return those of a virtual host's queues that an entry's dead letter was waiting for."""
+        wanted = self.values_of(AWAITED, entry)
+        if not wanted:
+            return []
+        known = self._awaited_queues
+        if known is None:
+            ids = {key[2] for key in self._facts if key[0] == AWAITED}
+            known = {int(queue.id): queue for queue in queues.values() if queue.id in ids}
+            self._awaited_queues = known
+        return [known[each] for each in wanted if each in known and not known[each].deleted]
 
     def may_have_ready_dead_letters(self, line: Line) -> bool:
         """Return whether any index from the line's first ready message onward has a DIED fact."""

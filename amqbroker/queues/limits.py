@@ -6,6 +6,9 @@ dropped from the head until the queue is within its limits. With `reject-publish
 current length is checked before the message is enqueued, whether or not a consumer could take it.
 Requeued messages are never refused; any excess that they cause is dropped before the next delivery.
 
+An `at-least-once` queue also counts its waiting dead letters against a publish, as RabbitMQ does.
+It does not count them against a dead letter, because two full queues could wait for each other.
+
 After a restart, the size of a queue is an estimate until its partly settled segment has been read
 (store/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the queue
 exceeds its limit, and if a requeue caused the excess it delivers nothing (`Pruner.surplus_count`).
@@ -25,12 +28,14 @@ from mypy_extensions import i64
 
 from amqbroker.message import MOVED
 from amqbroker.queues import delays, reasons
-from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK
+from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS
 from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.ledger import record
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH_DLX
+from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.states import bytes_in, count_in
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -49,10 +54,10 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
         return delays.enqueue(queue, message)
     if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
         return queue.deduplication.confirm_position()
-    if flags & CAPACITY_CHECKED == 0 and refuses(queue, message):
+    if flags & CAPACITY_CHECKED == 0 and _refuses_arrival(queue, message, flags):
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
-        if refuses(queue, message):
+        if _refuses_arrival(queue, message, flags):
             _refuse(queue, line, message, flags)
             return REFUSED
     return append(queue, line, message)
@@ -78,19 +83,34 @@ def _store(queue: Queue, line: Line, message: Message) -> i64:
     return line.append(message, deadline_of(queue, message))
 
 
-def refuses(queue: Queue, message: Message) -> bool:
-    """Return whether the queue is too full for this message and its overflow mode rejects
+def _refuses_arrival(queue: Queue, message: Message, flags: i64) -> bool:
+    is_dead_letter = flags & IGNORE_LIMITS != 0
+    return refuses(queue, message, 0, 0) if is_dead_letter else refuses_publish(queue, message)
+
+
+def refuses_publish(queue: Queue, message: Message) -> bool:
+    """Return whether the queue is too full for a published message and its overflow mode rejects
     publishes.
+    """
+    if not queue.rules.keeps_dead_letters:
+        return refuses(queue, message, 0, 0)
+    return refuses(queue, message, count_in(queue, DEAD_LETTERING), bytes_in(queue, DEAD_LETTERING))
+
+
+def refuses(queue: Queue, message: Message, extra_count: i64, extra_bytes: i64) -> bool:
+    """Return whether the ready messages and these extra ones leave no room for a message, and the
+    overflow mode rejects it.
     """
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return False
     deliverable = _deliverable_count(queue)
-    if rules.max_length != NO_LIMIT and queue.ready_count() - deliverable >= rules.max_length:
+    count = queue.ready_count() - deliverable + extra_count
+    if rules.max_length != NO_LIMIT and count >= rules.max_length:
         return True
     if rules.max_length_bytes == NO_LIMIT:
         return False
-    size = queue.ready_bytes() - _deliverable_bytes(queue, deliverable)
+    size = queue.ready_bytes() - _deliverable_bytes(queue, deliverable) + extra_bytes
     return size + len(message.body) > rules.max_length_bytes
 
 
@@ -129,8 +149,8 @@ def _committed_bytes(queue: Queue) -> i64:
     return queue.ready_bytes() if watermark is None else queue.ready_bytes() - watermark.body_bytes
 
 
-def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
-    """Return whether the queue would accept all of these messages in sequence."""
+def has_capacity_for(queue: Queue, messages: list[Message], are_published: bool) -> bool:
+    """Return whether the queue would accept all of these publishes or dead letters in sequence."""
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return True
@@ -144,6 +164,9 @@ def has_capacity_for(queue: Queue, messages: list[Message]) -> bool:
     credit: i64 = 0
     if count == (0 if groups is None else groups.entries.count) and not queue.is_suspended:
         credit = queue.consumers.available_credit(deliverable + len(messages)) - deliverable
+    if are_published and rules.keeps_dead_letters:
+        count += count_in(queue, DEAD_LETTERING)
+        size += bytes_in(queue, DEAD_LETTERING)
     for message in messages:
         body_bytes: i64 = len(message.body)
         if rules.max_length != NO_LIMIT and count >= rules.max_length:

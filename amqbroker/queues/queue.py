@@ -724,10 +724,10 @@ class Queue:
                 self.consumers.waiting_gets.append(get)
 
     def refuses(self, message: Message) -> bool:
-        """Return whether the queue is too full for this message and its overflow mode rejects
+        """Return whether the queue is too full for a dead letter and its overflow mode rejects
         publishes.
         """
-        return self.needs_message_checks and limits.refuses(self, message)
+        return self.needs_message_checks and limits.refuses(self, message, 0, 0)
 
     def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.

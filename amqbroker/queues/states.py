@@ -58,7 +58,10 @@ def held_count(queue: Queue) -> int:
 
 def has_waiting_dead_letters(queue: Queue) -> bool:
     """Return whether deleting the queue could lose dead letters that it is meant to keep."""
-    may_wait = queue.rules.keeps_dead_letters or queue.blocked_dead_letters() > 0
+    rules = queue.rules
+    # Dead letters outlive the policy that named their exchange.
+    may_wait = rules.keeps_dead_letters or rules.dead_letter_exchange is None
+    may_wait = may_wait or queue.blocked_dead_letters() > 0
     return may_wait and count_in(queue, DEAD_LETTERING) > 0
 
 

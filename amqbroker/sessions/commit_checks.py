@@ -98,19 +98,19 @@ def check_capacity(queue: Queue, messages: list[Message]) -> bool:
     """Return whether a queue led by this node has capacity for all the messages of a commit. If
     not, they are counted as refused.
     """
-    if has_capacity_for_new(queue, messages):
+    if has_capacity_for_new(queue, messages, are_published=True):
         return True
     record(queue, reasons.REFUSED, len(messages))
     return False
 
 
-def has_capacity_for_new(queue: Queue, messages: list[Message]) -> bool:
+def has_capacity_for_new(queue: Queue, messages: list[Message], are_published: bool) -> bool:
     """Return whether the queue has capacity for the messages that are not duplicates."""
     if not messages or not _rejects_when_full(queue):
         return True
     cache = queue.deduplication
     if cache is None:
-        return has_capacity_for(queue, messages)
+        return has_capacity_for(queue, messages, are_published)
     new: list[Message] = []
     ids: dict[bytes, bool] = {}
     for message in messages:
@@ -118,7 +118,7 @@ def has_capacity_for_new(queue: Queue, messages: list[Message]) -> bool:
         if not message_id or not (message_id in ids or cache.is_duplicate(message)):
             ids[message_id] = True
             new.append(message)
-    return has_capacity_for(queue, new)
+    return has_capacity_for(queue, new, are_published)
 
 
 def _rejects_when_full(queue: Queue) -> bool:

@@ -33,6 +33,8 @@ from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.scan import AGAIN, AWAITING_HEAD, END, FOUND, QueueScan, ScannedMessage
+from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.states import count_in
 from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import EXPIRATION, flags_of
@@ -299,11 +301,17 @@ class Move(ExternalHolder):
         return self._decision is not None and self._decision.has_failed
 
     def warning(self) -> str:
-        """Return a warning about dropped or unreadable messages, or "" if there were none."""
+        """Return a warning about messages that were dropped or left behind, or "" if none were."""
         warnings = self.targets.warnings()
         if self.scan.unreadable_count > 0:
             warnings.append(
                 f"{self.scan.unreadable_count} messages are unreadable and were not moved"
+            )
+        waiting = self._broker.dead_letters.unroutable.count_of(self.queue)
+        if waiting > 0 or self.queue.blocked_dead_letters() > 0:
+            warnings.append(
+                f"{count_in(self.queue, DEAD_LETTERING)} dead letters were not moved: they wait "
+                "until the dead-letter exchange routes them to a queue with room"
             )
         return "; ".join(warnings)
 

@@ -198,9 +198,10 @@ def test_a_cycle_is_said_once(house: House, ch: Channel) -> None:
         ch.nack(ch.must_get("b").tag)
         assert house.queue("a").ready_count() == 0
     assert warnings(house) == [
-        "dead letters are dropped in vhost '/', because they form a cycle and no consumer "
-        "rejected them. Change the dead-letter exchange of one of these queues (most recent "
-        "first): a, b, a"
+        "dead letters of queue 'b' in vhost '/' are not sent to queue 'a', because they would form "
+        "a cycle and no consumer rejected them (most recent first: a, b, a). Change the "
+        "dead-letter exchange of one of these queues. If clients republish messages with their "
+        "x-death header, set dead_letters.published_history to ignored"
     ]
 
 

@@ -12,8 +12,8 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings import COLUMNS, HELD_DEAD_LETTERS, Findings
 from amqbroker.management.policies import set_policy
 from amqbroker.queues import reasons
-from amqbroker.queues.states import held_count
-from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
+from amqbroker.queues.states import has_waiting_dead_letters, held_count
+from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, ONE_AT_A_TIME, add_target, reject
 from tests.core.house import House, core
 from tests.semantics.peer import Channel
 
@@ -164,3 +164,34 @@ def test_they_are_paged_out_and_arrive_in_order(house: House, ch: Channel, durab
     add_target(ch)
     house.advance(0.1)
     assert ch.get_bodies("dead") == bodies
+
+
+def test_they_outlive_a_policy_that_is_replaced(house: House, ch: Channel) -> None:
+    set_strategy_by_policy(house)
+    ch.declare_queue("q", durable=True)
+    reject(ch, BODIES)
+    set_policy(core(house.node), "/", "p", "^q$", {"max-length": 100})
+    house.advance(1.0)
+    assert has_waiting_dead_letters(house.queue("q"))
+    set_strategy_by_policy(house)
+    add_target(ch)
+    assert ch.get_bodies("dead") == BODIES
+
+
+@pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
+def test_they_count_towards_the_limit_for_publishers(house: House, ch: Channel, limit: str) -> None:
+    arguments = {**AT_LEAST_ONCE, limit: 3, "x-overflow": "reject-publish"}
+    ch.declare_queue("q", durable=True, arguments=arguments)
+    reject(ch, BODIES)
+    ch.confirm()
+    ch.publish(b"4", key="q")
+    ch.expect(commands.Basic.Nack)
+    add_target(ch)
+    ch.publish(b"5", key="q")
+    ch.expect(commands.Basic.Ack)
+
+
+def test_a_full_queue_can_dead_letter_to_itself(house: House, ch: Channel) -> None:
+    add_target(ch, "q", {**AT_LEAST_ONCE, **ONE_AT_A_TIME})
+    reject(ch, [b"m"])
+    assert ch.get_bodies("q") == [b"m"]

@@ -178,8 +178,8 @@ def change_binding(run):
 def publish(run):
     """Publish persistent messages to a queue that has room for them."""
     count = sum(len(queue.messages) for queue in run.model.queues.values())
-    if count < MESSAGES_MAX and (queue := run.any_queue(model.Queue.room)):
-        for _ in range(min(run.random.randint(1, 3), queue.room())):
+    if count < MESSAGES_MAX and (queue := run.any_queue(model.Queue.publish_room)):
+        for _ in range(min(run.random.randint(1, 3), queue.publish_room())):
             body, properties = str(run.number()), Basic.Properties(delivery_mode=2)
             run.tell(f"publish {body} to {queue.name}")
             run.wires[CLIENT].publish(body.encode(), key=queue.name, properties=properties)
@@ -217,7 +217,9 @@ def purge(run):
 def move(run):
     """Move a queue's first message to another queue that has room."""
     source = run.any_queue(model.Queue.ready)
-    if source and (target := run.any_queue(lambda queue: queue is not source and queue.room())):
+    if source and (
+        target := run.any_queue(lambda each: each is not source and each.publish_room())
+    ):
         run.ctl("move_messages", name=source.name, destination=target.name, count=1)
         run.model.move(source, source.ready()[0], target)
         run.follow()

@@ -46,6 +46,7 @@ class Message:
     copies_pending: int = 0
     served: list = field(default_factory=list)  # the queues that have received its dead letter
     served_earlier: list = field(default_factory=list)  # those before the last restart
+    awaited: list = field(default_factory=list)  # the targets that it waited for at a restart
     is_restored: bool = False  # it is ready, but will be dead-lettered again at the head
     old_reason: str | None = None
 
@@ -89,6 +90,10 @@ class Queue:
         """Return how many more messages it accepts."""
         return max(self.options.get("max-length", UNLIMITED) - len(self.ready()), 0)
 
+    def publish_room(self):
+        """Return how many more messages it accepts from publishers."""
+        return max(self.room() - (len(self.waiting()) if self.keeps else 0), 0)
+
     def remove(self, message, reason):
         self.messages.remove(message)
         self.removed[reason] += 1
@@ -124,13 +129,15 @@ class Broker:
         content = message.content.dead(queue.name, reason)
         routed = self.targets(queue)
         targets = [each for each in routed if each.name not in content.visited]
+        is_cyclic = routed and not targets
+        targets += [each for each in message.awaited if each not in targets and not each.deleted]
         may_wait = queue.options.get("dead-letter-strategy") != AT_MOST_ONCE
         for target in targets:
             if target not in message.served_earlier:
                 message.copies_pending += 1
                 target.incoming.append(Copy(queue, message, content, may_wait))
         message.is_unroutable = queue.keeps and not targets and not message.served_earlier
-        message.drop_reason = "cycle" if routed and not targets else "no_dead_letter_target"
+        message.drop_reason = "cycle" if is_cyclic else "no_dead_letter_target"
         if not message.copies_pending and not message.is_unroutable:
             self._leave(queue, message)
         return None
@@ -180,6 +187,9 @@ class Broker:
     def restart(self):
         """Make the waiting dead letters ready. Their progress is remembered."""
         for queue in self.queues.values():
+            for copy in queue.incoming:
+                if copy.source.keeps and queue not in copy.message.awaited:
+                    copy.message.awaited.append(queue)
             queue.incoming, queue.removed = [], Counter()
             for message in queue.waiting():
                 message.served_earlier = message.served_earlier + message.served
@@ -191,7 +201,8 @@ class Broker:
         """Finish a step. `shown` maps each queue's name to the node's ready messages."""
         queues = list(self.queues.values())
         for queue in queues:
-            queue.was_crowded = "max-length" in queue.options and bool(queue.incoming)
+            is_busy = bool(queue.incoming or (queue.keeps and queue.waiting()))
+            queue.was_crowded = "max-length" in queue.options and is_busy
         for queue in queues:
             for message in [each for each in queue.waiting() if each.is_unroutable]:
                 self.die(queue, message, message.reason)
@@ -221,7 +232,8 @@ class Broker:
             copy.message.served.append(queue)
             self._finish(queue, copy)
         for copy in list(queue.incoming):
-            may_be_refused = not queue.room() or (queue.was_crowded and not copy.may_wait)
+            is_crowded = queue.was_crowded or not queue.publish_room()
+            may_be_refused = not queue.room() or (is_crowded and not copy.may_wait)
             assert may_be_refused, f"{queue.name} has room, and lacks {copy.content}"
             if not copy.may_wait:
                 copy.message.drop_reason = "dead_letter_refused"

@@ -119,3 +119,17 @@ def test_dead_letters_outlive_their_leader_and_a_remote_target():
     ch = channel(cluster, "c")
     add_target(ch)
     assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([], BODIES)
+
+
+def test_a_dead_letter_still_waits_for_its_target_if_a_restart_removes_the_route(house, ch):
+    ch.declare_exchange("dlx", "fanout", durable=False)
+    for name, arguments in (("audit", {}), ("small", ONE_AT_A_TIME)):
+        ch.declare_queue(name, durable=True, arguments=arguments)
+        ch.bind(name, "dlx")
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    reject(ch, BODIES)
+    for _ in range(2):
+        house.advance(1.0)
+        house.restart(clean=True)
+    ch = house.channel()
+    assert (ch.get_bodies("small"), ch.get_bodies("audit")) == (BODIES, BODIES)

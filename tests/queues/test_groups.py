@@ -535,7 +535,7 @@ def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(house, c
     ch.consume("q")
     headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
     messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
-    assert has_capacity_for(house.queue("q"), messages) == fits
+    assert has_capacity_for(house.queue("q"), messages, are_published=True) == fits
 
 
 def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_disk():

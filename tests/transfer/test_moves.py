@@ -11,6 +11,7 @@ from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
+from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, reject
 from tests.core.house import PERSISTENT, House, core
 from tests.interpreted import needs_interpreted
 from tests.queues.test_paging_model import SmallHouse
@@ -396,3 +397,13 @@ def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, house: House) -> 
         assert move.moved_count == 1
     house.advance(1)
     assert ch.get_bodies("parked") == [b"m"]
+
+
+def test_a_move_warns_of_the_dead_letters_that_it_leaves(ch: Channel, house: House) -> None:
+    ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
+    ch.declare_queue("other")
+    reject(ch, BODIES)
+    move = begin(house, "q", "other")
+    carry_out(house, move)
+    move.end()
+    assert move.warning().startswith("3 dead letters were not moved")

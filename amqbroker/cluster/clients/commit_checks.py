@@ -171,7 +171,7 @@ class CommitChecks:
                 return UNDECIDED
             if client_id == NO_PUBLISHER:
                 # Dead letters wait for room, so the ledger does not count them as refused.
-                if not has_capacity_for_new(queue, messages):
+                if not has_capacity_for_new(queue, messages, are_published=False):
                     if len(messages) == 1:
                         self._awaiting_room[(node, queue)] = (number, messages[0])
                     return QUEUE_FULL

@@ -34,7 +34,7 @@ from amqbroker.queues import reasons
 from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.ledger import record
-from amqbroker.queues.limits import REFUSED
+from amqbroker.queues.limits import REFUSED, refuses_publish
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
@@ -511,7 +511,7 @@ class Forwarding(ReplicaCountListener):
             if (
                 flags & RESENT != 0
                 and led.has_lagging_replica
-                and (led.is_below_min_in_sync or queue.refuses(message))
+                and (led.is_below_min_in_sync or refuses_publish(queue, message))
             ):
                 # Do not refuse the resent publish yet. A mirror that could become the next leader
                 # may have received the message from the previous leader.

@@ -1,0 +1,73 @@
+"""The log lines that explain why dead letters wait or skip a target. Each is logged once.
+
+The counts of dropped dead letters are logged by queues/drops.py.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker import log
+from amqbroker.core.names import queue_resource
+
+if TYPE_CHECKING:
+    from amqbroker.queues.dead_letters import DeadLetter
+    from amqbroker.queues.queue import Queue
+
+# The maximum number of warnings that are remembered to avoid repeating them.
+WARNINGS_MAX: Final = 1_000
+
+
+@final
+class DeadLetterWarnings:
+    """The warnings that one node has logged about dead letters."""
+
+    def __init__(self) -> None:
+        self._logged: dict[str, bool] = {}
+
+    def target_refuses(self, queue: Queue, target: Queue) -> None:
+        """Warn that a queue's dead letters wait for a target."""
+        key = f"{queue.id} {target.id}"
+        if self._is_new(key):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are held, because {_resource(target)} is full "
+                "or cannot be reached. Consume from that queue, raise its limit, or start the "
+                "nodes of its replicas",
+            )
+
+    def no_route(self, queue: Queue) -> None:
+        """Warn that a queue's dead letters wait for a route."""
+        if self._is_new(f"{queue.id} unroutable"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are held, because exchange "
+                f"'{queue.rules.dead_letter_exchange}' routes them to no queue. Declare and bind "
+                "their target, or purge the queue",
+            )
+
+    def cycle(self, queue: Queue, letter: DeadLetter, target: Queue) -> None:
+        """Warn that a target gets no copy of a dead letter that has died there before."""
+        path = ", ".join([target.name, *letter.deaths.queues()])
+        if self._is_new(f"{queue.id} cycle {path}"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are not sent to queue '{target.name}', "
+                f"because they would form a cycle and no consumer rejected them (most recent "
+                f"first: {path}). Change the dead-letter exchange of one of these queues. If "
+                "clients republish messages with their x-death header, set "
+                "dead_letters.published_history to ignored",
+            )
+
+    def _is_new(self, key: str) -> bool:
+        if key in self._logged:
+            return False
+        if len(self._logged) >= WARNINGS_MAX:
+            self._logged = {}
+        self._logged[key] = True
+        return True
+
+
+def _resource(queue: Queue) -> str:
+    assert queue.vhost is not None, queue.name
+    return queue_resource(queue.name, queue.vhost.name)
