@@ -341,12 +341,12 @@ class Broker:
     def delete_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
         """Delete a queue with its bindings, messages and consumers.
 
-        Return the number of ready, blocked and delayed messages and unroutable dead letters, and
-        the journal position to wait for.
+        Return the number of ready, blocked and delayed messages and waiting dead letters, and the
+        journal position to wait for.
         """
         cluster = self.cluster
         if cluster is not None and not cluster.is_controller():
-            count = int(queue.waiting_count()) + self.dead_letters.unroutable.count_of(queue)
+            count = int(queue.waiting_count()) + self.dead_letters.count_to_delete(queue)
             return count, int(cluster.delete_queue(queue))
         return self.drop_queue(vhost, queue)
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker import log
 from amqbroker.core.names import queue_resource
+from amqbroker.queues.rules import DROP_HEAD
 
 if TYPE_CHECKING:
     from amqbroker.queues.dead_letters import DeadLetter
@@ -36,14 +37,26 @@ class DeadLetterWarnings:
                 "nodes of its replicas",
             )
 
-    def no_route(self, queue: Queue) -> None:
+    def no_route(self, queue: Queue, keys: list[str]) -> None:
         """Warn that a queue's dead letters wait for a route."""
         if self._is_new(f"{queue.id} unroutable"):
             queue.turn.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because exchange "
-                f"'{queue.rules.dead_letter_exchange}' routes them to no queue. Declare and bind "
-                "their target, or purge the queue",
+                f"'{queue.rules.dead_letter_exchange}' routes them to no queue (routing key: "
+                f"'{', '.join(keys)}'). Declare and bind their target, or purge the queue",
+            )
+
+    def overflow_lost(self, queue: Queue) -> None:
+        """Warn if a queue that asks for `at-least-once` has lost a message to its length limit."""
+        rules = queue.rules
+        is_surprising = rules.keeps_dead_letters and rules.overflow == DROP_HEAD
+        if is_surprising and self._is_new(f"{queue.id} overflow"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are dropped despite at-least-once, because "
+                "messages over a length limit cannot wait for their target. Set overflow to "
+                "reject-publish",
             )
 
     def cycle(self, queue: Queue, letter: DeadLetter, target: Queue) -> None:

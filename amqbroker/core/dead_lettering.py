@@ -278,39 +278,54 @@ class DeadLettering(TimerTarget):
         self.check_capacity(queue)
 
     def queue_deleted(self, queue: Queue) -> int:
-        """Drop the unroutable dead letters of a queue that is being deleted, and return their
-        number. Its other dead letters are still routed.
+        """Drop the waiting dead letters of a queue that is being deleted, and return their number.
+        Without `at-least-once`, those that have a target are still routed.
         """
-        entries = self.unroutable.take_all(queue)
+        if queue.rules.keeps_dead_letters:
+            entries = self._take_waiting(queue)
+        else:
+            entries = self.unroutable.take_all(queue)
         for entry in entries:
             entry.line.settle(entry, reasons.QUEUE_DELETED)
         store_record(queue, b"")
         self.should_retry = self.should_retry or queue.id in self.blocked_letters
         return len(entries)
 
+    def count_to_delete(self, queue: Queue) -> int:
+        """Return the number of dead letters that `queue_deleted` would drop."""
+        count = self.unroutable.count_of(queue)
+        if queue.rules.keeps_dead_letters and queue.blocked_dead_letters() > 0:
+            letters = [each for blocked in self.blocked_letters.values() for each in blocked]
+            count += len({each.pending for each in letters if each.pending.queue is queue})
+        return count
+
     def purge(self, queue: Queue) -> int:
         """Drop a queue's blocked and unroutable dead letters, and return their number."""
-        if queue.dead_letters is None:
-            return 0
-        entries = self.unroutable.take_all(queue)
-        purged: dict[PendingDeadLetter, bool] = {}
-        for letter in self._take_blocked(queue):
-            self._unblock(letter)
-            purged[letter.pending] = True
-        if purged:
-            self._overflowed_letters = [
-                letter for letter in self._overflowed_letters if letter.pending not in purged
-            ]
-            self._unsynced_entries = [
-                item for item in self._unsynced_entries if item[1] not in purged
-            ]
-        for pending in purged:
-            self._forget_sent(pending)
-            entries.append(pending.entry)
+        entries = self._take_waiting(queue)
         for entry in entries:
             entry.line.settle(entry, reasons.PURGED)
-        self._request_checkpoint(queue)
         return len(entries)
+
+    def _take_waiting(self, queue: Queue) -> list[QueueEntry]:
+        if queue.dead_letters is None:
+            return []
+        entries = self.unroutable.take_all(queue)
+        taken: dict[PendingDeadLetter, bool] = {}
+        for letter in self._take_blocked(queue):
+            self._unblock(letter)
+            taken[letter.pending] = True
+        if taken:
+            self._overflowed_letters = [
+                letter for letter in self._overflowed_letters if letter.pending not in taken
+            ]
+            self._unsynced_entries = [
+                item for item in self._unsynced_entries if item[1] not in taken
+            ]
+        for pending in taken:
+            self._forget_sent(pending)
+            entries.append(pending.entry)
+        self._request_checkpoint(queue)
+        return entries
 
     def on_journal_synced(self, position: i64) -> None:
         """Settle the entries whose dead letters are durable at this journal position."""
@@ -411,7 +426,8 @@ class DeadLettering(TimerTarget):
                 if checkpoint is not None:
                     self._record_progress(letter, checkpoint)
         for queue_id, queue in queues.items():
-            store_record(queue, checkpoints[queue_id].encode())
+            if not queue.deleted:
+                store_record(queue, checkpoints[queue_id].encode())
 
     def _new_checkpoint(self, queue: Queue) -> DeadLetterCheckpoint:
         """Return a checkpoint of a queue's restored and unroutable dead letters."""
@@ -531,7 +547,7 @@ class DeadLettering(TimerTarget):
         """Keep a dead letter that reaches no queue."""
         queue = pending.queue
         if not route.cyclic:
-            self._warnings.no_route(queue)
+            self._warnings.no_route(queue, route.keys)
         self._begin_waiting(pending)
         self.unroutable.keep(queue, pending.entry, route)
 
@@ -726,8 +742,10 @@ class DeadLettering(TimerTarget):
         self._forget_sent(pending)
         if pending.must_be_kept():
             pending.queue.ensure_dead_letters().route([pending.entry], pending.reason)
-        else:
-            pending.entry.line.settle(pending.entry, pending.removal_reason())
+            return
+        if pending.reason == MAXLEN and not pending.served:
+            self._warnings.overflow_lost(pending.queue)
+        pending.entry.line.settle(pending.entry, pending.removal_reason())
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED

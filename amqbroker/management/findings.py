@@ -30,7 +30,7 @@ BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minu
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
-HELD_DEAD_LETTERS: Final = "held_dead_letters"  # The queue keeps dead letters that have no route.
+HELD_DEAD_LETTERS: Final = "held_dead_letters"  # Dead letters wait for a route or for room.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
@@ -147,15 +147,8 @@ class Findings:
             self._inspect_backlog(queue, ready)
         if queue.stream is not None:
             self._inspect_names(queue, queue.stream)
-        held = self._broker.dead_letters.unroutable.count_of(queue)
-        if held > 0 and self._reports_blocked:
-            age = states.oldest_age_s(queue, state_names.DEAD_LETTERING)
-            exchange = queue.rules.dead_letter_exchange
-            reason = f"exchange '{exchange}' routes them to no queue, or only into a cycle"
-            if exchange is None:
-                reason = "the queue no longer has a dead-letter exchange"
-            row = _finding_row(HELD_DEAD_LETTERS, queue, held, 0.0, age, reason, "", "")
-            self._rows[HELD_DEAD_LETTERS].append(row)
+        if queue.dead_letters is not None and self._reports_blocked:
+            self._inspect_dead_letters(queue)
         if queue.traffic.dead_lettered > 0:
             dead_lettered = int(queue.traffic.dead_lettered) - int(
                 queue.traffic.history.value_at(
@@ -175,6 +168,22 @@ class Findings:
             self._rows[NAME_BEYOND_END].append(
                 _finding_row(NAME_BEYOND_END, queue, offset - end, 0.0, 0.0, reason, "", "")
             )
+
+    def _inspect_dead_letters(self, queue: Queue) -> None:
+        exchange, key = queue.rules.dead_letter_exchange, queue.rules.dead_letter_key
+        if self._broker.dead_letters.unroutable.count_of(queue) == 0:
+            if not queue.rules.keeps_dead_letters or queue.blocked_dead_letters() == 0:
+                return
+            reason = "their target is full or cannot be reached"
+        elif exchange is None:
+            reason = "the queue no longer has a dead-letter exchange"
+        else:
+            subject = "them" if key is None else f"the key '{key}'"
+            reason = f"exchange '{exchange}' routes {subject} to no queue, or only into a cycle"
+        count = states.count_in(queue, state_names.DEAD_LETTERING)
+        age = states.oldest_age_s(queue, state_names.DEAD_LETTERING)
+        row = _finding_row(HELD_DEAD_LETTERS, queue, count, 0.0, age, reason, "", "")
+        self._rows[HELD_DEAD_LETTERS].append(row)
 
     def _inspect_backlog(self, queue: Queue, ready: int) -> None:
         history, now = queue.traffic.history, self._sample_number

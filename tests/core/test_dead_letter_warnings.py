@@ -31,3 +31,12 @@ def test_a_cycle_beside_another_target_is_not_logged_as_a_drop(house, ch):
     (line,) = warnings(house)
     assert "are not sent to queue 'q', because they would form a cycle" in line
     assert ch.get_bodies("dead") == BODIES
+
+
+def test_the_loss_of_an_overflowing_message_names_the_overflow_mode(house, ch):
+    add_target(ch, "full", FULL)
+    ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-max-length": 1})
+    for body in BODIES:
+        ch.publish(body, key="q")
+    (line,) = warnings(house)
+    assert line.endswith("Set overflow to reject-publish")

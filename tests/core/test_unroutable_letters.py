@@ -110,8 +110,14 @@ def test_a_purge_removes_them(house: House, ch: Channel, has_full_target: bool) 
     assert ch.get_bodies("dead") == []
 
 
-def test_deleting_the_queue_counts_them(house: House, waiting: Channel) -> None:
+@pytest.mark.parametrize("has_full_target", [False, True])
+def test_deleting_the_queue_counts_them(
+    house: House, waiting: Channel, has_full_target: bool
+) -> None:
+    if has_full_target:
+        add_target(waiting, "full", FULL)
     queue = house.queue("q")
+    assert core(house.node).dead_letters.count_to_delete(queue) == 3
     assert waiting.delete_queue("q") == 3
     assert queue.ledger.counts(reasons.REMOVALS) == {"queue_deleted": 3}
 
@@ -144,8 +150,9 @@ def test_they_raise_a_finding(house: House, waiting: Channel) -> None:
         ]
 
     assert counts() == [3]
-    add_target(waiting)
-    assert counts() == []
+    add_target(waiting, arguments=ONE_AT_A_TIME)
+    assert counts() == [2]
+    assert (waiting.get_bodies("dead"), counts()) == (BODIES, [])
 
 
 @pytest.mark.parametrize("durable", [True, False])

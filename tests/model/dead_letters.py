@@ -169,13 +169,14 @@ class Broker:
     def delete(self, queue):
         """Delete a queue, and return the number of messages that are lost with it.
 
-        Its dead letters that wait for a full target are still delivered.
+        Without `at-least-once`, its dead letters that wait for a full target are still delivered.
         """
+        count = self.purge(queue) if queue.keeps else 0
         del self.queues[queue.name]
         queue.deleted = True
         for exchange, bindings in self.bindings.items():
             self.bindings[exchange] = {each for each in bindings if each[0] != queue.name}
-        count = sum(not each.copies_pending for each in queue.messages)
+        count += sum(not each.copies_pending for each in queue.messages)
         for copy in list(queue.incoming):
             self._finish(queue, copy)
         return count

@@ -94,11 +94,11 @@ const KINDS = {
     describe: (finding) => [
       [
         queueLink(finding, { tab: "messages", state: "dead_lettering" }),
-        ` keeps ${plural(finding.count, "dead letter")} without a route.`,
+        ` keeps ${plural(finding.count, "dead letter")} waiting.`,
       ],
-      `${capitalize(finding.reason)}. Declare and bind their target, or purge the queue.`,
+      `${capitalize(finding.reason)}. Give them a target with room, or purge the queue.`,
     ],
-    more: "with dead letters that have no route",
+    more: "with waiting dead letters",
   },
   unreplicated: {
     describe: (finding) => [
