@@ -79,6 +79,8 @@ def test_messages_pass_through_tcp_and_tls(broker, authority, tmp_path):
         ("amqps://{login}:{tls}?verify=verify_none", ""),
         ("amqps://{login}:{tls}", "its certificate is not trusted"),
         ("amqps://{login}:{tls}?cacertfile={ca}&server_name_indication=x", "Hostname mismatch"),
+        ("amqps://{login}:{tls}?cacertfile={ca}&server_name_indication=disable", ""),
+        ("amqps://{login}:{tls}?server_name_indication=disable", "not trusted"),
         ("amqps://{login}:{tls}?cacertfile={ca}.missing", "authority.pem.missing"),
         ("amqps://{login}:{plain}", "cannot connect"),
         ("amqp://{login}:{tls}", "connection.start"),

@@ -16,7 +16,7 @@ The main kinds of run:
                   forced recoveries (streams/); `streams` is the same workload as a part
     slow-disks, one-slow-disk
                   writes that take seconds, with and without other faults (slow_disks/)
-    shovels, failing-destinations, federation, homes
+    shovels, failing-destinations, failing-sources, federation, homes
                   two clusters that are joined by links, with faults in and between them (sites/)
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
                   faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,

@@ -89,7 +89,7 @@ class Intake:
     def on_source_lost(self) -> None:
         """Forget the subscription. Call this before the window is cleared."""
         window = self._window
-        if self.is_fragile and window.unacknowledged > 0:
+        if self.is_fragile and self._prefetch_count:
             delay_s = HEARTBEATS_TO_NOTICE * self._source.uri.heartbeat_s
             self._old_consumer_ends_at = self._broker.now + delay_s
         if window.is_full():

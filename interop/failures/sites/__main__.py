@@ -1,7 +1,7 @@
 """Inject faults into two linked clusters: python -m interop.failures.sites --faults 20
 
-Prints the lost and duplicated messages of each link. If a message is lost, or arrives twice despite
-link ids, the exit code is 1 and the logs of all processes are kept.
+Prints the lost, duplicated and overtaken messages of each link. If a message is lost or overtaken,
+or arrives twice despite link ids, the exit code is 1 and the logs of all processes are kept.
 """
 
 from __future__ import annotations
@@ -44,6 +44,18 @@ def body_of(key: Key) -> bytes:
     return b"%d %d" % key
 
 
+def overtaken(bodies: list[bytes]) -> set[bytes]:
+    """Return the messages that arrived after a later one from the same publisher."""
+    latest: dict[int, int] = {}
+    late = set()
+    for body in bodies:
+        publisher, number = map(int, body.split())
+        if number < latest.get(publisher, 0):
+            late.add(body)
+        latest[publisher] = max(number, latest.get(publisher, 0))
+    return late
+
+
 class RoutePublisher(PikaPublisher):
     """A publisher to all routes that start in its site."""
 
@@ -77,7 +89,7 @@ class Run:
             wait_for(lambda: not self._backlogs(), "the links have moved all messages")
         except FailedError as error:
             self.record.wrong(f"{error}: {self._link_states()}, backlogs {self._backlogs()}")
-        print(f"\n{'link':<28}{'confirmed':>12}{'lost':>12}{'duplicated':>12}")
+        print(f"\n{'link':<28}{'confirmed':>12}{'lost':>12}{'duplicated':>12}{'overtaken':>12}")
         for route in self.routes:
             self._check(route)
 
@@ -123,10 +135,13 @@ class Run:
         arrived = Counter(route.destination.read(name))
         lost = confirmed - arrived.keys()
         duplicated = {body for body, count in arrived.items() if count > 1}
-        print(f"{name:<28}{len(confirmed):>12,}{len(lost):>12,}{len(duplicated):>12,}")
+        late = overtaken([body for body in arrived if body in confirmed])
+        counts = "".join(f"{len(each):>12,}" for each in (confirmed, lost, duplicated, late))
+        print(f"{name:<28}{counts}")
         problems = {
             "confirmed and lost": lost,
             "duplicated despite link ids": duplicated if route.has_ids else set(),
+            "overtaken": late,
             "never published": arrived.keys() - sent.keys(),
         }
         for problem, bodies in problems.items():

@@ -120,7 +120,8 @@ class Route:
 
     def _define_link(self) -> None:
         name, source, destination = self.name, self.source, self.destination
-        definition: dict[str, object] = {"link-ids": self.has_ids}
+        # With this limit, a source drops a message as soon as a link costs it an attempt.
+        definition: dict[str, object] = {"link-ids": self.has_ids, "delivery-limit": 0}
         if self.kind == HOME:
             definition |= {"partition-homes": [destination.name], "federation-upstream-set": "all"}
         for site in (source, destination):

@@ -3,10 +3,11 @@
 from contextlib import suppress
 from functools import partial
 
-from amqbroker.queues import deduplication, link_ids
-from amqbroker.transfer.relay import link, window
+from amqbroker.queues import consumers, deduplication, link_ids
+from amqbroker.transfer.relay import connection, intake, link, window
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.shovels.provider import ShovelDriver
+from amqbroker.wire import parser
 from tests.sim.sites import runs
 
 
@@ -32,8 +33,34 @@ def _ack_unconfirmed(patch):
     patch(window.Window, "send", send_and_settle)
 
 
+def _count_attempts(patch):
+    """A link does not identify itself to its source."""
+    patch(intake, "LINK_ARGUMENT", "x-ignored")
+
+
+def _overtake_rejected(patch):
+    """A destination accepts the messages that follow a rejected one."""
+    patch(connection, "ORDERED_LINKS_CAPABILITY", "ignored")
+
+
+def _overtake_old_consumer(patch):
+    """A source serves the new consumer of a link while the old one still holds messages."""
+    patch(consumers.Consumers, "choose_link_consumer", lambda self, name: None)
+
+
+def _refuse_odd_headers(patch):
+    """A link cannot read a header name that is not UTF-8."""
+    escape = parser.escape_headers
+
+    def escape_for_publishers(header, is_link):
+        return header if is_link else escape(header, is_link)
+
+    patch(parser, "escape_headers", escape_for_publishers)
+
+
 def _requeue_for_destination(patch):
-    """A link that loses its destination also closes its source."""
+    """A link that loses its destination also closes its source, which counts an attempt."""
+    _count_attempts(patch)
     release = link.Link._release_closed_ends
 
     def release_both(self):
@@ -82,10 +109,17 @@ _DESTINATION_BREAKS = {
     "link-requeues": _requeue_for_destination,
     "link-not-mandatory": _publish_optional,
 }
+_SOURCE_BREAKS = {
+    "link-counts-attempts": _count_attempts,
+    "link-overtakes-rejected": _overtake_rejected,
+    "link-overtakes-old-consumer": _overtake_old_consumer,
+    "link-refuses-odd-headers": _refuse_odd_headers,
+}
 _SHOVEL_BREAKS = {"link-keeps-window": _keep_window, "link-drops-ids": _drop_link_ids}
 _HOME_BREAKS = {"link-return-dropped": _deduplicate_returning}
-BREAKS = _DESTINATION_BREAKS | _SHOVEL_BREAKS | _HOME_BREAKS
+BREAKS = _DESTINATION_BREAKS | _SOURCE_BREAKS | _SHOVEL_BREAKS | _HOME_BREAKS
 # The kind of run that detects each violation.
 RUNS = dict.fromkeys(_DESTINATION_BREAKS, partial(runs.play, "failing-destinations"))
+RUNS |= dict.fromkeys(_SOURCE_BREAKS, partial(runs.play, "failing-sources"))
 RUNS |= dict.fromkeys(_SHOVEL_BREAKS, partial(runs.play, "shovels"))
 RUNS |= dict.fromkeys(_HOME_BREAKS, partial(runs.play, "homes"))

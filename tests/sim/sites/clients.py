@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 from tests.semantics.peer import Message
 from tests.sim.features.queues import GROUP, ID
 from tests.sim.parts import log_in
+from tests.wire.odd_headers import LATIN_1, publish_with
 
 
 def properties_of(body):
@@ -83,17 +84,21 @@ class Publisher(Client):
         if self._entries and self.random.random() < 0.2:
             route, exchange, key = self.random.choice(self._entries)
             self._count += 1
-            self._unconfirmed[self._count] = body = self.ledger.new_body(route)
+            self._unconfirmed[self._count] = body = self.ledger.new_body(route, self.peer)
             channel = self.peer.channel(1)
-            channel.publish(body, exchange=exchange, key=key, properties=properties_of(body))
+            if route.has_odd_messages and int(body) % 7 == 0:
+                publish_with(channel, key, body, LATIN_1)
+            else:
+                channel.publish(body, exchange=exchange, key=key, properties=properties_of(body))
 
 
 class Worker(Client):
-    """A slow consumer of one queue, which occasionally disconnects."""
+    """A slow consumer of one queue, which occasionally disconnects unless it is steady."""
 
-    def __init__(self, run, site, queue):
+    def __init__(self, run, site, queue, is_steady=False):
         super().__init__(run, site)
         self.queue = (site, queue)
+        self._is_steady = is_steady
 
     def on_connected(self):
         self._tags = []
@@ -107,7 +112,7 @@ class Worker(Client):
 
     def act(self):
         chance = self.random.random()
-        if chance < 0.01:
+        if chance < 0.01 and not self._is_steady:
             self.close()
         elif chance < 0.2 and self._tags:
             self.peer.send(1, Basic.Ack(self._tags.pop(0)))

@@ -1,6 +1,9 @@
 """The phases of a run: faults under load, recovery, and the checks at rest."""
 
 from random import Random
+from unittest.mock import patch
+
+from pamqp import frame
 
 from amqbroker.transfer.relay.status import RUNNING
 from tests.cluster import at_rest
@@ -10,11 +13,13 @@ from tests.sim.sites.clients import Publisher, Worker, properties_of
 from tests.sim.sites.federation import Federation, Homes
 from tests.sim.sites.ledger import Ledger
 from tests.sim.sites.network import Sites
-from tests.sim.sites.shovels import FailingDestinations, Shovels
+from tests.sim.sites.shovels import FailingDestinations, FailingSources, Shovels
+from tests.wire.odd_headers import LATIN_1
 
 KINDS = {
     "shovels": Shovels,
     "failing-destinations": FailingDestinations,
+    "failing-sources": FailingSources,
     "federation": Federation,
     "homes": Homes,
 }
@@ -53,6 +58,7 @@ class Run:
         self._probe()
         self.check_silence()
         scenario.check()
+        self.ledger.check_order()
         for site in sites.both:
             at_rest.check_placements(site)
             at_rest.check_copies(site)
@@ -141,8 +147,14 @@ class Run:
         assert moved == 0, f"the links moved {moved} messages at rest"
 
 
+def _unmarshal_latin_1(data, unmarshal=frame.unmarshal):
+    """Decode a frame for a test client, whose library accepts only UTF-8 header names."""
+    return unmarshal(data.replace(LATIN_1, b"\x05grosst\x01"))
+
+
 def play(name, seed):
     """Play a whole run, and return the number of confirmed messages."""
     run = Run(name, seed)
-    run.play()
+    with patch.object(frame, "unmarshal", _unmarshal_latin_1):
+        run.play()
     return len(run.ledger.confirmed)

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from amqbroker.management.parameters import set_paused
 from tests.sim.features.queues import DEAD, DrawnQueue
 from tests.sim.sites.clients import Worker
 from tests.sim.sites.ledger import Route, Target
@@ -19,6 +20,12 @@ class _WithShovels(Scenario):
         super().__init__(run)
         for site in self.sites.both:
             site.declare(DrawnQueue(self.random, DEAD, "quorum", []))
+
+    def check_attempts(self):
+        """Check that no source has dead-lettered a message."""
+        dead = sorted(self.run.ledger.dead_letters)
+        routes = {self.run.ledger.published[body].description for body in dead}
+        assert not dead, f"{', '.join(sorted(routes))}: {dead} lost a delivery attempt"
 
     def add_shovel(self, name, source, destination, runs_on, keys):
         """Add a shovel between two queues with the same name."""
@@ -52,10 +59,13 @@ class Shovels(_WithShovels):
             if self.random.random() < 0.5:
                 keys["src-consumer-args"]["x-stream-consumer-name"] = name
         self.add_shovel(name, source, destination, runs_on, keys)
-        if second.replication != "stream" and self.random.random() < 0.4:
+        has_worker = second.replication != "stream" and self.random.random() < 0.4
+        if has_worker:
             self.clients.append(Worker(self.run, destination, name))
         description = f"shovel on {runs_on} from {source} {first} to {second}"
-        target = Target((destination, name), is_exact=has_ids)
+        # A worker's failures and the limits of message groups change the order by themselves.
+        is_ordered = not (has_worker or "groups" in [*first.options, *second.options])
+        target = Target((destination, name), is_exact=has_ids, is_ordered=is_ordered)
         self.routes.append(Route(description, [(source, "", name)], [target]))
 
     def _declare(self, site, name, has_ids):
@@ -134,6 +144,49 @@ class FailingDestinations(_WithShovels):
         self.sites.west.channel().declare_queue("missing", durable=True, arguments=self._arguments)
 
     def check(self):
-        dead = sorted(self.run.ledger.dead_letters)
-        routes = {self.run.ledger.published[body].description for body in dead}
-        assert not dead, f"{', '.join(sorted(routes))}: {dead} lost a delivery attempt"
+        self.check_attempts()
+
+
+class FailingSources(_WithShovels):
+    """Shovels from east to west whose sources count every attempt, with odd messages.
+
+    The wires and the nodes of east fail, and the shovels are paused. The destinations are always
+    full, and their workers check the order.
+    """
+
+    def __init__(self, run):
+        super().__init__(run)
+        east, west = self.sites.both
+        limit = {"x-delivery-limit": 0, "x-dead-letter-exchange": ""}
+        backoff = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
+        options = {"limited": limit | {"x-dead-letter-routing-key": DEAD}, "retrying": backoff}
+        self._shovels = [(self.random.choice(self.sites.both), name) for name in options]
+        for runs_on, name in self._shovels:
+            source = DrawnQueue(self.random, name, "quorum", [])
+            source.arguments |= options[name] | {"x-link-ids": True}
+            east.declare(source)
+            full = self.draw_queue(name, True)
+            full.arguments |= {"x-max-length": 2, "x-overflow": "reject-publish"}
+            west.declare(full)
+            self.clients.append(Worker(run, west, name, is_steady=True))
+            self.add_shovel(name, east, west, runs_on, {})
+            target = Target((west, name), is_exact=True, is_ordered=True)
+            description = f"shovel on {runs_on} from the {name} queue"
+            self.routes.append(Route(description, [(east, "", name)], [target], True))
+
+    def faults(self):
+        return [*self.wire_faults() * 3, *self.node_faults(self.sites.east), self._pause]
+
+    def _pause(self):
+        site, name = self.random.choice(self._shovels)
+        for is_paused in (True, False):
+            if (controller := site.controller()) is not None:
+                set_paused(controller.node.broker, "/", "shovel", name, is_paused)
+            yield from self.sites.wait(0.1, 1.0)
+
+    def after_faults(self):
+        for site, name in self._shovels:
+            set_paused(site.administered, "/", "shovel", name, False)
+
+    def check(self):
+        self.check_attempts()

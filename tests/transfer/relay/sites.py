@@ -48,3 +48,10 @@ class Sites(Network):
 
     def log(self):
         return "\n".join(self.sites["here"].log_lines)
+
+
+def imitate_rabbitmq(broker):
+    """Make a broker announce none of the extensions for links."""
+    capabilities = broker.node.broker.handshake_offer.properties["capabilities"]
+    del capabilities["link_ids"], capabilities["ordered_links"]
+    broker.node.broker.handshake_offer.start_frames.clear()

@@ -1,6 +1,7 @@
 """Shovel parameters become links that declare their queues and move messages."""
 
 import pytest
+from pamqp.commands import Exchange
 
 from amqbroker.management.parameters import import_parameter
 from tests.transfer.relay.sites import FAR, LOCAL, Sites, numbers
@@ -87,3 +88,50 @@ def test_a_ring_keeps_its_messages_and_lets_other_clients_work(sites):
     here.node.relay.shut_down()
     sites.run()
     assert sites.here.get_bodies("in") == [b"m"]
+
+
+def test_a_recreated_source_exchange_is_bound_again(sites):
+    sites.far.declare_exchange("news", "fanout")
+    sites.pull(src_queue=None, src_exchange="news")
+    sites.far.call(Exchange.Delete(exchange="news"), Exchange.DeleteOk)
+    sites.advance(11)
+    assert "no exchange 'news'" in sites.status.reason
+    sites.far.declare_exchange("news", "fanout")
+    sites.advance(11)
+    sites.send(sites.far, [b"m"], exchange="news")
+    assert (sites.here.get_bodies("out"), sites.status.state) == ([b"m"], "running")
+
+
+def test_a_local_shovel_replays_into_a_deduplicating_queue(sites):
+    sites.here.declare_queue("out", arguments={"x-message-deduplication": True})
+    sites.push(dest_uri=LOCAL)
+    for key in ("out", "in"):
+        sites.send(sites.here, [b"m"], key, headers={"x-deduplication-header": "1"})
+    assert sites.here.get_bodies("out") == [b"m", b"m"]
+
+
+def test_keeping_the_address_keeps_the_redelivered_flag(sites):
+    sites.far.declare_queue("in")
+    sites.far.fill("in", b"old", b"new")
+    worker = sites.channel("far")
+    worker.must_get("in")
+    worker.peer.drop()
+    sites.pull(dest_keep_address=True)
+    found = [sites.here.must_get("out") for _ in range(2)]
+    assert [(each.method.redelivered, each.properties.headers) for each in found] == [
+        (True, None),
+        (False, None),
+    ]
+
+
+def test_a_rejected_message_is_neither_overtaken_nor_dead_lettered(sites):
+    limit = {"x-max-length-bytes": 10, "x-overflow": "reject-publish-dlx"}
+    dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    sites.far.declare_queue("dead")
+    sites.far.declare_queue("out", arguments=limit | dead)
+    sites.here.declare_queue("in")
+    sites.here.fill("in", b"1", b"2", b"3", b"4 is long", b"5")
+    sites.push()
+    assert sites.far.get_bodies("out") == [b"1", b"2", b"3"]
+    sites.advance(1)
+    assert (sites.far.get_bodies("out"), sites.far.get_bodies("dead")) == ([b"4 is long", b"5"], [])

@@ -1,0 +1,114 @@
+"""A link costs its source no delivery attempt, and keeps the order of its messages."""
+
+import pytest
+
+from amqbroker.management.parameters import set_paused
+from tests.transfer.relay.sites import FULL, imitate_rabbitmq, numbers
+
+NO_SECOND_ATTEMPT = {"x-queue-type": "quorum", "x-delivery-limit": 0}
+
+
+def fill_source(sites, count, **options):
+    sites.far.declare_queue("in", durable=True, **(options or {"arguments": NO_SECOND_ATTEMPT}))
+    sites.far.fill("in", *numbers(count))
+    return sites.sites["far"].node.broker.vhosts["/"].queues["in"]
+
+
+def collect(sites, rounds):
+    received = []
+    for _ in range(rounds):
+        received += sites.here.get_bodies("out")
+        sites.advance(1.2)
+    return received
+
+
+def test_broken_connections_are_not_delivery_attempts(sites):
+    fill_source(sites, 6)
+    sites.here.declare_queue("out", arguments=FULL)
+    sites.pull()
+    for _ in range(3):
+        sites.cut()
+        sites.advance(1.1)
+    assert collect(sites, 6) == numbers(6)
+
+
+def test_the_deliveries_of_other_consumers_still_count(sites):
+    source = fill_source(sites, 2)
+    sites.far.consume("in", arguments={"x-link": "mine"})
+    sites.far.peer.drop()
+    worker = sites.channel("far")
+    worker.must_get("in")
+    worker.peer.drop()
+    assert source.ready_count() == 1
+
+
+@pytest.mark.parametrize("is_rabbitmq", [False, True])
+def test_a_link_waits_until_the_source_has_noticed_a_broken_connection(sites, is_rabbitmq):
+    if is_rabbitmq:
+        imitate_rabbitmq(sites.sites["far"])
+    fill_source(sites, 0, auto_delete=False)
+    sites.pull(src_prefetch_count=2)
+    old = sites.wires.pop()
+    old.connection.on_lost("timeout")
+    sites.send(sites.far, numbers(5))
+    sites.advance(3)
+    assert sites.here.get_bodies("out") == []
+    old.transport.close()
+    sites.advance(1)
+    assert sites.here.get_bodies("out") == numbers(5)
+
+
+def test_only_what_fits_is_fetched_from_rabbitmq(sites):
+    imitate_rabbitmq(sites.sites["far"])
+    source = fill_source(sites, 20)
+    sites.here.declare_queue("out", arguments={**FULL, "x-max-length": 7})
+    sites.pull()
+    for _ in range(3):
+        sites.advance(1.5)
+        assert (source.unacked_count, source.ready_count(), sites.status.state) == (
+            0,
+            13,
+            "blocked",
+        )
+        sites.cut()
+    assert collect(sites, 6) == numbers(20)
+
+
+def test_an_auto_delete_queue_keeps_its_consumer(sites):
+    imitate_rabbitmq(sites.sites["far"])
+    fill_source(sites, 6, auto_delete=True)
+    sites.here.declare_queue("out", arguments=FULL)
+    sites.pull()
+    assert collect(sites, 7) == numbers(6)
+
+
+def test_a_limit_fetches_no_surplus_from_rabbitmq(sites):
+    imitate_rabbitmq(sites.sites["far"])
+    fill_source(sites, 20)
+    sites.pull(src_delete_after=7, src_prefetch_count=3)
+    sites.advance(3)
+    assert (sites.here.get_bodies("out"), sites.statuses("here")) == (numbers(7), [])
+    assert sites.far.get_bodies("in") == numbers(20)[7:]
+
+
+def test_a_pause_forwards_what_was_fetched_from_rabbitmq(sites):
+    imitate_rabbitmq(sites.sites["far"])
+    fill_source(sites, 0)
+    sites.pull(src_prefetch_count=3)
+    sites.wires[0].delays_replies = True
+    sites.send(sites.far, numbers(5))
+    set_paused(sites.sites["here"].node.broker, "/", "shovel", "s", True)
+    sites.advance(1)
+    sites.wires[0].delays_replies = False
+    sites.advance(1)
+    assert (sites.here.get_bodies("out"), sites.wires) == (numbers(3), [])
+    assert sites.far.get_bodies("in") == numbers(5)[3:]
+
+
+def test_a_rest_leaves_the_source_alone(sites):
+    source = fill_source(sites, 10)
+    sites.pull(src_prefetch_count=2, src_rest_after=2)
+    waiting = source.ready_count()
+    sites.advance(0.5)
+    assert source.ready_count() == waiting > 0
+    assert collect(sites, 4) == numbers(10)

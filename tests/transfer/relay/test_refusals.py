@@ -1,0 +1,42 @@
+"""A link carries odd messages, and stops once at a message that is refused."""
+
+import pytest
+from msgspec.structs import replace
+from pamqp.commands import Basic
+
+from tests.transfer.relay.sites import imitate_rabbitmq, numbers
+from tests.wire.odd_headers import LATIN_1, publish_with
+
+
+@pytest.mark.parametrize("is_rabbitmq", [False, True])
+def test_no_message_before_a_refused_one_is_repeated(sites, is_rabbitmq):
+    if is_rabbitmq:
+        imitate_rabbitmq(sites.sites["far"])
+    broker = sites.sites["far"].node.broker
+    limits = replace(broker.config.limits, message_size_bytes_max=9)
+    broker.config = replace(broker.config, limits=limits)
+    sites.here.declare_queue("in", durable=True)
+    sites.send(sites.here, numbers(9), properties=Basic.Properties(delivery_mode=2))
+    sites.send(sites.here, [b"much too large"], properties=Basic.Properties(message_id="m-7"))
+    sites.send(sites.here, [b"next"])
+    sites.push()
+    sites.advance(8)
+    assert (sites.far.get_bodies("out"), sites.wires) == (numbers(9), [])
+    assert "id 'm-7', routing key 'out', 14 bytes: raise the destination's" in sites.status.reason
+    assert sites.status.is_refused
+
+
+@pytest.mark.parametrize("is_rabbitmq", [False, True])
+def test_a_latin_1_header_name_survives_a_shovel_and_dead_lettering(sites, is_rabbitmq):
+    if is_rabbitmq:
+        imitate_rabbitmq(sites.sites["far"])
+    dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead", "x-message-ttl": 0}
+    sites.far.declare_queue("out", arguments=dead)
+    sites.far.declare_queue("dead")
+    sites.push(dest_add_forward_headers=True)
+    publish_with(sites.here, "in", b"m", LATIN_1)
+    sites.advance(0.2)
+    sites.far.peer.send(sites.far.number, Basic.Get(queue="dead"))
+    output = sites.far.peer.transport.output
+    assert LATIN_1 in output
+    assert b"x-escaped-header" not in output

@@ -1,0 +1,29 @@
+"""A message is familiar only if the destination has accepted one like it."""
+
+import pytest
+
+from amqbroker.transfer.relay.screening import Screening
+from amqbroker.wire.commands import Delivery
+from amqbroker.wire.properties import encode_header
+
+
+def message(size=5, address=b"\x01e\x01k", **properties):
+    return Delivery(1, False, address, encode_header(size, properties), bytes(size))
+
+
+@pytest.mark.parametrize(
+    "odd",
+    [
+        message(6),
+        message(address=b"\x01f\x01k"),
+        message(user_id="u"),
+        message(headers={"h": "x" * 5000}),
+    ],
+)
+def test_a_new_kind_of_message_is_unfamiliar_until_it_is_accepted(odd):
+    screening = Screening()
+    screening.learn(message())
+    assert screening.is_familiar(message(4, b"\x01e\x05other"))
+    assert not screening.is_familiar(odd)
+    screening.learn(odd)
+    assert screening.is_familiar(odd)
