@@ -13,6 +13,10 @@ def test_tries_every_uri(local, remote, proxy):
 
 def test_duplicates_messages_whose_confirms_are_lost(local, remote, proxy):
     push(local, remote, dest_uri=proxy.uri)
+    # amqbroker sends only as many messages at once as have been confirmed.
+    local.publish("in", numbers(10))
+    remote.bodies("out", 10)
+    until(lambda: local.get(f"queues/{local.vhost}/in").get("messages") == 0)
     proxy.drops_replies = True
     local.publish("in", numbers(5))
     until(lambda: remote.count("out") == 5)
