@@ -55,15 +55,16 @@ def defined_links(broker: Broker, relay: Relay, vhost: str) -> list[LinkSpec]:
     return [spec for spec in relay.specs() if vhost in ("", spec.id.vhost)]
 
 
-def local_rows(broker: Broker, relay: Relay, vhost: str) -> Iterator[Row]:
+def local_rows(broker: Broker, relay: Relay, vhost: str, is_merged: bool = True) -> Iterator[Row]:
     """Yield the links that this node runs.
 
-    The controller adds the links that no node can run, so that the metrics count them once.
+    The controller adds the links that no node can run, so that the metrics count them once. The
+    node that ran a paused link knows more about it, but reports that only if `is_merged`.
     """
     running = {status.spec.id: status for status in relay.statuses()}
     is_controller = broker.cluster is None or broker.cluster.is_controller()
     for spec in defined_links(broker, relay, vhost):
-        if spec.id in running:
+        if spec.id in running and (is_merged or is_controller or not spec.is_paused):
             yield _row(running[spec.id], broker.name)
         elif is_controller:
             status = _unreported_status(broker, relay, spec)

@@ -49,7 +49,9 @@ class LinkCommands:
         for column in columns:
             if column not in links.COLUMNS:
                 raise CommandError(BAD_ARGUMENT, f"links have no column '{column}'")
-        return _table(links.local_rows(self._broker, self._relay, vhost), columns or links.COLUMNS)
+        # `list_links` asks for all columns, and the metrics select some.
+        rows = links.local_rows(self._broker, self._relay, vhost, is_merged=not columns)
+        return _table(rows, columns or links.COLUMNS)
 
     async def list_delay_queues(self) -> Rows:
         """List the delay queues that this node leads, from which a shovel can take messages."""

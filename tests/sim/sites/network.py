@@ -146,6 +146,15 @@ class Sites(Network):
         for wire in wires:
             wire.cut()
 
+    def half_open_wires(self):
+        """Connections fail at the link, and the other site learns of it only later."""
+        stalled = {(wire, "requests") for wire in self.wires}
+        self.stalled |= stalled
+        for wire in self.wires:
+            wire.connection.on_lost("Connection timed out")
+        yield from self.wait(1.5)
+        self.stalled -= stalled
+
     def stall_wires(self):
         """Connections lose one direction. The bytes arrive late, perhaps after a reconnection."""
         yield from self._stall(self._some_wires(), 0.5, 3.5 * HEARTBEAT_S)

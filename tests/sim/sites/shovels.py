@@ -175,7 +175,8 @@ class FailingSources(_WithShovels):
             self.routes.append(Route(description, [(east, "", name)], [target], True))
 
     def faults(self):
-        return [*self.wire_faults() * 3, *self.node_faults(self.sites.east), self._pause]
+        wire_faults = [*self.wire_faults(), *[self.sites.half_open_wires] * 3]
+        return [*wire_faults * 2, *self.node_faults(self.sites.east), *[self._pause] * 2]
 
     def _pause(self):
         site, name = self.random.choice(self._shovels)
