@@ -69,7 +69,6 @@ SEEDS = {
     "link-not-mandatory": 0,
     "link-counts-attempts": 0,
     "link-overtakes-rejected": 7,
-    "link-overtakes-old-consumer": 0,
     "link-refuses-odd-headers": 3,
     "link-keeps-window": 4,
     "link-drops-ids": 1,

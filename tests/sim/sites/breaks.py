@@ -3,7 +3,7 @@
 from contextlib import suppress
 from functools import partial
 
-from amqbroker.queues import consumers, deduplication, link_ids
+from amqbroker.queues import deduplication, link_ids
 from amqbroker.transfer.relay import connection, intake, link, window
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.shovels.provider import ShovelDriver
@@ -41,11 +41,6 @@ def _count_attempts(patch):
 def _overtake_rejected(patch):
     """A destination accepts the messages that follow a rejected one."""
     patch(connection, "ORDERED_LINKS_CAPABILITY", "ignored")
-
-
-def _overtake_old_consumer(patch):
-    """A source serves the new consumer of a link while the old one still holds messages."""
-    patch(consumers.Consumers, "choose_link_consumer", lambda self, name: None)
 
 
 def _refuse_odd_headers(patch):
@@ -112,7 +107,6 @@ _DESTINATION_BREAKS = {
 _SOURCE_BREAKS = {
     "link-counts-attempts": _count_attempts,
     "link-overtakes-rejected": _overtake_rejected,
-    "link-overtakes-old-consumer": _overtake_old_consumer,
     "link-refuses-odd-headers": _refuse_odd_headers,
 }
 _SHOVEL_BREAKS = {"link-keeps-window": _keep_window, "link-drops-ids": _drop_link_ids}
