@@ -25,8 +25,6 @@ DESTRUCTIVE = re.compile(
     """,
     re.MULTILINE | re.VERBOSE,
 )
-# Pages whose blocks do not all follow the rule yet.
-PENDING = ("docs/MOVING.md",)
 STAND_INS = """
 enable -n cd kill wait
 PATH=$PWD/nothing
@@ -86,10 +84,7 @@ BLOCKS = destructive_blocks()
 
 @pytest.mark.parametrize("place", BLOCKS)
 def test_a_destructive_block_stops_at_each_failure(place: str, tmp_path: Path) -> None:
-    ignored = ignored_failures(BLOCKS[place], tmp_path)
-    if ignored and place.startswith(PENDING):
-        pytest.xfail("the block continues after a failure")
-    assert ignored == []
+    assert ignored_failures(BLOCKS[place], tmp_path) == []
 
 
 def test_a_block_that_continues_after_a_failure_is_noticed(tmp_path: Path) -> None:

@@ -1,1 +1,1 @@
-"""A migration from a real RabbitMQ under crashes, and the rollback of its definitions."""
+"""A migration from a real RabbitMQ under crashes, and its rollback."""

@@ -2,8 +2,8 @@
 
 RabbitMQ holds numbered messages in 50 queues, a stream, and Celery tasks that wait for their
 countdown. During the migration, amqbroker, RabbitMQ and the command itself are each killed with
-SIGKILL and started again. Every message must arrive and every task must run. Finally, RabbitMQ must
-import amqbroker's definitions, as in a rollback.
+SIGKILL and started again. Every message must arrive and every task must run. Finally, a rollback
+must return new messages, and RabbitMQ must import definitions that use all of amqbroker's settings.
 """
 
 from __future__ import annotations
@@ -69,10 +69,32 @@ class Run:
         assert check(self._ours.api.ask("GET", "parameters/shovel")) == []
         self.log(f"the command has finished, and reports {len(rows)} queues")
 
-    def _start_command(self) -> subprocess.Popen[bytes]:
+    def roll_back(self) -> None:
+        """Return a routed message with another user's `user_id`, and the new part of the stream."""
+        ours, theirs = self._ours, self._theirs
+        ours.api.put("users/app", {"password": "app", "tags": ""})
+        ours.api.put("permissions/%2F/app", dict.fromkeys(("configure", "write", "read"), ".*"))
+        uri = f"amqp://app:app@{ours.address.host}:{ours.address.port}"
+        with pika.BlockingConnection(pika.URLParameters(uri)) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("returned", durable=True)
+            channel.queue_bind("returned", "amq.topic", "#")
+            channel.basic_publish("amq.topic", "a.b", b"m", pika.BasicProperties(user_id="app"))
+            channel.basic_publish("", STREAM, str(STREAM_LENGTH).encode())
+        with self._start_command("--rollback", "--settle=1") as command:
+            command.communicate(timeout=TIMEOUT_S)
+        assert command.returncode == 0
+        with pika.BlockingConnection(pika.URLParameters(theirs.address.uri())) as connection:
+            method, properties, _ = connection.channel().basic_get("returned", auto_ack=True)
+        assert (method.routing_key, properties.user_id) == ("a.b", "app")
+        assert read_stream(theirs.address) == numbers(STREAM_LENGTH + 1)
+        self.log("the rollback has returned the new messages")
+
+    def _start_command(self, *options: str) -> subprocess.Popen[bytes]:
         ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(self._ours.process.data)]
         url = f"http://guest:guest@127.0.0.1:{self._theirs.api.port}"
-        return subprocess.Popen([*ctl, "migrate", "--json", url], stdout=subprocess.PIPE)
+        return subprocess.Popen([*ctl, "migrate", "--json", url, *options], stdout=subprocess.PIPE)
 
     def _before_kill(self, victim: str, threshold: int, count: int) -> None:
         until(lambda: self._count(load.PREFIX) >= threshold, TIMEOUT_S)
@@ -143,6 +165,7 @@ def main() -> None:
             until(lambda: set(done.read_text().split()) == set(numbers(TASK_COUNT)), 60)
         run.log(f"all {TASK_COUNT} tasks have run")
 
+        run.roll_back()
         check_rollback(ours, theirs, directory)
         run.log("RabbitMQ has imported the definitions for a rollback")
 

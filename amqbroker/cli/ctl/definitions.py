@@ -74,15 +74,7 @@ def export_definitions(version: Version | None, file: str) -> None:
 
     Settings that RabbitMQ would reject are reported on standard error.
     """
-    document: Response = {}
-    lists: dict[str, list[object]] = {name: [] for name in SECTIONS}
-    _, rows = request_rows("export_definitions")
-    for section, item in rows:
-        if section == "" and isinstance(item, dict):
-            document.update(item)
-        else:
-            lists.setdefault(str(section), []).append(item)
-    document.update(lists)
+    document = exported_definitions()
     if version is None:
         _warn_about_rejected_settings(document)
     else:
@@ -99,6 +91,19 @@ def export_definitions(version: Version | None, file: str) -> None:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
     counts = {name: len(items) for name, items in document.items() if isinstance(items, list)}
     print_info(f"{file}: {_format_counts(counts) or 'nothing'}")
+
+
+def exported_definitions() -> Response:
+    """Return all definitions of the broker. Raises BrokerError."""
+    document: Response = {}
+    lists: dict[str, list[object]] = {name: [] for name in SECTIONS}
+    _, rows = request_rows("export_definitions")
+    for section, item in rows:
+        if section == "" and isinstance(item, dict):
+            document.update(item)
+        else:
+            lists.setdefault(str(section), []).append(item)
+    return document | lists
 
 
 def _warn_about_rejected_settings(document: Response) -> None:

@@ -22,7 +22,10 @@ PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
 @click.option("-p", "--vhost", default="", help="Migrate only this virtual host and its users.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and its warnings; change nothing.")
 @click.option("--follow", is_flag=True, help="Keep moving new messages until Ctrl-C.")
-@click.option("--force", is_flag=True, help="Also move queues that could expire or overflow here.")
+@click.option("--force", is_flag=True, help="Also move queues that could lose messages.")
+@click.option("--rollback", is_flag=True, help="Move everything back from here to RabbitMQ.")
+@click.option("--move-links", is_flag=True, help="Also move running shovels and upstreams.")
+@click.option("--accept-losses", is_flag=True, help="Forget the losses that earlier runs found.")
 @click.option(
     "--amqp",
     metavar="URI",
@@ -46,7 +49,7 @@ PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
     metavar="SECONDS",
     type=click.IntRange(min=0),
     default=10,
-    help="Finish once RabbitMQ has reported no messages for this long (default: 10).",
+    help="Finish once the source has reported no messages for this long (default: 10).",
 )
 @click.option(
     "--give-up",
@@ -64,19 +67,19 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     https://admin@rabbit:15671. The password is read from RABBITMQ_PASSWORD, a prompt or standard
     input.
 
-    Messages keep their exchange and routing key, and leave RabbitMQ only once they are stored here.
-    After an interruption, run the command again to resume. It prints the counts of each queue at
-    the end, and exits with 70 if messages are left in RabbitMQ.
+    A message leaves its broker only once the other has stored it. After an interruption, run the
+    command again to resume. It ends with the counts of each queue and with what it could not
+    verify, and exits with 70 if messages are left behind or were lost.
     """
+    from amqbroker.cli.migration.rabbitmq import RabbitMQ, split_url
     from amqbroker.cli.migration.run import Migration, Options
-    from amqbroker.cli.migration.source import Source, split_url
 
     api_url = split_url(url, ("http", "https"), "URL")
     amqp_url = None if amqp is None else split_url(amqp, ("amqp", "amqps"), "--amqp")
     if not api_url.username:
         raise click.UsageError("URL must name an administrator, as in https://admin@rabbit:15671")
-    source = Source(api_url, _read_password(api_url), cacert)
-    migration = Migration(source, amqp_url, Options(**options))
+    rabbitmq = RabbitMQ(api_url, _read_password(api_url), cacert)
+    migration = Migration(rabbitmq, amqp_url, Options(**options))
     if dry_run:
         migration.show_plan()
     else:

@@ -1,7 +1,6 @@
 """The implementation of `amqbroker ctl migrate`.
 
-The command reads definitions and message counts from the HTTP API of the *source*, a RabbitMQ
-broker. Messages do not pass through the command: it creates shovels in the *target*, the broker
-that `ctl` manages. All state is in the two brokers, so running the command again resumes a
-migration.
+Messages move from the *source* to the *destination*. In a cutover the source is RabbitMQ, and in a
+rollback it is the broker that `ctl` manages. Messages do not pass through the command: it creates
+shovels in the local broker. All state is in the two brokers, so running the command again resumes.
 """

@@ -7,159 +7,100 @@ because consumers requeue messages and dead-lettering moves them between the que
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from typing import Final, final
+import secrets
+from collections import Counter
+from typing import Final, NamedTuple, final
 
 from amqbroker.cli.client import EXIT_USAGE, BrokerError
-from amqbroker.cli.common import format_count
-from amqbroker.cli.migration.source import Item, QueueKey, SourceQueue
-from amqbroker.cli.migration.stream_end import StreamEnd
-from amqbroker.cli.migration.target import Target, shovel_name
+from amqbroker.cli.migration import local
+from amqbroker.cli.migration.proof import Account
+from amqbroker.cli.migration.queue_progress import QueueProgress
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues, QueueState
+from amqbroker.cli.migration.record import (
+    CHECKSUMS,
+    INTERRUPTIONS,
+    LEDGERS,
+    LOSSES,
+    MARKS,
+    OFFSETS,
+    ROLLBACK_OFFSETS,
+    Record,
+)
+from amqbroker.cli.migration.shovels import Shovels
 
-# A running shovel is idle if it has had nothing to forward for this long.
-IDLE_S: Final = 2.0
-# A failing shovel yields its slot to a waiting queue once it has existed for this long.
-FAILURE_PATIENCE_S: Final = 10.0
+# The time between two shovels for a queue, if the first has failed.
+RETRY_S: Final = 2.0
+# The time within which a node reports a shovel that it has paused.
+REPORT_S: Final = 1.0
+# A paused shovel waits for its confirms without a limit, so it is deleted after this long.
+STOP_TIMEOUT_S: Final = 30.0
 # The text in the error with which either broker refuses a connection because of a limit.
 CONNECTION_LIMIT_TEXT: Final = "connection limit"
+_LIMIT_REACHED: Final = (
+    "another interruption would exceed its delivery limit: raise the limit, or use --force"
+)
 
 
-@dataclass
-class QueueProgress:
-    """The state of one queue during one run of the command."""
+class MoverOptions(NamedTuple):
+    """With `follow`, streams are copied without an end, and shovels yield to consumers."""
 
-    key: QueueKey
-    source: SourceQueue
-    # The reason why the queue is not moved, or "".
-    obstacle: str = ""
-    moved: int = 0
-    # The last length that the source reported. It reports none while the queue is down.
-    known_length: int = 0
-    has_shovel: bool = False
-    # The reason why the shovel is not forwarding, or "".
-    error: str = ""
-    # Whether the current shovel has had nothing to forward for IDLE_S.
-    is_idle: bool = False
-    # Whether a shovel has reached the end of the queue, with no sign of new messages since.
-    is_at_end: bool = False
-    # The time at which a shovel last started or had work.
-    busy_at: float = 0.0
-    started_at: float = 0.0
-    # The shovel's counters at the last poll. `forwarded` is None until this run sets up a shovel.
-    forwarded: int | None = None
-    pending: int = 0
-    # For a stream, the first offset that has not been copied.
-    offset: int | None = None
-    end: StreamEnd = field(default_factory=StreamEnd)
-
-    @property
-    def has_passed_end(self) -> bool:
-        """Whether a growing stream has been copied beyond the end that it had at the start."""
-        return self.end.upper_bound is not None and (self.offset or 0) >= self.end.upper_bound
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether the source had no more messages to move at the last poll."""
-        if self.source.is_stream:
-            known_end = self.end.upper_bound or self.end.lower_bound or 0
-            return self.has_passed_end or (self.is_at_end and (self.offset or 0) >= known_end)
-        return self.source.messages == 0 and self.pending == 0 and not self._needs_check
-
-    @property
-    def needs_shovel(self) -> bool:
-        has_work = self.source.ready != 0 or self._needs_check
-        return has_work and not (self.obstacle or self.has_shovel or self.has_passed_end)
-
-    @property
-    def has_caught_up(self) -> bool:
-        """Whether the current shovel can yield its slot to another."""
-        if self.source.has_exact_counts:
-            return self.is_idle or (self.source.ready == 0 and self.pending == 0)
-        return self.is_idle or (self.is_at_end and not self.source.is_stream)
-
-    @property
-    def _needs_check(self) -> bool:
-        """Whether a shovel must still confirm that the queue is empty."""
-        return not (self.source.has_exact_counts or self.is_at_end or self.obstacle)
-
-    def is_stuck(self, now: float) -> bool:
-        """Return whether the shovel is failing, and can be deleted without requeuing messages."""
-        is_failing = bool(self.error) and self.pending == 0
-        return is_failing and now - self.started_at >= FAILURE_PATIENCE_S
-
-    def problem(self) -> str:
-        """Return the reason why messages remain in the source, or "" if none remain."""
-        source = self.source
-        if self.is_complete:
-            return ""
-        if self.obstacle or self.error:
-            return self.obstacle or self.error
-        if source.messages is None and not source.is_stream:
-            return "the source does not report its length"
-        if source.messages and source.ready == 0:
-            return f"{format_count(source.messages, 'message')} unacknowledged at the source"
-        return "not finished"
-
-    def count_forwarded(self, forwarded: int) -> int:
-        """Account for the shovel's counter, and return the number of newly moved messages."""
-        previous = self.forwarded or 0
-        # The counter starts again when the shovel does, after a crash or a failover.
-        count = forwarded - previous if forwarded >= previous else forwarded
-        self.moved += count
-        self.forwarded = forwarded
-        return count
-
-    def observe(self, status: Item, now: float) -> None:
-        """Account for the status of the queue's shovel."""
-        count = self.count_forwarded(status["forwarded"])
-        self.pending = status["pending"]
-        is_running = status["state"] == "running"
-        is_healthy = is_running or status["state"] == "starting"
-        self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
-        if count or self.pending or self.error:
-            self.busy_at, self.is_idle, self.is_at_end = now, False, False
-        elif not is_running:
-            self.busy_at = now
-        elif now - self.busy_at >= IDLE_S:
-            self.is_idle = True
-        if is_running and self.pending == 0:
-            # A stream has no backlog, so without publishers only an idle shovel shows that the copy
-            # is complete.
-            self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
+    shovels_max: int
+    follow: bool
+    force: bool
 
 
 @final
 class Mover:
-    """The shovels of a migration.
+    """The shovels of a migration."""
 
-    `vhost` restricts it to one virtual host. With `follow`, streams are copied without an end.
-    """
-
-    def __init__(self, target: Target, shovels_max: int, vhost: str, follow: bool) -> None:
+    def __init__(self, shovels: Shovels, record: Record, options: MoverOptions) -> None:
         self.queues: dict[QueueKey, QueueProgress] = {}
-        self._target = target
-        self._shovels_max = shovels_max
-        self._vhost = vhost
-        self._follow = follow
-        self._has_checked_source = False
+        self._shovels = shovels
+        self._record = record
+        self._options = options
+        self._offsets = ROLLBACK_OFFSETS if shovels.is_rollback else OFFSETS
+        self._has_checked_source = shovels.is_rollback
 
-    def add(self, key: QueueKey, source: SourceQueue, obstacle: str, is_empty_here: bool) -> None:
+    def add(self, queue: QueueProgress) -> None:
         """Include a queue in the migration."""
-        queue = self.queues[key] = QueueProgress(key, source, obstacle)
-        queue.known_length = source.messages or 0
-        if source.is_stream:
-            # An empty stream may have been deleted and imported again since its offset was saved.
-            queue.offset = 0 if is_empty_here else self._target.stream_offset(key)
+        key, record = queue.key, self._record
+        self.queues[key] = queue
+        queue.account = Account(record.get(LOSSES, key, {}), record.get(LEDGERS, key))
+        queue.interruptions = record.get(INTERRUPTIONS, key, 0)
+        queue.count_source()
+        if not queue.source.is_stream:
+            return
+        if queue.destination is None or queue.destination.is_empty_stream:
+            # Whatever was copied to or from an earlier stream of this name has to be copied again.
+            for table in (*CHECKSUMS, *CHECKSUMS.values(), MARKS):
+                record.put(table, key, None)
+        record.put(MARKS, key, record.get(MARKS, key) or secrets.token_hex(4))
+        queue.offset = record.get(self._offsets, key, 0)
 
-    def update_counts(self, source_queues: Mapping[QueueKey, SourceQueue]) -> None:
+    def update_source(self, source_queues: Queues) -> None:
         """Record the current state of the source. A deleted queue counts as empty."""
         for key, queue in self.queues.items():
-            queue.source = source_queues.get(key, SourceQueue())
-            if queue.source.messages is not None:
-                queue.known_length = queue.source.messages
-            if queue.source.ready:
-                queue.is_at_end = False
+            deleted = QueueState(delayed_exchange=queue.source.delayed_exchange)
+            before, queue.source = queue.source, source_queues.get(key, deleted)
+            if before.ledger and before.ledger["since"] != (queue.source.ledger or {}).get("since"):
+                queue.account.is_count_exact = False
+            queue.count_source()
+
+    def update_destination(self, destination_queues: Queues, now: float) -> None:
+        """Record the current state of the destination, and judge its drops."""
+        record = self._record
+        for key, queue in self.queues.items():
+            queue.destination = destination_queues.get(key)
+            account = queue.account
+            if account.update(queue.moved, queue.source, queue.destination, now):
+                queue.count_interruption(has_happened=queue.has_shovel or queue.was_left_running)
+            queue.was_left_running = False
+            has_new_losses = account.losses != Counter(record.get(LOSSES, key, {}))
+            if has_new_losses or not queue.has_shovel:
+                record.put(LEDGERS, key, account.ledger if queue.has_shovel else None)
+            record.put(LOSSES, key, dict(account.losses))
+            record.put(INTERRUPTIONS, key, 0 if queue.is_complete else queue.interruptions)
+        record.save()
 
     def check_again(self) -> None:
         """Mark all queues for another check, because the source may have restarted."""
@@ -182,100 +123,150 @@ class Mover:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
         # A stream with publishers may never catch up, so streams have separate shovel slots.
-        queues = self.queues.values()
+        queues = self._movable()
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
 
-    def finish(self, now: float) -> None:
-        """Record the last progress of the shovels, and delete them."""
-        try:
-            self._observe(now)
-        finally:
+    def stop_all(self, now: float) -> bool:
+        """Stop all shovels, also those of other runs. Call this until it returns True."""
+        statuses = self._shovels.statuses()
+        if not statuses:
             for queue in self.queues.values():
-                if queue.has_shovel:
-                    self._stop(queue)
-            self._delete_shovels(self._target.shovels())
+                queue.has_shovel = False
+        for queue in self.queues.values():
+            if status := statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None):
+                queue.has_shovel = True
+                self._stop(queue, now)
+                self._continue_stopping(queue, status, now)
+        for vhost, name in statuses:
+            self._shovels.delete(vhost, name)
+        return not any(queue.has_shovel for queue in self.queues.values())
 
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
 
     def _assign_shovels(self, queues: list[QueueProgress], now: float) -> None:
-        waiting = [queue for queue in queues if queue.needs_shovel]
-        waiting.sort(key=lambda queue: queue.busy_at)
-        active = [queue for queue in queues if queue.has_shovel]
+        waiting = [queue for queue in queues if self._is_waiting(queue, now)]
+        # Queues with messages go before those that only need to be checked.
+        waiting.sort(key=lambda queue: (queue.busy_at, not queue.source.ready))
+        active = [queue for queue in queues if queue.has_shovel and queue.stopped_at is None]
         replaceable = [queue for queue in active if queue.has_caught_up]
-        free_count = self._shovels_max - len(active)
+        free_count = self._options.shovels_max - len(active)
         for queue in waiting:
             if free_count > 0:
                 free_count -= 1
             elif replaceable:
-                self._stop(replaceable.pop())
+                self._stop(replaceable.pop(), now)
             else:
                 break
-            self._start(queue, now, forwarded=0)
+            self._start(queue, now)
+
+    def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
+        queue.is_left_alone = self._must_yield(queue) and queue.source.consumers > 0
+        limit = queue.source.delivery_limit
+        if (
+            queue.needs_shovel
+            and not self._options.force
+            and limit
+            and queue.interruptions >= limit
+        ):
+            queue.obstacle = _LIMIT_REACHED
+        is_due = not queue.error or now - queue.started_at >= RETRY_S
+        return queue.needs_shovel and is_due and not queue.is_left_alone
+
+    def _must_yield(self, queue: QueueProgress) -> bool:
+        is_consumed = queue.destination is not None and queue.destination.consumers > 0
+        return self._options.follow and not (is_consumed or queue.source.is_stream)
 
     def _observe(self, now: float) -> None:
-        shovels = self._target.shovels()
-        is_connected = any(status["state"] == "running" for status in shovels.values())
-        for queue in self._movable():
-            status = shovels.pop((queue.key.vhost, shovel_name(queue.key)), None)
+        statuses = self._shovels.statuses()
+        is_connected = any(status["state"] == "running" for status in statuses.values())
+        for queue in self.queues.values():
+            status = statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None)
             queue.has_shovel = status is not None
             if status is None:
-                continue
-            if queue.source.is_stream and status["state"] == "paused":
-                # A run was interrupted while it stopped the shovel.
-                self._stop(queue)
-                continue
-            if queue.forwarded is None:
-                # The shovel is from an interrupted run, whose URI may have been wrong.
-                self._start(queue, now, status["forwarded"])
-            queue.observe(status, now)
-            if self._save_offset(queue, status):
-                # The shovel starts at this offset if the broker restarts.
-                self._target.start_shovel(queue.key, queue.offset)
-            if queue.source.is_stream and status["state"] == "running" and not self._follow:
-                queue.end.search(self._target, queue.key, shovels, now)
-            if queue.has_passed_end:
-                self._stop(queue)
-        self._delete_shovels(shovels)
+                queue.stopped_at = None
+            elif queue.stopped_at is not None or status["state"] == "paused":
+                self._stop(queue, now)
+                self._continue_stopping(queue, status, now)
+            else:
+                queue.observe(status, now)
+                is_running = status["state"] == "running"
+                if queue.source.is_stream and is_running and not self._options.follow:
+                    queue.end.search(self._shovels, queue.key, statuses, now)
+                if self._should_stop(queue, status):
+                    self._stop(queue, now)
+        for vhost, name in statuses:
+            self._shovels.delete(vhost, name)
         self._stop_obstructing_shovels(now)
         if is_connected and not self._has_checked_source:
             self._has_checked_source = True
-            if self._target.is_own_source():
+            if local.has_migration_consumer():
                 text = "the source's AMQP address leads to this broker: correct it with --amqp"
                 raise BrokerError("bad-argument", EXIT_USAGE, text)
 
-    def _save_offset(self, queue: QueueProgress, status: Item) -> bool:
-        """Record the progress of a stream, and return whether there was any."""
-        if queue.offset is None or (status["offset"] or 0) <= queue.offset:
-            return False
-        self._target.save_stream_offset(queue.key, status["offset"])
-        queue.offset = status["offset"]
-        return True
-
-    def _delete_shovels(self, shovels: Iterable[tuple[str, str]]) -> None:
-        for vhost, name in shovels:
-            if self._vhost in ("", vhost):
-                self._target.delete_shovel(vhost, name)
+    def _should_stop(self, queue: QueueProgress, status: Item) -> bool:
+        if status["details"].get("refused"):
+            queue.obstacle = queue.error
+            queue.count_interruption(has_happened=True)
+            return True
+        limit = queue.source.delivery_limit
+        if limit is not None and status["state"] == "terminated":
+            queue.count_interruption(has_happened=status["backlog"] is not None)
+            return True
+        if limit and queue.interruptions >= limit and not self._options.force:
+            return True
+        is_outdated = queue.yields != self._must_yield(queue)
+        return queue.has_passed_end or queue.is_left_alone or is_outdated
 
     def _stop_obstructing_shovels(self, now: float) -> None:
         """Stop stuck or idle shovels if other queues need their slots or connections."""
         active = [queue for queue in self.queues.values() if queue.has_shovel]
-        lacks_places = any(queue.needs_shovel for queue in self.queues.values())
-        lacks_connections = any(CONNECTION_LIMIT_TEXT in queue.error for queue in active)
+        lacks_places = any(self._is_waiting(queue, now) for queue in self._movable())
+        lacks_connections = any(CONNECTION_LIMIT_TEXT in queue.error for queue in self._movable())
         for queue in active:
             if (lacks_places and queue.is_stuck(now)) or (lacks_connections and queue.is_idle):
-                self._stop(queue)
+                self._stop(queue, now)
 
-    def _start(self, queue: QueueProgress, now: float, forwarded: int) -> None:
-        self._target.start_shovel(queue.key, queue.offset)
-        queue.has_shovel, queue.forwarded, queue.busy_at = True, forwarded, now
-        queue.is_idle, queue.started_at = False, now
+    def _start(self, queue: QueueProgress, now: float) -> None:
+        key, record = queue.key, self._record
+        record.put(LEDGERS, key, queue.account.ledger)
+        record.save()
+        stream_keys: Item = {}
+        if queue.source.is_stream:
+            marks = [f"{way} {record.get(MARKS, key)}" for way in ("in", "out")]
+            mark, skipped = reversed(marks) if self._shovels.is_rollback else marks
+            stream_keys = {"dest-mark": mark, "src-skip-mark": skipped}
+            stream_keys["src-resume-offset"] = queue.offset
+            if checksum := record.get(CHECKSUMS[self._offsets], key):
+                stream_keys["src-resume-checksum"] = checksum
+        queue.yields = self._must_yield(queue)
+        queue.forwarded, queue.moved_at_start = 0, queue.moved
+        queue.is_idle, queue.started_at, queue.busy_at = False, now, now
+        self._shovels.start(key, queue.source, queue.yields, stream_keys)
+        queue.has_shovel = True
 
-    def _stop(self, queue: QueueProgress) -> None:
-        # Without the final offset, the next shovel would repeat the messages since the last poll.
-        if queue.offset is not None and (status := self._target.pause_stream_shovel(queue.key)):
+    def _stop(self, queue: QueueProgress, now: float) -> None:
+        if queue.stopped_at is None:
+            self._shovels.pause(queue.key.vhost, self._shovels.name_of(queue.key))
+            queue.stopped_at = now
+
+    def _continue_stopping(self, queue: QueueProgress, status: Item, now: float) -> None:
+        """Delete a shovel once it has reported its final counts."""
+        assert queue.stopped_at is not None
+        is_quiet = status["state"] == "paused" and not status["reason"]
+        is_final = is_quiet and bool(status["node"])
+        # No node reports a shovel that had not started, or whose node has restarted since.
+        if not is_final and now - queue.stopped_at < (REPORT_S if is_quiet else STOP_TIMEOUT_S):
+            return
+        if status["node"] and queue.forwarded is not None:
             queue.count_forwarded(status["forwarded"])
-            self._save_offset(queue, status)
-        self._target.delete_shovel(queue.key.vhost, shovel_name(queue.key))
-        queue.has_shovel, queue.pending = False, 0
+        if not is_final:
+            queue.account.is_count_exact = False
+        if queue.source.is_stream:
+            queue.note_position(status)
+            self._record.put(self._offsets, queue.key, queue.offset)
+            self._record.put(CHECKSUMS[self._offsets], queue.key, queue.checksum)
+            self._record.save()
+        self._shovels.delete(queue.key.vhost, self._shovels.name_of(queue.key))
+        queue.has_shovel, queue.pending, queue.stopped_at = False, 0, None

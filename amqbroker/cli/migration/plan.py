@@ -1,46 +1,17 @@
-"""Decides which definitions are imported and which queues are moved, and explains the risks."""
+"""Decides which queues are moved, and explains the risks."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Set
+from dataclasses import dataclass
 from typing import Final
 
 from amqbroker.cli.common import format_count
-from amqbroker.cli.migration.source import Item, QueueKey, SourceQueue
-from amqbroker.cli.migration.target import OFFSETS_PARAMETER
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues
 
-_LINK_COMPONENTS: Final = ("shovel", "federation-upstream")
+DELAYED_TYPE: Final = "x-delayed-message"
 _QUEUE_TYPES: Final = ("classic", "quorum", "stream")
-
-
-def select_definitions(document: Item, vhost: str) -> Item:
-    """Return the definitions to import: all, or those of one virtual host and its users."""
-    users = {item.get("user") for item in document["permissions"] if item.get("vhost") == vhost}
-
-    def is_selected(section: str, item: Item) -> bool:
-        if section == "global_parameters":
-            # An earlier rollback may have copied the target's stream offsets to the source.
-            return not vhost and item.get("name") != OFFSETS_PARAMETER
-        if section == "users":
-            return not vhost or item.get("name") in users
-        return vhost in ("", item.get("name" if section == "vhosts" else "vhost"))
-
-    return {
-        section: [
-            item for item in value if not isinstance(item, dict) or is_selected(section, item)
-        ]
-        if isinstance(value, list)
-        else value
-        for section, value in document.items()
-    }
-
-
-def topology_of(definitions: Item) -> Item:
-    """Return only the virtual hosts, exchanges, queues and bindings of the definitions."""
-    sections = ("vhosts", "exchanges", "queues", "bindings")
-    return {section: definitions.get(section, []) for section in sections}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,23 +19,21 @@ class Plan:
     """The state of both brokers before messages are moved, and the conclusions from it."""
 
     definitions: Item
-    source_queues: Mapping[QueueKey, SourceQueue]
-    # The rows of `Source.queue_statistics` and `Target.queues`.
-    source_statistics: Mapping[QueueKey, Item]
-    target_queues: Mapping[QueueKey, Item]
-    # The user as which the shovels log in.
+    source_queues: Queues
+    destination_queues: Queues
+    # The user as which the shovels read the source; "" if they may read everything.
     user: str
+    # The exchange types that the destination lacks.
+    missing_types: Set[str] = frozenset()
     force: bool = False
-    _arguments: dict[QueueKey, Item] = field(default_factory=dict)
-
-    def __post_init__(self) -> None:
-        for item in self.definitions["queues"]:
-            key = QueueKey(str(item.get("vhost")), str(item.get("name")))
-            self._arguments[key] = item.get("arguments") or {}
+    follow: bool = False
 
     def obstacle(self, key: QueueKey) -> str:
         """Return the reason why a queue is not moved, or "" if it is."""
         queue = self.source_queues[key]
+        if queue.delayed_exchange:
+            lacks_plugin = DELAYED_TYPE in self.missing_types
+            return "RabbitMQ lacks the plugin for delayed messages" if lacks_plugin else ""
         if queue.is_exclusive:
             return "it is exclusive"
         if queue.is_auto_delete:
@@ -73,41 +42,56 @@ class Plan:
             return "it cannot be imported"
         if not self._may_read(key):
             return f"user '{self.user}' has no permission to read it"
-        if not self.force and self._settings(key, "expires"):
+        if self.force:
+            return ""
+        if self.destination_queues.get(key, queue).has_any("expires"):
             return "it would expire with its messages while it has no consumer; --force moves it"
-        if not self.force and self._would_overflow(key):
-            return "the queue here would drop messages at its length limit; --force moves it"
+        if self._would_overflow(key):
+            return "the destination would drop messages at its length limit; --force moves it"
+        if queue.delivery_limit == 0:
+            return "with a delivery limit of 0, any interruption drops messages; --force moves it"
         return ""
 
     def warnings(self) -> list[str]:
         """Return the consequences that an operator should know before messages are moved."""
-        occupied = [key for key, queue in self.source_queues.items() if queue.messages != 0]
-        obstacles = {key: self.obstacle(key) for key in occupied}
-        moved = [key for key in occupied if not obstacles[key]]
-        lines = [f"{key} is not moved: {reason}" for key, reason in obstacles.items() if reason]
-        lines += [
-            f"the messages waiting in delayed exchange '{item.get('name')}' in vhost "
-            f"'{item.get('vhost')}' cannot be moved until they are due"
-            for item in self.definitions["exchanges"]
-            if item.get("type") == "x-delayed-message"
+        queues = self.source_queues
+        occupied = [key for key in queues if queues[key].messages != 0]
+        lines = [
+            f"{queues[key].describe(key)} is not moved: {reason}"
+            for key in occupied
+            if (reason := self.obstacle(key))
         ]
+        movable = [key for key in queues if not self.obstacle(key)]
+        streams = [key for key in movable if queues[key].is_stream]
+        movable = [key for key in movable if not queues[key].is_stream]
+        limited: dict[int, list[QueueKey]] = {}
+        for key in movable:
+            if (limit := queues[key].delivery_limit) is not None:
+                limited.setdefault(limit, []).append(key)
         lines += [
-            f"{item['component']} '{item.get('name')}' in vhost '{item.get('vhost')}' is imported "
-            "paused: start it with resume_link once the source no longer runs it"
-            for item in self.definitions["parameters"]
-            if item.get("component") in _LINK_COMPONENTS
+            f"the delivery limit is {limit} in {name_some(keys)}. A crash or a lost connection "
+            "costs the messages in flight one attempt; the command stops before it exceeds the "
+            "limit, but cannot protect a message whose consumers have used up its attempts"
+            for limit, keys in sorted(limited.items())
         ]
-        streams = [key for key in moved if self.source_queues[key].is_stream]
-        queues = [key for key in moved if not self.source_queues[key].is_stream]
-        expiring = [key for key in queues if self._settings(key, "message-ttl")]
-        consumed = [key for key in queues if self.source_statistics.get(key, {}).get("consumers")]
+        expiring = [
+            key for key in occupied if key in movable and queues[key].has_any("message-ttl")
+        ]
+        consumed = [key for key in movable if queues[key].consumers]
+        rivalry = "consumers at the source compete with the migration in"
+        if self.follow:
+            rivalry = "messages stay with the source's consumers until the destination has one in"
         for keys, text in (
             (streams, "stored offsets become invalid, because offsets and ages change in"),
             (expiring, "the message TTL starts again in"),
-            (consumed, "consumers at the source compete with the migration in"),
+            (consumed, rivalry),
+            (
+                [key for key, queue in queues.items() if queue.is_temporary],
+                "subscribers miss messages during their switch, and must themselves declare",
+            ),
         ):
             if keys:
-                lines.append(f"{text} {_name_some(keys)}")
+                lines.append(f"{text} {name_some(keys)}")
         return lines
 
     def _may_read(self, key: QueueKey) -> bool:
@@ -123,35 +107,19 @@ class Plan:
                     return True
         return False
 
-    def _settings(self, key: QueueKey, option: str) -> list[object]:
-        """Return the values that an option has in a queue's arguments and policy, once imported."""
-        row = self.target_queues.get(key) or {
-            **self.source_statistics.get(key, {}),
-            "arguments": self._arguments.get(key, {}),
-        }
-        policy = row.get("effective_policy_definition") or {}
-        values = (row["arguments"].get(f"x-{option}"), policy.get(option))
-        return [value for value in values if value is not None]
-
     def _would_overflow(self, key: QueueKey) -> bool:
         """Return whether the messages of both brokers together exceed a limit that drops some."""
-        target, queue = self.target_queues.get(key), self.source_queues[key]
-        if target is None or queue.is_stream:
+        destination, queue = self.destination_queues.get(key), self.source_queues[key]
+        if destination is None or queue.is_stream or destination.rejects_overflow:
             return False
-        if set(self._settings(key, "overflow")) == {"reject-publish"}:
-            return False
-        source_bytes = self.source_statistics.get(key, {}).get("message_bytes")
         totals = {
-            "max-length": (target["messages"] or 0) + (queue.messages or 0),
-            "max-length-bytes": (target["message_bytes"] or 0) + (source_bytes or 0),
+            "max-length": (destination.messages or 0) + (queue.messages or 0),
+            "max-length-bytes": destination.size_bytes + queue.size_bytes,
         }
-        return any(
-            isinstance(limit, int) and total > limit
-            for option, total in totals.items()
-            for limit in self._settings(key, option)
-        )
+        limits = {option: destination.limit(option) for option in totals}
+        return any(limit is not None and totals[key] > limit for key, limit in limits.items())
 
 
-def _name_some(keys: list[QueueKey]) -> str:
+def name_some(keys: list[QueueKey]) -> str:
     """Return the name of the first queue, followed by the number of other queues."""
     return str(keys[0]) + (f" and {format_count(len(keys) - 1, 'other')}" if keys[1:] else "")

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, TextIO, final
 
 from amqbroker.cli.control import format_duration
-from amqbroker.cli.migration.mover import QueueProgress
+from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.output import escape_controls, printable
 
 BAR_WIDTH: Final = 20
@@ -45,7 +45,7 @@ class ProgressDisplay:
         active = [queue for queue in queues if queue.has_shovel]
         for queue in active:
             if queue.error:
-                self.warn(f"{queue.key}: {queue.error}")
+                self.warn(f"{queue.name}: {queue.error}")
             elif queue.end.error:
                 self.warn(f"{queue.key}: cannot find the end of the stream: {queue.end.error}")
         total = _bar("total", moved, remaining) + self._speed(moved, remaining, now)

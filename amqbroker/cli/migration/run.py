@@ -7,23 +7,29 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from time import monotonic, sleep
 from typing import Final, final
-from urllib.parse import SplitResult, unquote
+from urllib.parse import SplitResult
 
-from amqbroker.cli.client import EXIT_DATA, EXIT_SOFTWARE, EXIT_USAGE, BrokerError
-from amqbroker.cli.common import fail, format_count
+from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
 from amqbroker.cli.ctl.definitions import print_warnings
-from amqbroker.cli.migration.mover import Mover
-from amqbroker.cli.migration.plan import Plan, select_definitions, topology_of
+from amqbroker.cli.migration.definitions import select_definitions, with_actual_queues
+from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
+from amqbroker.cli.migration.links import Links
+from amqbroker.cli.migration.mover import Mover, MoverOptions
+from amqbroker.cli.migration.plan import Plan
 from amqbroker.cli.migration.progress import ProgressDisplay
-from amqbroker.cli.migration.source import QueueKey, Source, SourceQueue
-from amqbroker.cli.migration.target import Target
-from amqbroker.cli.output import escape_controls, is_quiet, print_rows
+from amqbroker.cli.migration.queue_progress import QueueProgress
+from amqbroker.cli.migration.queues import QueueKey, Queues
+from amqbroker.cli.migration.rabbitmq import RabbitMQ
+from amqbroker.cli.migration.record import LEDGERS, LOSSES, Record
+from amqbroker.cli.migration.report import Report
+from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
+from amqbroker.cli.output import is_quiet, print_rows
 
 POLL_S: Final = 0.25
-# Listing queues is expensive for a large RabbitMQ, so the pause between two listings is this many
+# Listing queues is expensive for a large broker, so the pause between two listings is this many
 # times as long as a listing took, up to a maximum.
-SOURCE_PAUSE_FACTOR: Final = 10
-SOURCE_PAUSE_MAX_S: Final = 10.0
+LISTING_PAUSE_FACTOR: Final = 5
+LISTING_PAUSE_MAX_S: Final = 10.0
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,6 +39,9 @@ class Options:
     vhost: str
     force: bool
     follow: bool
+    rollback: bool
+    move_links: bool
+    accept_losses: bool
     parallel: int
     settle_s: float
     give_up_s: float
@@ -42,15 +51,16 @@ class Options:
 class Migration:
     """One run of the command. Its methods raise `BrokerError`."""
 
-    def __init__(self, source: Source, amqp_url: SplitResult | None, options: Options) -> None:
-        url = source.amqp_url(amqp_url)
-        self._source = source
-        self._target = Target(url)
-        self._user = unquote(url.username or "")
+    def __init__(self, rabbitmq: RabbitMQ, amqp_url: SplitResult | None, options: Options) -> None:
+        self._rabbitmq = rabbitmq
         self._options = options
-        self._mover = Mover(self._target, options.parallel, options.vhost, options.follow)
+        self._direction: Direction = (Rollback if options.rollback else Cutover)(rabbitmq, amqp_url)
+        self._record = Record()
+        self._shovels = Shovels(self._direction.amqp_url, options.rollback, options.vhost)
+        mover_options = MoverOptions(options.parallel, options.follow, options.force)
+        self._mover = Mover(self._shovels, self._record, mover_options)
         self._display = ProgressDisplay(sys.stderr, is_quiet())
-        self._list_source_at = 0.0
+        self._list_queues_at = 0.0
 
     def show_plan(self) -> None:
         """Validate the import, and print the action that `run` would take for each queue."""
@@ -60,54 +70,86 @@ class Migration:
         for key, queue in sorted(plan.source_queues.items()):
             obstacle = plan.obstacle(key)
             action = f"skip: {obstacle}" if obstacle else "copy" if queue.is_stream else "move"
-            rows.append([*key, queue.type, queue.messages, action])
+            kind = "delayed" if queue.delayed_exchange else queue.type
+            name = queue.delayed_exchange or key.name
+            rows.append([key.vhost, name, kind, queue.messages, action])
         print_rows(["vhost", "name", "type", "messages", "action"], rows)
 
     def run(self) -> None:
-        """Import the definitions and move the messages. Exit with 70 if any are left."""
-        plan = self._make_plan()
-        self._import(plan, dry_run=False)
-        self._add_queues(plan, plan.source_queues)
+        """Import the definitions and move the messages. Exit with 70 if any are left or lost."""
+        options, record = self._options, self._record
+        links = Links(self._rabbitmq, record, options.vhost)
+        links.remove_old_bridges()
+        if options.accept_losses:
+            for key, _ in record.items(LOSSES, options.vhost):
+                record.put(LOSSES, key, None)
+        plan = self._make_plan(is_first_look=True)
+        report = Report()
         try:
+            self._import(plan, dry_run=False)
+            self._add_queues(plan, plan.source_queues)
+            self._stop_shovels()
+            report.doubts += self._direction.handle_links(
+                links, plan.definitions, options.move_links
+            )
             self._move()
         except KeyboardInterrupt:
-            pass
+            if not self._mover.queues:
+                raise
         finally:
             self._display.clear()
-            self._delete_shovels()
-        self._mover.update_counts(self._source_queues())
-        self._report()
+            self._clean_up()
+        self._list_queues()
+        self._report(report)
 
-    def _make_plan(self) -> Plan:
-        vhost = self._options.vhost
+    def _make_plan(self, *, is_first_look: bool = False) -> Plan:
+        direction, vhost = self._direction, self._options.vhost
+        destination_queues = direction.destination_queues(is_first_look=is_first_look)
         # Queues are listed first, so that the definitions include all of them.
         queues = self._source_queues()
-        definitions = select_definitions(self._source.definitions(), vhost)
+        definitions = select_definitions(direction.definitions(), vhost)
         if vhost and not definitions["vhosts"]:
-            text = f"{self._source} has no virtual host '{vhost}'"
-            raise BrokerError("bad-argument", EXIT_USAGE, text)
+            source = "this broker" if self._options.rollback else self._rabbitmq
+            raise BrokerError("bad-argument", EXIT_USAGE, f"{source} has no virtual host '{vhost}'")
         return Plan(
-            definitions=definitions,
+            definitions=with_actual_queues(definitions, queues),
             source_queues=queues,
-            source_statistics=self._source.queue_statistics(),
-            target_queues=self._target.queues(),
-            user=self._user,
+            destination_queues=destination_queues,
+            user=direction.reader,
+            missing_types=direction.missing_exchange_types(definitions),
             force=self._options.force,
+            follow=self._options.follow,
         )
 
-    def _source_queues(self) -> dict[QueueKey, SourceQueue]:
-        queues = self._source.queues().items()
-        return {key: queue for key, queue in queues if self._options.vhost in ("", key.vhost)}
+    def _source_queues(self) -> Queues:
+        return {
+            key: queue
+            for key, queue in self._direction.source_queues().items()
+            if self._options.vhost in ("", key.vhost) and not key.name.startswith(PROBE_PREFIX)
+        }
 
     def _import(self, plan: Plan, *, dry_run: bool) -> None:
-        result = self._target.import_definitions(plan.definitions, dry_run=dry_run)
-        for lines in (result["notes"], result["losses"], plan.warnings()):
-            print_warnings(lines)
+        print_warnings(self._direction.import_definitions(plan.definitions, dry_run=dry_run))
+        print_warnings(plan.warnings())
+        print_warnings(
+            [
+                f"the messages waiting in delayed exchange '{key.name}' in vhost '{key.vhost}' "
+                "cannot be moved until they are due"
+                for key in self._delayed_in_rabbitmq()
+            ]
+        )
+
+    def _delayed_in_rabbitmq(self) -> dict[QueueKey, int | None]:
+        counts = {} if self._options.rollback else self._rabbitmq.delayed_counts()
+        return {key: n for key, n in counts.items() if self._options.vhost in ("", key.vhost)}
 
     def _add_queues(self, plan: Plan, keys: Iterable[QueueKey]) -> None:
+        running = self._shovels.statuses()
         for key in sorted(keys):
-            is_empty_here = plan.target_queues.get(key, {}).get("messages", 0) == 0
-            self._mover.add(key, plan.source_queues[key], plan.obstacle(key), is_empty_here)
+            source, destination = plan.source_queues[key], plan.destination_queues.get(key)
+            queue = QueueProgress(key, source, destination, plan.obstacle(key))
+            queue.was_left_running = (key.vhost, self._shovels.name_of(key)) in running
+            self._mover.add(queue)
 
     def _move(self) -> None:
         """Poll until the source has stayed empty, or until nothing has moved for too long."""
@@ -135,10 +177,10 @@ class Migration:
     def _try_to_poll(self) -> bool:
         """Poll both brokers, and return whether they responded. Either one may be restarting."""
         try:
-            if (start := monotonic()) >= self._list_source_at:
-                self._poll_source()
-                pause_s = min((monotonic() - start) * SOURCE_PAUSE_FACTOR, SOURCE_PAUSE_MAX_S)
-                self._list_source_at = monotonic() + pause_s
+            if (start := monotonic()) >= self._list_queues_at:
+                self._list_queues()
+                pause_s = min((monotonic() - start) * LISTING_PAUSE_FACTOR, LISTING_PAUSE_MAX_S)
+                self._list_queues_at = monotonic() + pause_s
             self._mover.poll(monotonic())
         except BrokerError as error:
             if error.exit_code in (EXIT_USAGE, EXIT_DATA):
@@ -148,39 +190,37 @@ class Migration:
             return False
         return True
 
-    def _poll_source(self) -> None:
+    def _list_queues(self) -> None:
         """Update the counts, and import the queues that applications have declared meanwhile."""
         queues = self._source_queues()
         known = self._mover.queues
         # Applications declare temporary queues all the time, and those are never moved.
         if any(key not in known and not queue.is_temporary for key, queue in queues.items()):
             plan = self._make_plan()
-            self._target.import_definitions(topology_of(plan.definitions))
-            queues = dict(plan.source_queues)
+            self._direction.import_topology(plan.definitions)
+            queues = plan.source_queues
             self._add_queues(plan, queues.keys() - known.keys())
-        self._mover.update_counts(queues)
+        self._mover.update_source(queues)
+        self._mover.update_destination(self._direction.destination_queues(), monotonic())
 
-    def _delete_shovels(self) -> None:
+    def _stop_shovels(self) -> None:
+        while not self._mover.stop_all(monotonic()):
+            sleep(POLL_S)
+
+    def _clean_up(self) -> None:
         try:
-            self._mover.finish(monotonic())
+            self._stop_shovels()
+            self._direction.clean_up()
         except BrokerError:
             self._display.warn("the shovels may still be running: run this command again")
             raise
 
-    def _report(self) -> None:
-        here = self._target.queues()
-        queues = sorted(self._mover.queues.items())
-        rows: list[list[object]] = []
-        for key, queue in queues:
-            counts = [queue.moved, queue.source.messages, here.get(key, {}).get("messages")]
-            rows.append([*key, *counts, queue.problem()])
-        print_rows(["vhost", "name", "moved", "left", "messages", "problem"], rows)
-        for key, queue in queues:
-            if queue.has_passed_end:
-                self._display.warn(
-                    f"{key} is still growing: any messages from offset {queue.offset} on remain "
-                    "in the source until you run this command again"
-                )
-        if problems := [f"{key}: {queue.problem()}" for key, queue in queues if queue.problem()]:
-            summary = f"messages are left in {format_count(len(problems), 'queue')}"
-            fail(EXIT_SOFTWARE, *map(escape_controls, problems), summary)
+    def _report(self, report: Report) -> None:
+        record, vhost = self._record, self._options.vhost
+        for key, queue in sorted(self._mover.queues.items()):
+            report.doubts += [f"{queue.name}: {text}" for text in queue.account.close(queue.source)]
+            record.put(LOSSES, key, dict(queue.account.losses))
+            record.put(LEDGERS, key, None)
+        record.save()
+        report.add_delayed(self._delayed_in_rabbitmq())
+        report.print(self._mover.queues, dict(record.items(LOSSES, vhost)))

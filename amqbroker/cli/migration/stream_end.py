@@ -15,8 +15,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from amqbroker.cli.migration.source import Item, QueueKey
-from amqbroker.cli.migration.target import Target, probe_name
+from amqbroker.cli.migration.queues import Item, QueueKey
+from amqbroker.cli.migration.shovels import Shovels, probe_name
 
 # The time between two attempts to start a probe.
 PROBE_RETRY_S: Final = 2.0
@@ -33,17 +33,17 @@ class StreamEnd:
     _retry_at: float = 0.0
 
     def search(
-        self, target: Target, stream: QueueKey, shovels: dict[tuple[str, str], Item], now: float
+        self, shovels: Shovels, stream: QueueKey, statuses: dict[tuple[str, str], Item], now: float
     ) -> None:
-        """Start or read the current probe, and remove it from `shovels` while it is needed."""
+        """Start or read the current probe, and remove it from `statuses` while it is needed."""
         if self.upper_bound is not None:
             return
         start = "last" if self.lower_bound is None else "next"
         shovel = (stream.vhost, probe_name(stream, start))
-        status = shovels.get(shovel)
+        status = statuses.get(shovel)
         if status is None:
             if now >= self._retry_at:
-                target.start_probe(stream, start)
+                shovels.start_probe(stream, start)
                 self._retry_at = now + PROBE_RETRY_S
         elif not self._retry_at:
             # The probe is from an interrupted run, and may predate messages that must be copied.
@@ -51,7 +51,7 @@ class StreamEnd:
         elif status["offset"] is None:
             self.error = status["reason"]
             if status["state"] in ("starting", "running"):
-                del shovels[shovel]
+                del statuses[shovel]
         elif start == "last":
             self.lower_bound, self._retry_at = status["offset"], 0.0
         else:

@@ -1,13 +1,14 @@
 """`ctl migrate` between two amqbrokers. interop/migration migrates a real RabbitMQ."""
 
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pika
 import pytest
 
-from amqbroker.cli.migration import mover, run
+from amqbroker.cli.migration import directions, links, mover, queue_progress, run
 from amqbroker.testing import broker
 from tests.cli.commands import invoke
 
@@ -15,8 +16,11 @@ from tests.cli.commands import invoke
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
     monkeypatch.setattr(run, "POLL_S", 0.02)
-    monkeypatch.setattr(mover, "IDLE_S", 0.5)
-    monkeypatch.setattr(mover, "FAILURE_PATIENCE_S", 0.3)
+    monkeypatch.setattr(queue_progress, "IDLE_S", 0.5)
+    monkeypatch.setattr(queue_progress, "FAILURE_PATIENCE_S", 0.3)
+    monkeypatch.setattr(mover, "RETRY_S", 0.1)
+    monkeypatch.setattr(links, "IN_FLIGHT_S", 0.1)
+    monkeypatch.setattr(directions, "SAMPLE_S", 0)
 
 
 @pytest.fixture
@@ -54,8 +58,36 @@ def parameters(running):
 
 
 def on_poll(monkeypatch, action):
-    """Call `action` whenever the command would pause between two polls."""
-    monkeypatch.setattr(run, "sleep", lambda _seconds: action())
+    """Call `action` whenever the command would pause between two polls, until it raises."""
+
+    def pause(seconds):
+        time.sleep(seconds)
+        monkeypatch.setattr(run, "sleep", time.sleep)
+        action()
+        monkeypatch.setattr(run, "sleep", pause)
+
+    monkeypatch.setattr(run, "sleep", pause)
+
+
+def connect(node):
+    return pika.BlockingConnection(pika.URLParameters(node.url))
+
+
+def bodies(node, queue):
+    return [each.body.decode() for each in node.messages(queue)]
+
+
+def wait_for_length(node, queue, length):
+    while node.queues()[queue] != length:
+        # Links report no completion, so their result is polled. The test's timeout ends the loop.
+        time.sleep(0.02)
+
+
+def link_states(node, command):
+    return [
+        row.get("state") or row["status"]
+        for row in json.loads(invoke(node, command, "--json").stdout)
+    ]
 
 
 def test_definitions_and_messages_arrive_with_their_addresses(running, source, channel):
@@ -144,6 +176,8 @@ def test_links_of_the_source_arrive_paused(running, source):
     assert migrate(running, source)[0].exit_code == 0
     [shovel] = json.loads(invoke(running, "shovel_status", "--json").stdout)
     assert (shovel["name"], shovel["state"]) == ("theirs", "paused")
+    assert migrate(running, source, "--move-links")[0].exit_code == 0
+    assert (parameters(source), link_states(running, "shovel_status")) == ([], ["running"])
 
 
 def test_a_wrong_amqp_address_is_reported_and_loses_nothing(running, source, channel):
@@ -203,3 +237,110 @@ def test_a_growing_stream_is_copied_past_its_initial_end(running, source, channe
     result, _ = migrate(running, source)
     assert (result.exit_code, "remain" in result.stderr) == (0, False)
     assert [int(each.body) for each in running.messages("events")] == list(range(total))
+
+
+def test_follow_leaves_a_queue_to_its_consumers_until_they_switch(
+    running, source, channel, monkeypatch
+):
+    fill(channel, "consumed")
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_consume("consumed", lambda *_: None)
+    fill(channel, "other")
+    with connect(running) as connection:
+        here = connection.channel()
+
+        def act():
+            if not here.consumer_tags and running.queues()["other"] == 3:
+                assert running.queues()["consumed"] == 0
+                here.basic_consume("consumed", lambda *_: None)
+            elif running.queues()["consumed"] == 2:
+                raise KeyboardInterrupt
+
+        on_poll(monkeypatch, act)
+        result, rows = migrate(running, source, "--follow")
+    assert (result.exit_code, rows["consumed"]["moved"]) == (70, 2), result.output
+
+
+def test_a_loss_fails_every_run_until_it_is_accepted(running, source, channel):
+    fill(channel, "q")
+    invoke(running, "set_policy", "short", "^q$", '{"max-length": 1}')
+    for _ in range(2):
+        result, rows = migrate(running, source)
+        assert (result.exit_code, rows["q"]["lost"]) == (70, 2), result.output
+        assert "queue 'q' in vhost '/': 2 messages removed at the destination" in result.stderr
+    result, _ = migrate(running, source, "--accept-losses")
+    assert result.exit_code == 0
+    assert result.stderr.splitlines()[-1].startswith("amqbroker: not verified: ")
+
+
+def test_an_auto_delete_queue_is_not_imported(running, source, channel):
+    fill(channel, "subscriber", 0, auto_delete=True)
+    result, _ = migrate(running, source)
+    assert (result.exit_code, running.queues()) == (0, {})
+    assert "queue 'subscriber'" in result.stderr
+
+
+def test_interruptions_stop_before_the_delivery_limit(running, source, channel, monkeypatch):
+    fill(channel, "q", 0, arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+    channel.connection.close()
+    closed = []
+
+    def act():
+        if json.loads(invoke(source, "list_consumers", "--json").stdout):
+            closed.append(invoke(source, "close_all_connections", "test"))
+
+    on_poll(monkeypatch, act)
+    result, rows = migrate(running, source, "--settle=1")
+    assert (result.exit_code, len(closed)) == (70, 2), result.output
+    assert "would exceed its delivery limit" in rows["q"]["problem"]
+
+
+def test_a_rollback_returns_queues_streams_and_delayed_messages(running, source, channel):
+    fill(channel, "events", arguments={"x-queue-type": "stream"})
+    assert migrate(running, source)[0].exit_code == 0
+    invoke(running, "set_user_tags", "guest", "administrator", "impersonator")
+    with connect(running) as connection:
+        here = connection.channel()
+        here.confirm_delivery()
+        fill(here, "q")
+        here.basic_publish("", "q", "3", pika.BasicProperties(user_id="ann"))
+        here.basic_publish("", "events", "3")
+        arguments = {"x-delayed-type": "fanout"}
+        here.exchange_declare("later", "x-delayed-message", durable=True, arguments=arguments)
+        here.basic_publish("later", "", "m", pika.BasicProperties(headers={"x-delay": 3_600_000}))
+    _, rows = migrate(running, source, "--rollback", "--dry-run")
+    assert (rows["later"]["action"], list(source.queues())) == ("move", ["events"])
+    result, rows = migrate(running, source, "--rollback")
+    assert result.exit_code == 0, result.output
+    assert [rows[name]["moved"] for name in ("q", "events", "later")] == [4, 1, 1]
+    assert bodies(source, "q") == bodies(source, "events") == list("0123")
+    assert [each.routing_key for each in source.messages("q")] == ["to.q", "to.q", "to.q", "q"]
+    exchanges = invoke(source, "list_exchanges", "name", "messages_delayed", "--json").stdout
+    assert {"name": "later", "messages_delayed": 1} in json.loads(exchanges)
+    assert ("rollback" in invoke(source, "list_users").stdout, parameters(running)) == (False, [])
+    assert migrate(running, source)[1]["events"]["moved"] == 0
+
+
+def test_federated_messages_survive_a_cutover_and_its_rollback(running, source, channel, tmp_path):
+    with broker(data_dir=str(tmp_path / "site")) as site, connect(site) as connection:
+        remote = connection.channel()
+        remote.confirm_delivery()
+        channel.exchange_declare("events", "fanout", durable=True)
+        channel.queue_declare("audit", durable=True)
+        channel.queue_bind("audit", "events")
+        upstream = json.dumps({"uri": site.url})
+        invoke(source, "set_parameter", "federation-upstream", "site", upstream)
+        invoke(source, "set_policy", "events", "^events$", '{"federation-upstream": "site"}')
+        while link_states(source, "federation_status") != ["running"]:
+            connection.sleep(0.02)
+        assert migrate(running, source)[0].exit_code == 0
+        # Deleting the upstream by hand no longer deletes its queue.
+        invoke(source, "clear_parameter", "federation-upstream", "site")
+        remote.basic_publish("events", "", "0")
+        invoke(running, "resume_link", "federation-upstream", "site")
+        wait_for_length(running, "audit", 1)
+        result, _ = migrate(running, source, "--rollback", "--move-links")
+        assert result.exit_code == 0, result.output
+        remote.basic_publish("events", "", "1")
+        wait_for_length(source, "audit", 2)
+        assert (link_states(running, "federation_status"), len(site.queues())) == (["paused"], 1)

@@ -1,17 +1,19 @@
-"""Which definitions and queues a migration includes, and what it warns about."""
+"""Which queues a migration includes, and what it warns about."""
+
+from dataclasses import replace
 
 import pytest
 
-from amqbroker.cli.migration.plan import Plan, select_definitions
-from amqbroker.cli.migration.source import QueueKey, SourceQueue
+from amqbroker.cli.migration.plan import Plan
+from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 KEY = QueueKey("/", "q")
-FIVE = SourceQueue(ready=5, messages=5)
+FIVE = QueueState(ready=5, messages=5)
 
 
 def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force=False, **sections):
-    """Return the plan for one queue. `here` is its length in the target, if it exists there."""
-    settings = {"arguments": arguments or {}, "effective_policy_definition": policy or {}}
+    """Return the plan for one queue. `here` is its length at the destination, if it exists."""
+    settings = {"arguments": arguments or {}, "policy": policy or {}}
     definitions = {
         "users": [{"name": "admin"}],
         "permissions": [] if read is None else [{"user": "admin", "vhost": "/", "read": read}],
@@ -19,12 +21,11 @@ def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force
         "exchanges": [],
         "parameters": [],
     }
-    target = {**settings, "messages": here, "message_bytes": 10 * (here or 0)}
+    destination = QueueState(messages=here, size_bytes=10 * (here or 0), **settings)
     return Plan(
         definitions=definitions | sections,
-        source_queues={KEY: queue},
-        source_statistics={KEY: {**settings, "message_bytes": 50}},
-        target_queues={} if here is None else {KEY: target},
+        source_queues={KEY: replace(queue, size_bytes=50, **settings)},
+        destination_queues={} if here is None else {KEY: destination},
         user="admin",
         force=force,
     )
@@ -33,9 +34,10 @@ def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force
 @pytest.mark.parametrize(
     ("options", "reason", "is_forcible"),
     [
-        ({"queue": SourceQueue(is_exclusive=True)}, "exclusive", False),
-        ({"queue": SourceQueue(is_auto_delete=True)}, "auto-delete", False),
-        ({"queue": SourceQueue(type="rabbit_mqtt_qos0_queue")}, "cannot be imported", False),
+        ({"queue": QueueState(is_exclusive=True)}, "exclusive", False),
+        ({"queue": QueueState(is_auto_delete=True)}, "auto-delete", False),
+        ({"queue": QueueState(type="rabbit_mqtt_qos0_queue")}, "cannot be imported", False),
+        ({"queue": QueueState("quorum", delivery_limit=0)}, "delivery limit", True),
         ({"read": "^other$"}, "no permission", False),
         ({"read": ""}, "no permission", False),
         ({"read": None}, "no permission", False),
@@ -67,32 +69,10 @@ def test_queues_that_are_moved(options):
 
 def test_warnings():
     assert plan().warnings() == []
-    assert plan(SourceQueue(is_exclusive=True)).warnings() == []
+    [exclusive] = plan(QueueState(is_exclusive=True)).warnings()
+    assert "subscribers miss messages" in exclusive
+    [limited] = plan(QueueState("quorum", delivery_limit=3)).warnings()
+    assert f"the delivery limit is 3 in {KEY}" in limited
     assert plan(policy={"message-ttl": 0}).warnings() == [f"the message TTL starts again in {KEY}"]
-    [stream] = plan(SourceQueue("stream", ready=None, messages=None)).warnings()
+    [stream] = plan(QueueState("stream", ready=None, messages=None)).warnings()
     assert "offsets and ages change" in stream
-    named = {"vhost": "/", "name": "n"}
-    delayed, shovel = plan(
-        exchanges=[{**named, "type": "x-delayed-message"}],
-        parameters=[{**named, "component": "shovel"}],
-    ).warnings()
-    assert "delayed exchange 'n'" in delayed
-    assert "shovel 'n' in vhost '/' is imported paused" in shovel
-
-
-def test_one_virtual_host_brings_only_its_users():
-    document = {
-        "rabbit_version": "4.2.5",
-        "vhosts": [{"name": "a"}, {"name": "b"}],
-        "users": [{"name": "ann"}, {"name": "bob"}],
-        "permissions": [{"user": "ann", "vhost": "a"}, {"user": "bob", "vhost": "b"}],
-        "global_parameters": [{"name": "cluster_name"}],
-    }
-    assert select_definitions(document, "") == document
-    assert select_definitions(document, "a") == {
-        "rabbit_version": "4.2.5",
-        "vhosts": [{"name": "a"}],
-        "users": [{"name": "ann"}],
-        "permissions": [{"user": "ann", "vhost": "a"}],
-        "global_parameters": [],
-    }

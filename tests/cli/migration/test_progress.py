@@ -2,9 +2,9 @@
 
 import io
 
-from amqbroker.cli.migration.mover import QueueProgress
 from amqbroker.cli.migration.progress import ProgressDisplay
-from amqbroker.cli.migration.source import QueueKey, SourceQueue
+from amqbroker.cli.migration.queue_progress import QueueProgress
+from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 
 class Terminal(io.StringIO):
@@ -13,7 +13,7 @@ class Terminal(io.StringIO):
 
 
 def queue(name="orders", **fields):
-    source = SourceQueue(ready=3000, messages=3000)
+    source = QueueState(ready=3000, messages=3000)
     return QueueProgress(QueueKey("/", name), source, moved=1000, has_shovel=True, **fields)
 
 

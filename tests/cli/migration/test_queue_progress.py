@@ -1,15 +1,16 @@
 """When a queue counts as migrated. cli/ctl/test_migrate.py runs the shovels themselves."""
 
-from amqbroker.cli.migration.mover import IDLE_S, QueueProgress
-from amqbroker.cli.migration.source import QueueKey, SourceQueue
+from amqbroker.cli.migration.queue_progress import IDLE_S, QueueProgress
+from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 
 def progress(queue_type, count):
-    return QueueProgress(QueueKey("/", "q"), SourceQueue(queue_type, ready=count, messages=count))
+    return QueueProgress(QueueKey("/", "q"), QueueState(queue_type, ready=count, messages=count))
 
 
 def status(**fields):
-    return {"state": "running", "reason": "", "forwarded": 0, "pending": 0, "backlog": 0} | fields
+    counts = {"forwarded": 0, "pending": 0, "backlog": 0, "offset": None}
+    return {"state": "running", "reason": "", **counts} | fields
 
 
 def test_only_a_shovel_can_show_that_a_quorum_queue_is_empty():

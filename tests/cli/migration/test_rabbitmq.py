@@ -1,5 +1,6 @@
 """The client for RabbitMQ's HTTP API, against servers that respond well and badly."""
 
+import json
 import socket
 import ssl
 import threading
@@ -10,7 +11,7 @@ import pytest
 import trustme
 
 from amqbroker.cli.client import BrokerError
-from amqbroker.cli.migration.source import Source, split_url
+from amqbroker.cli.migration.rabbitmq import RabbitMQ, split_url
 
 OK = b"HTTP/1.0 200 OK\r\n\r\n"
 PLAIN_LISTENER = OK + b'{"listeners": [{"protocol": "amqp", "port": 1}]}'
@@ -70,14 +71,14 @@ def test_a_malformed_url_is_not_quoted(text):
 )
 def test_a_bad_response_is_explained(response, message):
     with server(response) as url, pytest.raises(BrokerError) as raised:
-        Source(url, "s3cret").queues()
+        RabbitMQ(url, "s3cret").queues()
     assert message in raised.value.text
 
 
 @pytest.mark.parametrize("totals", [b"[]", b'[{"name": "q", "state": "down", "messages": 0}]'])
 def test_a_queue_that_is_down_is_not_empty(totals):
-    with server(OK + b'[{"name": "q"}]', OK + totals) as url:
-        [queue] = Source(url, "").queues().values()
+    with server(OK + b'[{"name": "q"}]', OK + totals, OK + b"[]", OK + b"[]") as url:
+        [queue] = RabbitMQ(url, "").queues().values()
     assert queue.messages is None
 
 
@@ -93,7 +94,7 @@ def test_a_queue_that_is_down_is_not_empty(totals):
     ],
 )
 def test_the_amqp_uri_borrows_missing_credentials(given, expected):
-    source = Source(urlsplit("http://admin@127.0.0.1"), "p/")
+    source = RabbitMQ(urlsplit("http://admin@127.0.0.1"), "p/")
     assert source.amqp_url(urlsplit(given)).geturl() == expected
 
 
@@ -106,9 +107,21 @@ def test_https_verifies_the_server_and_implies_amqps(tmp_path):
         server(TLS_LISTENER, tls=tls) as url,
         pytest.raises(BrokerError, match="CERTIFICATE_VERIFY"),
     ):
-        Source(url, "p").amqp_url(None)
+        RabbitMQ(url, "p").amqp_url(None)
     with server(PLAIN_LISTENER, tls=tls) as url, pytest.raises(BrokerError, match="no amqp/ssl"):
-        Source(url, "p", ca_file).amqp_url(None)
+        RabbitMQ(url, "p", ca_file).amqp_url(None)
     with server(TLS_LISTENER, tls=tls) as url:
-        uri = Source(url, "p", ca_file).amqp_url(None).geturl()
+        uri = RabbitMQ(url, "p", ca_file).amqp_url(None).geturl()
     assert uri == f"amqps://a%40b:p@127.0.0.1:2?cacertfile={quote(str(ca_file))}"
+
+
+@pytest.mark.parametrize(
+    ("version", "arguments", "limit"),
+    [("3.13.7", {}, None), ("4.2.5", {}, 20), ("4.2.5", {"x-delivery-limit": -1}, None)],
+)
+def test_quorum_queues_have_a_default_delivery_limit_from_4_0_on(version, arguments, limit):
+    rows = [{"name": "q", "type": "quorum", "arguments": arguments}]
+    documents = [rows, rows, [], [], *([] if arguments else [{"rabbitmq_version": version}])]
+    with server(*(OK + json.dumps(each).encode() for each in documents)) as url:
+        [queue] = RabbitMQ(url, "").queues().values()
+    assert queue.delivery_limit == limit

@@ -1,0 +1,94 @@
+"""Selects the definitions that a migration copies."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Set
+
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
+from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER
+from amqbroker.cli.migration.record import PARAMETERS
+from amqbroker.cli.migration.shovels import PREFIXES
+
+
+def select_definitions(document: Item, vhost: str) -> Item:
+    """Return all definitions, or those of one virtual host and its users.
+
+    The command's own parameters, shovels and user are left out.
+    """
+    users = {item.get("user") for item in document["permissions"] if item.get("vhost") == vhost}
+
+    def is_selected(section: str, item: Item) -> bool:
+        name = item.get("name")
+        if section == "global_parameters":
+            return not vhost and name not in PARAMETERS
+        if section == "users":
+            return name != ROLLBACK_USER and (not vhost or name in users)
+        if item.get("user") == ROLLBACK_USER:
+            return False
+        if item.get("component") == "shovel" and str(name).startswith(PREFIXES):
+            return False
+        return vhost in ("", name if section == "vhosts" else item.get("vhost"))
+
+    return {
+        section: [
+            item for item in value if not isinstance(item, dict) or is_selected(section, item)
+        ]
+        if isinstance(value, list)
+        else value
+        for section, value in document.items()
+    }
+
+
+def with_actual_queues(definitions: Item, queues: Queues) -> Item:
+    """Give each queue its actual type, and leave out the auto-delete queues.
+
+    RabbitMQ 3.13 exports no type for a queue that was declared without one. The copy of an
+    auto-delete queue would fill forever if its subscriber came back under another name.
+    """
+    temporary = {key_of(item) for item in definitions["queues"] if item.get("auto_delete") is True}
+    definitions = without(definitions, temporary, set())
+    definitions["queues"] = [
+        {**item, "type": queues[key_of(item)].type} if key_of(item) in queues else item
+        for item in definitions["queues"]
+    ]
+    return definitions
+
+
+def without(definitions: Item, queues: Set[QueueKey], exchanges: Set[QueueKey]) -> Item:
+    """Return the definitions without some queues and exchanges, and without their bindings."""
+
+    def is_kept(binding: Item) -> bool:
+        vhost = str(binding.get("vhost"))
+        omitted = queues if binding.get("destination_type") == "queue" else exchanges
+        source, destination = (str(binding.get(end)) for end in ("source", "destination"))
+        return (vhost, source) not in exchanges and (vhost, destination) not in omitted
+
+    return definitions | {
+        "queues": [item for item in definitions["queues"] if key_of(item) not in queues],
+        "exchanges": [item for item in definitions["exchanges"] if key_of(item) not in exchanges],
+        "bindings": list(filter(is_kept, definitions.get("bindings", []))),
+    }
+
+
+def topology_of(definitions: Item) -> Item:
+    """Return only the virtual hosts, exchanges, queues and bindings of the definitions."""
+    sections = ("vhosts", "exchanges", "queues", "bindings")
+    return {section: definitions.get(section, []) for section in sections}
+
+
+def with_names(text: str, definitions: Item) -> str:
+    """Replace paths such as `queues[3]` by names, because the operator has no file to look at."""
+
+    def name_of(match: re.Match[str]) -> str:
+        section, index = match[1], int(match[2])
+        items = definitions.get(section, [])
+        if index >= len(items):
+            return match[0]
+        item = items[index]
+        noun = "policy" if section == "policies" else section.removesuffix("s").replace("_", " ")
+        name = item.get("name", item.get("user", item.get("destination")))
+        place = f" in vhost '{item['vhost']}'" if "vhost" in item else ""
+        return f"{item.get('component', noun)} '{name}'{place}{', ' if match[3] else ''}"
+
+    return re.sub(r"^([a-z_]+)\[([0-9]+)\](\.?)", name_of, text, flags=re.MULTILINE)

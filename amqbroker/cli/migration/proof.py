@@ -1,0 +1,178 @@
+"""Accounts for the messages of one queue, and judges the drops at its destination.
+
+Two checks make the proof:
+
+1. Every message that was seen at the source has arrived or is still there. A shortfall is a loss,
+   unless consumers or limits at the source can explain it. It is then reported as unverified.
+2. The destination has dropped nothing that the source would have kept. The local broker's ledger
+   gives the reason for every drop. RabbitMQ has no ledger, so its queue length has to do.
+
+A message that expires at the destination has outlived its TTL, so the source would have dropped it
+too, unless a consumer there could have taken it. Such a queue is called *contested*.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final, final
+
+from amqbroker.cli.common import format_count
+from amqbroker.cli.migration.queues import Item, QueueState
+from amqbroker.queues.reasons import ALL as REASONS
+
+# RabbitMQ reports a consumer up to this late, so an excused drop is judged again for as long.
+CONSUMER_DELAY_S: Final = 10.0
+# A drop is attributed to the migration if it has moved a message to the queue this recently.
+MOVING_S: Final = 2.0
+_LENGTHS: Final = ("max-length", "max-length-bytes")
+_LIMITS: Final = (*_LENGTHS, "message-ttl")
+# The removals that consumers and operators cause, and those after which the message still exists.
+_INTENDED: Final = ("acknowledged", "moved", "rejected", "delivery_limit", "purged", "refused")
+_MEANINGS: Final = {reason.name: reason.meaning for reason in REASONS}
+
+
+@final
+class Account:
+    """The books of one queue during one run."""
+
+    def __init__(self, losses: dict[str, int], judged_ledger: Item | None) -> None:
+        """Continue with the losses of earlier runs, and the last ledger that a killed run saw."""
+        self.losses = Counter(losses)
+        self.ledger = judged_ledger
+        # Whether the shovels' counters have missed nothing, as they do in a crash.
+        self.is_count_exact = True
+        self._was_left_running = judged_ledger is not None
+        self._seen = self._moved = self._entered = self._dead_lettered = 0
+        self._moved_at = -MOVING_S
+        self._first: QueueState | None = None
+        self._last: QueueState | None = None
+        self._is_contested = self._source_had_consumers = self._destination_had_consumers = False
+        self._excused: list[tuple[float, str, int]] = []
+
+    def see(self, count: int) -> None:
+        """Note that the source has had at least `count` messages during this run."""
+        self._seen = max(self._seen, count)
+
+    def update(
+        self, moved: int, source: QueueState, destination: QueueState | None, now: float
+    ) -> bool:
+        """Judge the changes since the last call. Return whether the destination has restarted."""
+        if moved > self._moved or self._was_left_running:
+            self._moved_at = now
+        self._moved = moved
+        self._source_had_consumers |= source.consumers > 0
+        last, self._last = self._last, destination
+        if destination is None:
+            if last is not None and moved and last.messages and not last.consumers:
+                self.losses["deleted with their queue"] += min(last.messages, moved)
+            self.is_count_exact &= last is None
+            return False
+        self._first = self._first or destination
+        self._destination_had_consumers |= destination.consumers > 0
+        self._is_contested |= source.consumers > 0 and not destination.consumers
+        has_restarted = self._read_ledger(source, destination, now)
+        if self._is_contested:
+            for time, reason, count in self._excused:
+                if now - time <= CONSUMER_DELAY_S:
+                    self._lose(reason, count)
+            self._excused = []
+        if destination.consumers or (destination.messages == 0 and not source.consumers):
+            self._is_contested = False
+        return has_restarted
+
+    def close(self, source: QueueState) -> list[str]:
+        """Balance the books, add to `losses`, and return what could not be verified."""
+        has_ledger = self.ledger is not None
+        arrived = self._entered if has_ledger and not self.is_count_exact else self._moved
+        doubts = []
+        missing = 0 if source.messages is None else self._seen - arrived - source.messages
+        if missing > 0 and not source.delayed_exchange:
+            if explanation := self._explain_shortfall(source):
+                count = format_count(missing, "message")
+                doubts.append(f"{count} left the source without being counted here; {explanation}")
+            else:
+                cause = "gone from the source without arriving: purged, fetched, expired or lost"
+                self.losses[cause] += missing
+        if has_ledger and self.is_count_exact and not self.losses and self._entered < self._moved:
+            self.losses["confirmed, but not added to the queue"] += self._moved - self._entered
+        if not has_ledger and self._moved:
+            doubts += self._compare_lengths()
+        if self._dead_lettered:
+            count = format_count(self._dead_lettered, "message")
+            doubts.append(
+                f"{count} dead-lettered here that a consumer at the source might have got"
+            )
+        return doubts
+
+    def _explain_shortfall(self, source: QueueState) -> str:
+        if self._source_had_consumers:
+            return "it had consumers there"
+        if source.has_any(*_LIMITS):
+            return "it has a TTL or a length limit"
+        is_recounted = self.ledger is not None and not self._destination_had_consumers
+        return "" if self.is_count_exact or is_recounted else "a restart interrupted the count"
+
+    def _compare_lengths(self) -> list[str]:
+        first, last = self._first, self._last
+        if first is None or last is None or last.messages is None:
+            return ["RabbitMQ confirmed every message, but does not report how many it has kept"]
+        missing = (first.messages or 0) + self._moved - last.messages
+        if missing <= 0:
+            return []
+        if self._destination_had_consumers or last.has_any("message-ttl"):
+            return ["RabbitMQ confirmed every message, but does not report if it dropped any later"]
+        if not (first.has_exact_counts and last.has_exact_counts):
+            return ["RabbitMQ confirmed every message, but its sample of the length is lower"]
+        self.losses["confirmed by RabbitMQ, but no longer in its queue"] += missing
+        return []
+
+    def _read_ledger(self, source: QueueState, destination: QueueState, now: float) -> bool:
+        before, ledger = self.ledger, destination.ledger
+        if ledger is None:
+            return False
+        self.ledger = ledger
+        if before is None:
+            return False
+        has_restarted: bool = ledger["since"] != before["since"]
+        if has_restarted:
+            self.is_count_exact = False
+            self._entered += ledger["at_start"] - before["held"]
+            before = {"entered": 0, "removed": {}, "refused": {}}
+        self._entered += ledger["entered"] - before["entered"]
+        for part in ("removed", "refused"):
+            for reason, total in ledger[part].items():
+                count = total - before[part].get(reason, 0)
+                is_involved = self._moved or self._was_left_running
+                if count > 0 and is_involved and reason not in _INTENDED:
+                    self._judge(reason, count, source, destination, now)
+        if self._was_left_running:
+            self._was_left_running, self.is_count_exact, self._entered = False, True, 0
+        return has_restarted
+
+    def _judge(
+        self, reason: str, count: int, source: QueueState, destination: QueueState, now: float
+    ) -> None:
+        is_moving = now - self._moved_at < MOVING_S
+        if reason == "dead_lettered":
+            self._dead_lettered += count if self._is_contested else 0
+            return
+        if reason in ("duplicate", "retention"):
+            is_stricter = reason == "duplicate" or destination.is_stricter_than(source, *_LENGTHS)
+            if is_moving and is_stricter:
+                self._lose(reason, count)
+            return
+        assert self._first is not None
+        # Two backlogs together, or a burst ahead of consumers, exceed a limit that neither did.
+        is_crowded = bool(self._first.messages) or self._destination_had_consumers
+        if (
+            reason == "damage"
+            or destination.is_stricter_than(source, *_LIMITS)
+            or (reason == "overflow" and is_moving and is_crowded)
+        ):
+            self._lose(reason, count)
+        else:
+            self._excused = [each for each in self._excused if now - each[0] <= CONSUMER_DELAY_S]
+            self._excused.append((now, reason, count))
+
+    def _lose(self, reason: str, count: int) -> None:
+        self.losses[f"removed at the destination: {_MEANINGS.get(reason, reason)}"] += count

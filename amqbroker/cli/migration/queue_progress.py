@@ -1,0 +1,171 @@
+"""Tracks one queue during a run: its shovel, its counts, and whether it has been moved."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from amqbroker.cli.common import format_count
+from amqbroker.cli.migration.proof import Account
+from amqbroker.cli.migration.queues import Item, QueueKey, QueueState
+from amqbroker.cli.migration.stream_end import StreamEnd
+
+# A running shovel is idle if it has had nothing to forward for this long.
+IDLE_S: Final = 2.0
+# A failing shovel yields its slot to a waiting queue once it has existed for this long.
+FAILURE_PATIENCE_S: Final = 10.0
+# The prefetch count of a shovel. No more messages than this are in flight at an interruption.
+IN_FLIGHT_MAX: Final = 1000
+
+
+@dataclass
+class QueueProgress:
+    """The state of one queue during one run of the command."""
+
+    key: QueueKey
+    source: QueueState
+    destination: QueueState | None = None
+    # The reason why the queue is not moved, or "".
+    obstacle: str = ""
+    moved: int = 0
+    # The last length that the source reported. It reports none while the queue is down.
+    known_length: int = 0
+    account: Account = field(default_factory=lambda: Account({}, None))
+    has_shovel: bool = False
+    # Whether a killed run has left a shovel, which may have been interrupted since.
+    was_left_running: bool = False
+    # The time at which the shovel was told to stop, or None.
+    stopped_at: float | None = None
+    # Whether the shovel yields to other consumers, and whether the source has such consumers.
+    yields: bool = False
+    is_left_alone: bool = False
+    # The number of times that the messages at the head of the source may have been returned.
+    interruptions: int = 0
+    moved_at_interruption: int = 0
+    # The reason why the shovel is not forwarding, or "".
+    error: str = ""
+    # Whether the current shovel has had nothing to forward for IDLE_S.
+    is_idle: bool = False
+    # Whether a shovel has reached the end of the queue, with no sign of new messages since.
+    is_at_end: bool = False
+    # The time at which a shovel last started or had work.
+    busy_at: float = 0.0
+    started_at: float = 0.0
+    # The shovel's counters at the last poll. `forwarded` is None until this run sets up a shovel.
+    forwarded: int | None = None
+    pending: int = 0
+    moved_at_start: int = 0
+    # For a stream, the first offset that has not been copied.
+    offset: int | None = None
+    checksum: str | None = None
+    end: StreamEnd = field(default_factory=StreamEnd)
+
+    @property
+    def name(self) -> str:
+        return self.source.describe(self.key)
+
+    @property
+    def has_passed_end(self) -> bool:
+        """Whether a growing stream has been copied beyond the end that it had at the start."""
+        return self.end.upper_bound is not None and (self.offset or 0) >= self.end.upper_bound
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the source had no more messages to move at the last poll."""
+        if self.source.is_stream:
+            known_end = self.end.upper_bound or self.end.lower_bound or 0
+            return self.has_passed_end or (self.is_at_end and (self.offset or 0) >= known_end)
+        return self.source.messages == 0 and self.pending == 0 and not self._needs_check
+
+    @property
+    def needs_shovel(self) -> bool:
+        has_work = self.source.ready != 0 or self._needs_check
+        return has_work and not (self.obstacle or self.has_shovel or self.has_passed_end)
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether the current shovel can yield its slot to another."""
+        if self.source.has_exact_counts:
+            return self.is_idle or (self.source.ready == 0 and self.pending == 0)
+        return self.is_idle or (self.is_at_end and not self.source.is_stream)
+
+    @property
+    def _needs_check(self) -> bool:
+        """Whether a shovel must still confirm that the queue is empty."""
+        is_skipped = bool(self.obstacle) and not (self.interruptions or self.error)
+        return not (self.source.has_exact_counts or self.is_at_end or is_skipped)
+
+    def is_stuck(self, now: float) -> bool:
+        """Return whether the shovel is failing, and can be deleted without requeuing messages."""
+        is_failing = bool(self.error) and self.pending == 0
+        return is_failing and now - self.started_at >= FAILURE_PATIENCE_S
+
+    def problem(self) -> str:
+        """Return the reason why messages remain in the source, or "" if none remain."""
+        source = self.source
+        if self.is_complete:
+            return ""
+        if self.obstacle or self.error:
+            return self.obstacle or self.error
+        if self.is_left_alone:
+            return "it has consumers only at the source"
+        if source.messages is None and not source.is_stream:
+            return "the source does not report its length"
+        if source.messages and source.ready == 0:
+            return f"{format_count(source.messages, 'message')} unacknowledged at the source"
+        return "not finished"
+
+    def count_source(self) -> None:
+        """Account for a new state of the source."""
+        source = self.source
+        if source.messages is not None:
+            self.known_length = source.messages
+            if source.has_exact_counts and not (self.has_shovel or self.was_left_running):
+                self.account.see(self.moved + source.messages)
+        if source.ready:
+            self.is_at_end = False
+
+    def count_interruption(self, has_happened: bool) -> None:
+        """Note that the shovel has returned its messages, if that costs them an attempt."""
+        if has_happened and self.source.delivery_limit is not None:
+            self.interruptions += 1
+            self.moved_at_interruption = self.moved
+
+    def note_position(self, status: Item) -> bool:
+        """Take a stream's position from the status of its shovel, and return whether it moved."""
+        if self.offset is None or status["offset"] is None:
+            return False
+        previous, self.offset = self.offset, status["offset"]
+        self.checksum = status["details"].get("offset_checksum")
+        return bool(self.offset != previous)
+
+    def count_forwarded(self, forwarded: int) -> int:
+        """Account for the shovel's counter, and return the number of newly moved messages."""
+        previous = self.forwarded or 0
+        # The counter starts again when the shovel does, after a crash or a failover.
+        count = forwarded - previous if forwarded >= previous else forwarded
+        self.account.is_count_exact &= forwarded >= previous
+        self.moved += count
+        if self.moved - self.moved_at_interruption > IN_FLIGHT_MAX:
+            self.interruptions = 0
+        self.forwarded = forwarded
+        return count
+
+    def observe(self, status: Item, now: float) -> None:
+        """Account for the status of the queue's shovel."""
+        count = self.count_forwarded(status["forwarded"])
+        self.pending = status["pending"]
+        is_running = status["state"] == "running"
+        is_healthy = is_running or status["state"] == "starting"
+        self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
+        self.account.see(self.moved_at_start + (status["backlog"] or 0))
+        if self.note_position(status) or count or self.pending or self.error:
+            self.busy_at, self.is_idle, self.is_at_end = now, False, False
+        elif not is_running:
+            self.busy_at = now
+        elif now - self.busy_at >= IDLE_S:
+            self.is_idle = True
+        if is_running and self.pending == 0:
+            # A stream has no backlog, so without publishers only an idle shovel shows that the copy
+            # is complete.
+            self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0

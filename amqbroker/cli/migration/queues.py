@@ -1,0 +1,103 @@
+"""The state of a queue in either broker, in a form that does not depend on the direction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+Item = dict[str, Any]
+
+# The tag by which the migration's consumers are told apart from applications.
+CONSUMER_TAG: Final = "amqbroker-migrate"
+
+
+class QueueKey(NamedTuple):
+    """The identity of a queue, which is the same in both brokers."""
+
+    vhost: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"queue '{self.name}' in vhost '{self.vhost}'"
+
+
+@dataclass(frozen=True)
+class QueueState:
+    """One look at a queue. Its counts are None for a stream, and while the queue is down."""
+
+    type: str = "classic"
+    is_exclusive: bool = False
+    is_auto_delete: bool = False
+    ready: int | None = 0
+    # The number of messages, including unacknowledged ones.
+    messages: int | None = 0
+    size_bytes: int = 0
+    # The number of messages that a stream retains, as far as it is known.
+    stream_length: int | None = None
+    # The number of consumers, without the migration's own.
+    consumers: int = 0
+    arguments: Mapping[str, object] = field(default_factory=dict)
+    policy: Mapping[str, object] = field(default_factory=dict)
+    # The number of interrupted deliveries that a message survives; None if they cost nothing.
+    delivery_limit: int | None = None
+    # Only the local broker has ledgers.
+    ledger: Item | None = None
+    # For an internal delay queue, the exchange whose messages it holds.
+    delayed_exchange: str = ""
+
+    @property
+    def is_stream(self) -> bool:
+        return self.type == "stream"
+
+    @property
+    def is_empty_stream(self) -> bool:
+        return self.stream_length == 0
+
+    @property
+    def has_exact_counts(self) -> bool:
+        """Whether the counts can be trusted.
+
+        RabbitMQ samples a quorum queue every five seconds, and reports 0 until the first sample.
+        After a restart, or without a leader, a full quorum queue therefore looks empty.
+        """
+        return self.type == "classic" or (self.ledger is not None and not self.is_stream)
+
+    @property
+    def is_temporary(self) -> bool:
+        return self.is_exclusive or self.is_auto_delete
+
+    @property
+    def rejects_overflow(self) -> bool:
+        return set(self._values("overflow")) == {"reject-publish"}
+
+    def describe(self, key: QueueKey) -> str:
+        """Return the name of the queue for a message."""
+        exchange = self.delayed_exchange
+        return f"delayed exchange '{exchange}' in vhost '{key.vhost}'" if exchange else str(key)
+
+    def limit(self, option: str) -> int | None:
+        """Return the lower of the values that the arguments and the policy give an option."""
+        values = [value for value in self._values(option) if isinstance(value, int) and value >= 0]
+        return min(values, default=None)
+
+    def has_any(self, *options: str) -> bool:
+        """Return whether the arguments or the policy set one of the options."""
+        return any(map(self._values, options))
+
+    def is_stricter_than(self, other: QueueState, *options: str) -> bool:
+        """Return whether one of the options is lower than in `other`, or is set only here."""
+        pairs = [(self.limit(option), other.limit(option)) for option in options]
+        return any(mine is not None and (theirs is None or mine < theirs) for mine, theirs in pairs)
+
+    def _values(self, option: str) -> list[object]:
+        values = (self.arguments.get(f"x-{option}"), self.policy.get(option))
+        return [value for value in values if value is not None]
+
+
+Queues = dict[QueueKey, QueueState]
+
+
+def key_of(item: Item) -> QueueKey:
+    """Return the virtual host and the name of a definition or a row."""
+    return QueueKey(str(item.get("vhost")), str(item.get("name")))

@@ -1,0 +1,84 @@
+"""Prints the outcome of a run: the counts, the failures, and what could not be verified."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import final
+
+from amqbroker.cli.client import EXIT_SOFTWARE
+from amqbroker.cli.common import fail, format_count
+from amqbroker.cli.ctl.definitions import print_warnings
+from amqbroker.cli.migration.plan import name_some
+from amqbroker.cli.migration.queue_progress import QueueProgress
+from amqbroker.cli.migration.queues import QueueKey
+from amqbroker.cli.output import escape_controls, print_rows
+
+
+@final
+class Report:
+    """The findings of one run."""
+
+    def __init__(self) -> None:
+        # The statements that the command could neither prove nor refute.
+        self.doubts: list[str] = []
+        self._failures: list[str] = []
+
+    def add_delayed(self, counts: Mapping[QueueKey, int | None]) -> None:
+        """Account for the messages that wait in RabbitMQ's delayed exchanges."""
+        for key, count in counts.items():
+            name = f"delayed exchange '{key.name}' in vhost '{key.vhost}'"
+            if count is None:
+                self.doubts.append(f"{name}: RabbitMQ does not report whether messages wait in it")
+            elif count:
+                self._failures.append(f"{name}: {format_count(count, 'message')} not yet due")
+
+    def print(
+        self, queues: Mapping[QueueKey, QueueProgress], losses: Mapping[QueueKey, dict[str, int]]
+    ) -> None:
+        """Print everything, and exit with 70 if messages are left or lost."""
+        ordered = [queues[key] for key in sorted(queues)]
+        rows = [_row(queue, sum(losses.get(queue.key, {}).values())) for queue in ordered]
+        print_rows(["vhost", "name", "moved", "left", "messages", "problem", "lost"], rows)
+        failures = self._failures
+        if left := [f"{queue.name}: {queue.problem()}" for queue in ordered if queue.problem()]:
+            failures += [*left, f"messages are left in {format_count(len(left), 'queue')}"]
+        for key, causes in sorted(losses.items()):
+            failures += [
+                f"{key}: {format_count(count, 'message')} {cause}"
+                for cause, count in causes.items()
+            ]
+        if losses:
+            count = format_count(len(losses), "queue")
+            failures.append(f"messages were lost in {count}; every run fails until --accept-losses")
+        self._add_general_doubts(ordered)
+        lines = [*failures, *(f"not verified: {text}" for text in self.doubts)]
+        if failures:
+            fail(EXIT_SOFTWARE, *map(escape_controls, lines))
+        print_warnings(list(map(escape_controls, lines)))
+
+    def _add_general_doubts(self, queues: list[QueueProgress]) -> None:
+        self.doubts += [
+            f"{queue.key} is still growing: any messages from offset {queue.offset} on remain in "
+            "the source until you run this command again"
+            for queue in queues
+            if queue.has_passed_end
+        ]
+        self.doubts += [
+            f"{queue.key} was skipped, and only a sample of its length says that it is empty"
+            for queue in queues
+            if queue.obstacle and queue.is_complete and not queue.source.has_exact_counts
+        ]
+        if consumed := [queue.key for queue in queues if queue.source.consumers]:
+            self.doubts.append(f"the source still has consumers of {name_some(consumed)}")
+        if restarted := [q.key for q in queues if q.moved and not q.account.is_count_exact]:
+            self.doubts.append(
+                f"an interruption may have caused duplicates in {name_some(restarted)}"
+            )
+        self.doubts.append("whether anyone still publishes to the source")
+
+
+def _row(queue: QueueProgress, lost: int) -> list[object]:
+    source, destination = queue.source, queue.destination
+    length = destination and (destination.stream_length or destination.messages or 0)
+    name = source.delayed_exchange or queue.key.name
+    return [queue.key.vhost, name, queue.moved, source.messages, length, queue.problem(), lost]

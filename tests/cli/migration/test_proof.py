@@ -1,0 +1,91 @@
+"""Which missing and dropped messages count as losses."""
+
+import pytest
+
+from amqbroker.cli.migration.proof import CONSUMER_DELAY_S, Account
+from amqbroker.cli.migration.queues import QueueState
+
+TTL = {"x-message-ttl": 5000}
+BOUNDED = {"x-max-length": 10}
+
+
+def here(entered=0, *, held=0, since=1, at_start=0, removed=None, **fields):
+    counts = {"since": since, "at_start": at_start, "entered": entered, "held": held}
+    ledger = {**counts, "removed": removed or {}, "refused": {}}
+    return QueueState(messages=held, ledger=ledger, **fields)
+
+
+def outcome(seen, moved, source, *destinations):
+    """Return the number of lost messages and the number of doubts."""
+    account = Account({}, None)
+    account.see(seen)
+    for now, destination in enumerate(destinations):
+        account.update(moved if now else 0, source, destination, now)
+    doubts = account.close(source)
+    return account.losses.total(), len(doubts)
+
+
+@pytest.mark.parametrize(
+    ("source", "expected"),
+    [
+        (QueueState(messages=2), (0, 0)),
+        (QueueState(), (2, 0)),
+        (QueueState(consumers=1), (0, 1)),
+        (QueueState(arguments=TTL), (0, 1)),
+    ],
+)
+def test_messages_that_vanish_at_the_source_need_an_explanation(source, expected):
+    assert outcome(5, 3, source, here(), here(3, held=3)) == expected
+
+
+@pytest.mark.parametrize(
+    ("reason", "source", "arguments", "held", "lost"),
+    [
+        ("expired", QueueState(arguments=TTL), TTL, 0, 0),
+        ("expired", QueueState(arguments=TTL, consumers=1), TTL, 0, 2),
+        ("expired", QueueState(), TTL, 0, 2),
+        ("overflow", QueueState(arguments=BOUNDED), BOUNDED, 0, 0),
+        ("overflow", QueueState(arguments=BOUNDED), BOUNDED, 9, 2),
+        ("acknowledged", QueueState(consumers=1), {}, 0, 0),
+        ("damage", QueueState(), {}, 0, 2),
+    ],
+)
+def test_a_drop_is_a_loss_if_the_source_would_have_kept_the_message(
+    reason, source, arguments, held, lost
+):
+    before = here(held=held, arguments=arguments)
+    after = here(3, held=held + 1, removed={reason: 2}, arguments=arguments)
+    assert outcome(3, 3, source, before, after) == (lost, 0)
+
+
+@pytest.mark.parametrize(("delay_s", "lost"), [(1, 2), (CONSUMER_DELAY_S + 1, 0)])
+def test_a_consumer_that_is_reported_late_turns_a_recent_drop_into_a_loss(delay_s, lost):
+    account, after = Account({}, None), here(3, held=1, removed={"expired": 2})
+    account.update(0, QueueState(), here(), 0)
+    account.update(3, QueueState(), after, 1)
+    account.update(3, QueueState(consumers=1), after, 1 + delay_s)
+    assert account.losses.total() == lost
+
+
+@pytest.mark.parametrize(("recovered", "lost"), [(5, 0), (1, 4)])
+def test_after_a_restart_the_ledger_counts_instead_of_the_shovel(recovered, lost):
+    restarted = here(since=2, at_start=recovered, held=recovered)
+    assert outcome(5, 3, QueueState(), here(), here(3, held=3), restarted) == (lost, 0)
+
+
+def test_drops_while_the_command_was_dead_are_judged_by_the_next_run():
+    account = Account({}, here().ledger)
+    account.update(0, QueueState(consumers=1), here(3, held=1, removed={"expired": 2}), 0)
+    assert account.losses.total() == 2
+
+
+@pytest.mark.parametrize(
+    ("after", "expected"),
+    [
+        (QueueState(messages=3), (0, 0)),
+        (QueueState(messages=1), (2, 0)),
+        (QueueState(messages=1, consumers=1), (0, 1)),
+    ],
+)
+def test_without_a_ledger_the_length_is_compared(after, expected):
+    assert outcome(3, 3, QueueState(), QueueState(), after) == expected
