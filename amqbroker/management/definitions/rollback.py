@@ -31,7 +31,7 @@ _FIRST_VERSION_BY_KEY: Final[dict[str, Version]] = {
 _UNKNOWN_KEYS: Final = (
     *(key for key, option in POLICY_KEYS.items() if option.origin == AMQBROKER),
     *PUBLISH_LIMITS,
-    *("ha-policy", "src-resume-offset"),
+    *("ha-policy", "src-resume-offset", "src-resume-checksum", "src-rest-after"),
     *("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange", "queue-suffix"),
 )
 # The plugin that provides each exchange type and parameter component.
