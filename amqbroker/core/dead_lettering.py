@@ -471,7 +471,12 @@ class DeadLettering(TimerTarget):
         if queue.is_delay_queue:
             return self._send_delayed(queue, pending.entry.message, pending)
         letter = self._build(queue, pending.entry.message, reason)
+        restored = queue.ensure_dead_letters().restored
         if letter is None:
+            was_kept = restored is not None and bool(restored.values_of(DIED, pending.entry))
+            if was_kept and not queue.deleted:
+                self._keep(pending, FailedRoute(queue, reason, [], []))
+                return 1
             pending.drop_reason = DROP_REASONS[reason]
             self._copy_arrived(pending, 0)
             return 1
@@ -479,7 +484,6 @@ class DeadLettering(TimerTarget):
         targets = routed if reason == REJECTED else _without_cycles(letter, routed)
         if len(targets) < len(routed):
             self._drop_cyclic(pending, letter, routed)
-        restored = queue.ensure_dead_letters().restored
         if restored is not None:
             # The route may have gone since the dead letter began to wait for these targets.
             awaited = restored.awaited_targets(pending.entry, _vhost_of(queue).queues)
@@ -546,7 +550,7 @@ class DeadLettering(TimerTarget):
     def _keep(self, pending: PendingDeadLetter, route: FailedRoute) -> None:
         """Keep a dead letter that reaches no queue."""
         queue = pending.queue
-        if not route.cyclic:
+        if route.exchange is not None and not route.cyclic:
             self._warnings.no_route(queue, route.keys)
         self._begin_waiting(pending)
         self.unroutable.keep(queue, pending.entry, route)

@@ -132,7 +132,9 @@ class DeadLetterBacklog:
         """
         queue, checkpoint = self.queue, self.restored
         count: i64 = 0
-        while checkpoint is not None and queue.rules.keeps_dead_letters:
+        # Dead letters outlive the policy that named their exchange.
+        keeps = queue.rules.keeps_dead_letters or queue.rules.dead_letter_exchange is None
+        while checkpoint is not None and keeps:
             line = queue.first_line()
             if not checkpoint.may_have_ready_dead_letters(line) or line.is_head_uncommitted():
                 break
@@ -148,7 +150,7 @@ class DeadLetterBacklog:
             self.add([line.ready.take()], reasons[0])
             count += 1
         self.is_resuming = False
-        if checkpoint is not None and queue.rules.keeps_dead_letters:
+        if checkpoint is not None and keeps:
             for line in queue.lines():
                 self.is_resuming = self.is_resuming or checkpoint.may_have_ready_dead_letters(line)
         return count

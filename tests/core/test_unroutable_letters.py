@@ -180,6 +180,9 @@ def test_they_outlive_a_policy_that_is_replaced(house: House, ch: Channel) -> No
     set_policy(core(house.node), "/", "p", "^q$", {"max-length": 100})
     house.advance(1.0)
     assert has_waiting_dead_letters(house.queue("q"))
+    house.restart(clean=True)
+    ch = house.channel()
+    assert (ch.get_bodies("q"), held(house)) == ([], 3)
     set_strategy_by_policy(house)
     add_target(ch)
     assert ch.get_bodies("dead") == BODIES
