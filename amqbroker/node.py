@@ -36,6 +36,7 @@ from amqbroker.core.startup_damage import record_startup_damage
 from amqbroker.core.verification import VerificationRead, Verifier
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
+from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.damage import report_repaired_journal
 from amqbroker.queues.expiry import handle_clock_jump
 from amqbroker.queues.memory import FileRead, ReadRequest
@@ -379,6 +380,12 @@ class Node:
             # Cluster time must not follow a step of a single node's clock.
             turn.wall_clock.offset -= step
             step = 0.0
+        if step * 1000 > TOLERANCE_MS:
+            turn.log(
+                log.WARNING,
+                f"the clock has jumped forward by {step:.0f} s, or the machine was suspended. "
+                "TTLs, delays and the age limits of streams follow it",
+            )
         history, wall_ms = turn.wall_clock.history, turn.wall_ms()
         if self._broker.cluster is not None:
             # A mirror stores the stamps of other nodes, which must not go unnoticed at a step.

@@ -31,6 +31,7 @@ from amqbroker.log import LogLine
 from amqbroker.queues.consumers import consumer_tag_of
 from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.idle_timeout import IdleTimeout
+from amqbroker.queues.ledger import close_ledger
 from amqbroker.queues.line import Line
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
@@ -364,6 +365,7 @@ class Broker:
             if not owned:
                 del self.exclusive_queues[queue.owner]
         count = self.dead_letters.queue_deleted(queue) + queue.delete()
+        close_ledger(queue, vhost.name)
         # RabbitMQ cancels a channel's consumers in the order of their tags.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):
             consumer.queue_deleted()

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from typing import Final
+
+from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
 from amqbroker.queues import reasons
 from amqbroker.queues.dead_letters import split_address
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.turn import Turn
+
+# Every Celery worker publishes events and control messages, whether or not anyone listens.
+CELERY_EVENT_EXCHANGE: Final = "celeryev"
+CELERY_CONTROL_SUFFIX: Final = ".pidbox"
 
 
 def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: Reason) -> None:
@@ -17,11 +25,22 @@ def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: 
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
-    turn.ledger.totals.add(reason, 1)
     if reason is reasons.RETURNED:
+        turn.ledger.totals.add(reason, 1)
         if exchange is not None:
             exchange.traffic.returned += 1
         return
     if exchange is not None:
         exchange.traffic.dropped += 1
-    turn.ledger.drops.add(turn, reason, vhost.name, name, routing_key, 1)
+    if _needs_no_listener(name, routing_key):
+        turn.ledger.totals.add(reasons.NO_LISTENER, 1)
+    else:
+        turn.ledger.totals.add(reason, 1)
+        turn.ledger.drops.add(turn, reason, vhost.name, name, routing_key, 1)
+
+
+def _needs_no_listener(exchange: str, routing_key: str) -> bool:
+    """Return whether healthy applications routinely leave such a message without a receiver."""
+    if exchange == DEFAULT_EXCHANGE:
+        return routing_key.startswith(REPLY_PREFIX)
+    return exchange == CELERY_EVENT_EXCHANGE or exchange.endswith(CELERY_CONTROL_SUFFIX)

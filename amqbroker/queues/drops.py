@@ -56,9 +56,12 @@ class DropSeries:
         more = "more " if self.logged_count > 0 else ""
         plural = "" if count == 1 else "s"
         if self.reason is reasons.UNROUTABLE:
+            # The default exchange has neither bindings nor an alternate exchange.
+            remedy = "Bind a queue, or set an alternate exchange"
             return (
                 f"exchange {place} dropped {count} {more}unroutable message{plural} (latest "
-                f"routing key: '{self.detail}'). Bind a queue, or set an alternate exchange"
+                f"routing key: '{self.detail}'). "
+                f"{remedy if self.name else 'There is no queue with that name'}"
             )
         dropped = f"queue {place} dropped {count} {more}dead letter{plural}"
         if self.reason is reasons.CYCLE:
@@ -68,8 +71,27 @@ class DropSeries:
             )
         return (
             f"{dropped}, because exchange '{self.detail}' is missing or routes to no queue. Bind a "
-            "queue, or set dead-letter-strategy to at-least-once"
+            "queue. To keep such dead letters, use at-least-once with overflow reject-publish"
         )
+
+
+@final
+class LineBudget:
+    """A limit of LINES_PER_MINUTE_MAX log lines."""
+
+    def __init__(self) -> None:
+        self._minute_ends_at = 0.0
+        self._lines_left = 0
+
+    def try_spend(self, now: float) -> bool:
+        """Return whether another line may be logged, and if so count it."""
+        if now >= self._minute_ends_at:
+            self._minute_ends_at = now + 60
+            self._lines_left = LINES_PER_MINUTE_MAX
+        if self._lines_left == 0:
+            return False
+        self._lines_left -= 1
+        return True
 
 
 @final
@@ -78,8 +100,7 @@ class Drops:
 
     def __init__(self) -> None:
         self._series: dict[tuple[str, str, str], DropSeries] = {}
-        self._minute_ends_at = 0.0
-        self._lines_left = 0
+        self._budget = LineBudget()
 
     def add(
         self, turn: Turn, reason: Reason, vhost: str, name: str, detail: str, count: i64
@@ -111,12 +132,8 @@ class Drops:
         return list(self._series.values())
 
     def _log(self, turn: Turn, series: DropSeries) -> None:
-        if turn.now >= self._minute_ends_at:
-            self._minute_ends_at = turn.now + 60
-            self._lines_left = LINES_PER_MINUTE_MAX
-        if self._lines_left == 0:
+        if not self._budget.try_spend(turn.now):
             return
-        self._lines_left -= 1
         turn.log(log.WARNING, series.describe(), vhost=series.vhost, reason=series.reason.name)
         series.logged_count = series.count
         series.next_line_at = turn.now + series.interval_s

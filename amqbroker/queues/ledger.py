@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
+from amqbroker import log
 from amqbroker.queues import reasons
-from amqbroker.queues.drops import Drops
+from amqbroker.queues.drops import Drops, LineBudget
 from amqbroker.queues.reasons import Reason
 
 if TYPE_CHECKING:
@@ -51,6 +52,9 @@ class NodeLedger:
         # Acknowledgements are omitted, to keep the hot path short.
         self.totals = Tally()
         self.drops = Drops()
+        # Separate budgets, so that a churn of temporary queues cannot hide the loss of another.
+        self.temporary_deletions = LineBudget()
+        self.other_deletions = LineBudget()
 
 
 @final
@@ -94,6 +98,20 @@ def open_ledger(queue: Queue, held: i64) -> None:
     ledger._tally = None
 
 
+def close_ledger(queue: Queue, vhost: str) -> None:
+    """Log the messages that a queue's deletion has dropped, because its ledger goes with it."""
+    count, turn = queue.ledger.count(reasons.QUEUE_DELETED), queue.turn
+    is_temporary = queue.owner != 0 or queue.auto_delete
+    budget = turn.ledger.temporary_deletions if is_temporary else turn.ledger.other_deletions
+    if count > 0 and budget.try_spend(turn.now):
+        turn.log(
+            log.INFO,
+            f"{'temporary ' if is_temporary else ''}queue '{queue.name}' in vhost '{vhost}' was "
+            f"deleted with {count} message{'' if count == 1 else 's'}",
+            queue=queue.name,
+        )
+
+
 def record(queue: Queue, reason: Reason, count: i64) -> None:
     """Count messages that a queue has removed or refused."""
     if reason is reasons.ACKNOWLEDGED:
@@ -107,7 +125,9 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
     if ledger._tally is None:
         ledger._tally = Tally()
     ledger._tally.add(reason, count)
-    turn.ledger.totals.add(reason, count)
+    if not (queue.is_delay_queue and reason is reasons.MOVED):
+        # A delayed message's hops are internal.
+        turn.ledger.totals.add(reason, count)
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
     if is_unexpected and queue.vhost is not None:
         exchange = queue.rules.dead_letter_exchange or ""

@@ -63,3 +63,5 @@ REFUSALS: Final = (REFUSED, DUPLICATE)
 UNROUTABLE: Final = _declare("unroutable", "dropped because no binding matched")
 RETURNED: Final = _declare("returned", "returned to their publisher because no binding matched")
 ROUTING_FAILURES: Final = (UNROUTABLE, RETURNED)
+# A node's totals list these apart from the other unroutable messages, so that they raise no alert.
+NO_LISTENER: Final = _declare("no_listener", "unroutable Celery broadcasts and direct replies")

@@ -1,5 +1,6 @@
 """Counting the messages that reach no queue."""
 
+import pytest
 from pamqp.commands import Basic
 
 from amqbroker.queues import reasons
@@ -30,6 +31,19 @@ def test_a_direct_reply_is_unroutable_only_without_its_requester(house, ch):
     ch.cancel("replies")
     server.publish(b"late", key=address)
     assert counted(house) == (1, 0)
+    assert core(house.node).turn.ledger.drops.current() == []
+
+
+@pytest.mark.parametrize("name", ["celeryev", "celery.pidbox", "reply.celery.pidbox"])
+def test_celery_broadcasts_are_counted_but_not_reported(house, ch, name):
+    ch.declare_exchange(name, "fanout")
+    ch.publish(b"m", exchange=name)
+    ledger = core(house.node).turn.ledger
+    assert (counted(house, name), ledger.drops.current()) == ((1, 0), [])
+    assert (ledger.totals.count(reasons.NO_LISTENER), ledger.totals.count(reasons.UNROUTABLE)) == (
+        1,
+        0,
+    )
 
 
 def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
@@ -39,3 +53,4 @@ def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
     house.advance(2)
     assert counted(house, "later") == (1, 0)
     assert core(house.node).turn.ledger.totals.count(reasons.UNROUTABLE) == 1
+    assert core(house.node).turn.ledger.totals.count(reasons.MOVED) == 0

@@ -141,6 +141,22 @@ def test_the_node_counts_the_messages_of_a_deleted_queue(house, ch, queue_type):
     assert core(house.node).turn.ledger.totals.count(reasons.QUEUE_DELETED) == 3
 
 
+def test_a_queue_that_expires_with_messages_is_logged(house, ch):
+    for name in ("q", "empty"):
+        ch.declare_queue(name, arguments={"x-expires": 1000})
+    publish(ch, 2)
+    house.advance(2)
+    deleted = [line for line in house.log_lines if "deleted" in line]
+    assert deleted == ["queue 'q' in vhost '/' was deleted with 2 messages"]
+
+
+def test_a_forward_jump_of_the_clock_is_logged(house, ch):
+    house.clock_set_s += 3600
+    house.node.check_clock(house.now)
+    house.run()
+    assert any("jumped forward by 3600 s" in line for line in house.log_lines)
+
+
 def test_retention_is_counted(house, ch):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "1s"})
     publish(ch, 3)

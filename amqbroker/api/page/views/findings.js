@@ -115,7 +115,7 @@ const KINDS = {
         finding.vhost !== "/" && ` (virtual host ${finding.vhost})`,
         ` has dropped ${plural(finding.count, "unroutable message")}.`,
       ],
-      `${latest(finding)}No queue is bound for the routing key "${finding.reason}".`,
+      `${latest(finding)}No queue ${finding.name ? "is bound for the routing key" : "is named"} "${finding.reason}".`,
     ],
   },
   no_dead_letter_target: droppedDeadLetters(

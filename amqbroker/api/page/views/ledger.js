@@ -25,18 +25,17 @@ const REASONS = {
     "warning",
   ],
   damage: ["Damaged", "Unreadable on disk. The log names the files.", "critical"],
-  refused: ["Refused", "Not accepted, because the queue was full or lacked replicas."],
-  duplicate: ["Duplicate", "Not accepted, because the queue had seen the id."],
+  refused: ["Not entered: refused", "The queue was full or lacked replicas."],
+  duplicate: ["Not entered: duplicate", "The queue had seen the id."],
 };
 
 const COLUMNS = [
   {
     title: "Outcome",
     className: "name",
-    cell: ({ label, severity }) => (severity ? badge(label, severity) : label),
+    cell: ({ label, severity, meaning }) => [severity ? badge(label, severity) : label, h("div", {}, muted(meaning))],
   },
   { title: "Messages", numeric: true, cell: ({ count }) => number(count) },
-  { title: "Explanation", cell: ({ meaning }) => muted(meaning) },
 ];
 
 function reasonRow([reason, count]) {
@@ -45,9 +44,11 @@ function reasonRow([reason, count]) {
   return { label, meaning, severity, count };
 }
 
-export function ledgerCard({ since, at_start: atStart, entered, held, removed, refused }) {
+export function ledgerCard({ ledger, messages_dead_lettering: waiting }) {
+  const { since, at_start: atStart, entered, held, removed, refused } = ledger;
+  const meaning = waiting ? `Including ${number(waiting)} waiting for a dead-letter queue.` : "In any state.";
   const rows = [
-    { label: "Still in the queue", meaning: "In any state.", count: held },
+    { label: "Still in the queue", meaning, count: held },
     ...Object.entries({ ...removed, ...refused }).map(reasonRow),
   ];
   const summary =

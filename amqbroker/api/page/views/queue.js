@@ -30,7 +30,7 @@ const TABS = [
     // A queue has no ledger while it is down, or while its leader runs an older version.
     render: (data, _resource, query) => [
       trafficCharts(data.message_stats, data, query, { isQueue: true }),
-      data.ledger && ledgerCard(data.ledger),
+      data.ledger && ledgerCard(data),
     ],
     showsNames: true,
   },
