@@ -21,7 +21,7 @@ CELERY_CONTROL_SUFFIX: Final = ".pidbox"
 def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: Reason) -> None:
     """Count a message that reached no queue, for the exchange that it was published to.
 
-    `reason` is one of `reasons.ROUTING_FAILURES`.
+    `reason` is UNROUTABLE or RETURNED.
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
