@@ -40,10 +40,8 @@ def test_celery_broadcasts_are_counted_but_not_reported(house, ch, name):
     ch.publish(b"m", exchange=name)
     ledger = core(house.node).turn.ledger
     assert (counted(house, name), ledger.drops.current()) == ((1, 0), [])
-    assert (ledger.totals.count(reasons.NO_LISTENER), ledger.totals.count(reasons.UNROUTABLE)) == (
-        1,
-        0,
-    )
+    assert ledger.totals.count(reasons.NO_LISTENER) == 1
+    assert ledger.totals.count(reasons.UNROUTABLE) == 0
 
 
 def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
