@@ -6,7 +6,8 @@ Exceptions propagate, and the target raises `Failure` unless:
 
 - the link sends only complete frames, and reveals its password only when it logs in;
 - every message that entered a local destination can be decoded;
-- the link recovers by itself, and in the end every message has reached the destination.
+- the link recovers by itself, unless it has stopped at a message that it can never forward;
+- in the end, every message has reached the destination.
 """
 
 from __future__ import annotations
@@ -244,10 +245,14 @@ def fuzz_link(rng: Random) -> None:
     while bench.now < HOSTILE_S:
         bench.advance()
     bench.become_honest()
+    was_restarted = False
     while bench.now < RECOVERY_S:
         bench.advance()
         [status] = bench.node.relay.statuses()
         if status.state == RUNNING and bench.arrived() >= all_bodies():
             bench.node.release()
             return
+        if not was_restarted and "take the message from the head" in status.reason:
+            # The hostile message is gone, so do what the reason tells an operator to do.
+            was_restarted = bench.node.relay.restart(status.spec.id)
     raise Failure(f"the {bench.kind} link is {status.state} ({status.reason}): {bench.arrived()}")

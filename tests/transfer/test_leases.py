@@ -7,6 +7,7 @@ from pamqp.commands import Queue
 
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.errors import AmqpError
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
@@ -314,6 +315,7 @@ def test_a_queue_that_another_node_leads_ends_its_leases(
     lender.open("a", 1).start_expiry(10)
     lease = lender.open("b")
     heard = lender.heard
+    house.queue("q").role = REMOTE_LEADER
     held = release_queue(core(house.node), house.queue("q"))
     assert [(entry.message.body, entry.outstanding) for entry in held] == [
         (b"1", False),

@@ -12,6 +12,7 @@ of MESSAGE_CHANNEL to their queue.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, final
@@ -20,6 +21,7 @@ from librt.strings import BytesWriter
 
 from amqbroker import __version__
 from amqbroker.errors import REPLY_SUCCESS
+from amqbroker.redaction import HIDDEN
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.transfer.relay.uris import CHANNELS_NEEDED, Uri
@@ -42,6 +44,9 @@ DEFAULT_FRAME_MAX: Final = 131_072
 # A content header cannot be split, so servers exceed the negotiated frame size for a large one.
 ACCEPTED_FRAME_MAX: Final = 4 * 1024 * 1024
 REASON_LENGTH_MAX: Final = 500
+# The part of a server's text that might quote the password. The match does not depend on the
+# password, so the result cannot reveal it.
+_AFTER_PASSWORD: Final = re.compile(r"(?is)(?<=\bpassword[ :=]).+")
 # The credentials for a URI that has none, as in RabbitMQ.
 DEFAULT_LOGIN: Final = "guest"
 
@@ -243,6 +248,7 @@ class LinkConnection:
 
     def _presentable(self, text: str) -> str:
         """Sanitize text from the server for logging."""
+        text = _AFTER_PASSWORD.sub(HIDDEN, text)
         return "".join(c if c.isprintable() else "?" for c in text[:REASON_LENGTH_MAX])
 
     # Input.
