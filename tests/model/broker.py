@@ -128,6 +128,7 @@ class Broker:
                         message.content, persistent=MAYBE if is_open else True
                     )
                 message.durable = True
+                message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
                 message.state, message.has_slot, message.offered = WAITING, False, True
         self.forget_returns(view)
@@ -299,9 +300,14 @@ class Broker:
             if is_both and view.deaths[0].identity() == late.identity():
                 letter.content = late
         letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
-        if letter is None:
+        # The witness gets no second copy if the source queue's checkpoint has recorded the first.
+        unseen = next((each for each in new if each.message.was_witnessed), None)
+        if unseen is not None and (letter is None or self.order.deviates()):
+            letter = unseen
+        elif letter is None:
             return False
-        view.deaths.pop(0)
+        else:
+            view.deaths.pop(0)
         source, target = letter.source, self.queues.get(letter.key)
         if not (source.rules.has_groups or source.rules.counts_returns):
             first = next(each for each in new if each.source is source)

@@ -63,6 +63,7 @@ class Message:
     due_at: float = 0  # the end of its delay
     has_slot: bool = False  # it counts towards its group's limit
     has_link_id: bool = False  # it arrived with one, or the queue assigned one
+    was_witnessed: bool = False  # the witness got its dead letter before a restart
 
 
 @dataclass(eq=False)
