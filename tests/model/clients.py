@@ -2,6 +2,7 @@
 on."""
 
 from dataclasses import replace
+from functools import partial
 
 from pamqp import frame
 from pamqp.body import ContentBody
@@ -304,6 +305,13 @@ def cancel(run):
         run.follow()
 
 
+def _get_after_deliveries(channel, queue, method, answer, _view):
+    """Complete a get that waited for a turn, in which its channel received other messages."""
+    yield
+    Shown.of_delivery(answer).check(queue.next(), queue.rules)
+    assert answer.tag == channel.deliver(queue, queue.next(), None, method.no_ack)
+
+
 def get(run):
     """Get some messages, one by one."""
     channel, queue = _channel_and_queue(run)
@@ -313,6 +321,8 @@ def get(run):
         if not isinstance(answer, Message):
             return run.follow()
         Shown.of_delivery(answer).check(expected, queue.rules)
+        if answer.tag > channel.last_tag + 1:
+            return run.follow(partial(_get_after_deliveries, channel, queue, method, answer))
         assert answer.tag == channel.deliver(queue, expected, None, method.no_ack)
         at_most = len(queue.having(WAITING))
         queue.apply_rules()
