@@ -60,6 +60,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }})"
           description: "The log and the web UI name the queues. Correct their dead-letter routes."
+      - alert: DeadLettersWaiting
+        expr: rabbitmq_queue_messages_dead_lettering > 0 and rabbitmq_queue_oldest_dead_lettering_message_seconds > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} dead letters on {{ $labels.instance }} are waiting for a route or for room"
+          description: "`amqbroker ctl list_queues name messages_dead_lettering` shows the queues. Correct the route, or consume from the target."
       - alert: DataSetAside
         expr: rabbitmq_disk_set_aside_directories > 0
         labels: {severity: critical}

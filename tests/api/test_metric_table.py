@@ -62,6 +62,14 @@ def test_drops_that_nobody_configured_raise_alerts_until_they_stop(tmp_path):
 
 
 @needs_promtool
+def test_dead_letters_that_wait_long_raise_an_alert(tmp_path):
+    waiting = {"rabbitmq_queue_messages_dead_lettering": 3}
+    age = "rabbitmq_queue_oldest_dead_lettering_message_seconds"
+    assert_firing(tmp_path, waiting | {age: 60})
+    assert_firing(tmp_path, waiting | {age: 1000}, "DeadLettersWaiting")
+
+
+@needs_promtool
 def test_a_missing_replica_and_a_missing_zookeeper(tmp_path):
     management = {"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}
     with testing.cluster(nodes=2, management=management) as nodes:
