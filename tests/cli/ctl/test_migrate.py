@@ -11,6 +11,7 @@ import pytest
 from amqbroker.cli.migration import directions, links, mover, queue_progress, run
 from amqbroker.testing import broker
 from tests.cli.commands import invoke
+from tests.server.process import wait_until
 
 
 @pytest.fixture(autouse=True)
@@ -343,4 +344,5 @@ def test_federated_messages_survive_a_cutover_and_its_rollback(running, source, 
         assert result.exit_code == 0, result.output
         remote.basic_publish("events", "", "1")
         wait_for_length(source, "audit", 2)
-        assert (link_states(running, "federation_status"), len(site.queues())) == (["paused"], 1)
+        assert link_states(running, "federation_status") == ["paused"]
+        wait_until(lambda: len(site.queues()) == 1, "the bridge deletes its queue")
