@@ -185,7 +185,8 @@ def test_what_is_said_is_said_once(house: House, ch: Channel) -> None:
     reject_all(ch, "q", 1)
     assert [line for line in house.log_lines if "dead letter" in line] == [
         "queue 'q' in vhost '/' dropped 1 dead letter, because exchange 'gone' is missing or "
-        "routes to no queue. Bind a queue, or set dead-letter-strategy to at-least-once"
+        "routes to no queue. Bind a queue. To keep such dead letters, use at-least-once with "
+        "overflow reject-publish"
     ]
 
 
