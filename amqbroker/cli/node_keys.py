@@ -112,6 +112,7 @@ class NodeKeys:
             needed = {key: needs[key] for key in old if key in needs}
             if not needed or time.monotonic() >= deadline:
                 return needed
+            # Poll, because the control socket has no notifications.
             time.sleep(POLL_INTERVAL_S)
         return {}
 

@@ -12,7 +12,7 @@ from amqbroker.cli.migration.stream_end import StreamEnd
 
 # A running shovel is idle if it has had nothing to forward for this long.
 IDLE_S: Final = 2.0
-# A failing shovel yields its slot to a waiting queue once it has existed for this long.
+# The age at which a failing shovel is stopped, so that a waiting queue can use its slot.
 FAILURE_PATIENCE_S: Final = 10.0
 # The prefetch count of a shovel. No more messages than this are in flight at an interruption.
 IN_FLIGHT_MAX: Final = 1000

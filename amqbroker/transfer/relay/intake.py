@@ -1,8 +1,8 @@
 """Decides when a link consumes from its source, and when it acknowledges.
 
-amqbroker takes a link's messages back for free, and in order. RabbitMQ counts each as a delivery
-attempt, and a quorum queue may reorder them. From such a *fragile* source, a link avoids fetching
-messages that it would have to return:
+amqbroker requeues a link's messages in order, without counting a delivery attempt. RabbitMQ counts
+one, and a quorum queue may reorder them. From such a *fragile* source, a link avoids fetching
+messages that it would have to requeue:
 
 - It consumes only as many messages as its limit and a local destination queue have room for.
 - An ack makes the source send another message. To lower its prefetch count or to stop, the link

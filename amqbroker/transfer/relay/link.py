@@ -300,7 +300,7 @@ class Link:
             self._save_progress()
 
     def _save_progress(self) -> bool:
-        """Save the position and the count, if there are any. Return False if that is impossible."""
+        """Save any stream position and remaining count. Return False if they cannot be saved."""
         if not self.spec.progress_key:
             return True
         position = self.driver.stream_position

@@ -118,7 +118,7 @@ class Peer(Struct, frozen=True):
 
     @property
     def supports_links(self) -> bool:
-        """Whether the peer takes a link's messages back for free, and keeps their order."""
+        """Whether the peer requeues a link's messages in order, without counting an attempt."""
         return self.has_capability(ORDERED_LINKS_CAPABILITY)
 
     def has_capability(self, name: str) -> bool:

@@ -62,6 +62,7 @@ def on_poll(monkeypatch, action):
     """Call `action` whenever the command would pause between two polls, until it raises."""
 
     def pause(seconds):
+        # This replaces the command's own pause, so it must last as long.
         time.sleep(seconds)
         monkeypatch.setattr(run, "sleep", time.sleep)
         action()
