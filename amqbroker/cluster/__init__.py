@@ -25,5 +25,5 @@ Glossary, from the lowest layer up:
     reservation   holds the messages and consumers of a node's clients while its link is down
     failover      moving leadership away from a failed node; a handover is the planned equivalent
 
-docs/internals/ARCHITECTURE.md shows the layers and traces a definition change and a failover.
+docs/internals/REPLICATION.md shows the layers and traces a definition change and a failover.
 """

@@ -1,5 +1,5 @@
 """The states of messages, and the effect of each operation on each state. `EFFECTS` is the table in
-docs/internals/ARCHITECTURE.md."""
+docs/internals/QUEUES.md."""
 
 import pytest
 from pamqp.commands import Basic, Queue
