@@ -76,7 +76,7 @@ OPT_LEVEL = os.environ.get("AMQBROKER_OPT_LEVEL", "1")
 # with mypyc's runtime, so that the C compiler can inline small functions.
 HOT = (
     "cluster.clients.forwarding",
-    "cluster.links.changes",
+    "cluster.transport.changes",
     "core.class_routes",
     "core.names",
     "core.vhost",

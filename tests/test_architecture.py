@@ -57,7 +57,7 @@ IO_LAYER = len(LAYERS) - 1
 
 # The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
 CLUSTER_LAYERS = (
-    *("links", "membership", "definitions", "replication", "clients"),
+    *("transport", "membership", "definitions", "replication", "clients"),
     *("new_leader", "claims", "failover", "handover", "cluster", "gateway", "broker", "join"),
 )
 
@@ -230,8 +230,8 @@ TESTED_BY = {
     "cluster/failover.py": "cluster/test_mirrored.py",
     "cluster/handover.py": "cluster/test_mirrored.py",
     "cluster/join.py": "cluster/test_sessions.py",
-    "cluster/links/packing.py": "cluster/links/test_packets.py",
-    "cluster/links/protocol.py": "cluster/test_members.py",
+    "cluster/transport/packing.py": "cluster/transport/test_packets.py",
+    "cluster/transport/protocol.py": "cluster/test_members.py",
     "cluster/membership/in_memory.py": "cluster/membership/test_coordinator.py",
     "cluster/membership/in_sync.py": "cluster/definitions/test_log.py",
     "cluster/membership/nodes.py": "cluster/test_members.py",
@@ -607,7 +607,10 @@ def test_every_module_is_used() -> None:
         ("amqbroker.store.journal", "from amqbroker.store.files import open_data_folder"),
         ("amqbroker.config.load", "def f():\n    from amqbroker import cli"),
         ("amqbroker.exchanges.topic", "import pamqp.commands"),
-        ("amqbroker.cluster.links.link", "from amqbroker.cluster.membership.nodes import Nodes"),
+        (
+            "amqbroker.cluster.transport.peer_link",
+            "from amqbroker.cluster.membership.nodes import Nodes",
+        ),
         ("amqbroker.cluster.failover", "from amqbroker.cluster import gateway"),
         ("amqbroker.sessions.client", "from pamqp import commands"),
         ("amqbroker.sessions.client", "import anyio"),
@@ -626,7 +629,7 @@ def test_a_forbidden_import_is_reported(module: str, text: str) -> None:
     ("module", "text"),
     [
         ("amqbroker.sessions.client", "from amqbroker.queues.queue import Queue"),
-        ("amqbroker.cluster.failover", "from amqbroker.cluster.links import protocol"),
+        ("amqbroker.cluster.failover", "from amqbroker.cluster.transport import protocol"),
         ("amqbroker.sessions.client", "from amqbroker.wire import frames"),
         ("amqbroker.sessions.client", "from pamqp.base import Frame"),
         ("amqbroker.server.startup", "from amqbroker.store.files import open_data_folder"),

@@ -33,9 +33,9 @@ from amqbroker.admin.registry import (
     next_rows,
 )
 from amqbroker.cluster.gateway import ClusterGateway, ControlMessage
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.errors import TRY_AGAIN_SUFFIX
 from amqbroker.management.listing import QUEUES
 from amqbroker.releases import release_of
@@ -54,7 +54,7 @@ ACCEPTS_PARTS: Final = 1
 # The response flag that marks a packet as not the last one of its response.
 MORE_FOLLOWS: Final = 1
 # Sending rows pauses while more than this many bytes are in flight to the calling node. This is
-# well below the level at which publishers on the same link are paused.
+# well below the level at which publishers on the same connection are paused.
 IN_FLIGHT_BYTES_MAX: Final = 128 * 1024
 
 
@@ -189,7 +189,7 @@ class CommandDispatcher:
 
     async def _call_all(self, command: Command, arguments: Arguments) -> Result | Rows:
         """Execute a command on all connected nodes and merge the successful responses."""
-        nodes = self._gateway.linked_nodes()
+        nodes = self._gateway.connected_nodes()
         responses: list[Result | Rows] = []
         errors: list[CommandError] = []
         calls = [self._call(node, command, arguments) for node in nodes]
@@ -213,7 +213,7 @@ class CommandDispatcher:
         total = await self._commands.run_locally(command.name, arguments)
         assert not isinstance(total, Rows), total
         ((key, count),) = total.items()
-        for node in self._gateway.linked_nodes():
+        for node in self._gateway.connected_nodes():
             left = arguments[limit] - count
             if left > 0:
                 response = await self._call(node, command, {**arguments, limit: left})
@@ -252,7 +252,7 @@ class CommandDispatcher:
             del self._pending_calls[call_id]
 
     def flush(self) -> None:
-        """Handle the requests, responses and link failures that the last turn received."""
+        """Handle the requests, responses and lost connections that the last turn received."""
         for call in self._gateway.take_control_messages():
             if call.kind == protocol.CONTROL_REQUEST:
                 task = self._runner.loop.create_task(self._execute(call))
@@ -328,7 +328,7 @@ class CommandDispatcher:
             found.response.set_result(payload["result"])
 
     def _fail_calls_to(self, node: str) -> None:
-        """Fail all pending calls to a node whose link has been lost."""
+        """Fail all pending calls to a node whose connection has been lost."""
         for call in list(self._pending_calls.values()):
             if call.node == node and not call.response.done():
                 text = f"node {self._gateway.name_of(node)} disconnected before it responded"

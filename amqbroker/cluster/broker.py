@@ -156,8 +156,8 @@ class BrokerHost(ClusterHost):
                 if not queue.durable and queue.leader == member_id:
                     self._broker.delete_queue(vhost, queue)
 
-    def link_lost(self, member_id: str) -> None:
-        self.gateway.link_lost(member_id)
+    def connection_lost(self, member_id: str) -> None:
+        self.gateway.connection_lost(member_id)
 
     def received(self, member_id: str, kind: int, body: bytes) -> None:
         self.gateway.received(member_id, kind, body)
@@ -209,8 +209,8 @@ class BrokerHost(ClusterHost):
         self.gateway.placements.became_controller()
         self.gateway.handovers.became_controller()
 
-    def link_established(self, member_id: str) -> None:
-        self.gateway.link_established(member_id)
+    def connection_established(self, member_id: str) -> None:
+        self.gateway.connection_established(member_id)
         self.gateway.retry_waiting()
 
     def retry_waiting_commands(self) -> None:

@@ -7,8 +7,8 @@ earlier leader delivered.
 A leader that hands a queue over stops accepting settlements, and reports the last position that it
 processed. Later settlements are held for the next leader.
 
-Claims and settlements also restore client state after a link reset (clients/reservations.py). In
-that case they are also sent for unreplicated queues with message groups, whose term is 0.
+Claims and settlements also restore client state after a connection reset (clients/reservations.py).
+In that case they are also sent for unreplicated queues with message groups, whose term is 0.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.log import Version
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NewLeader, Settlement, pack_claim, send_settlements_ignored
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
@@ -54,7 +54,7 @@ class Claims:
         # Maps a queue id to the term of the queue's resigning leader and the settlements that this
         # leader ignored.
         self._ignored_settlements: dict[int, tuple[int, list[Settlement]]] = {}
-        # The peers that have been sent all claims on their current link.
+        # The peers that have been sent all claims on their current connection.
         self._peers_with_all_claims: dict[str, bool] = {}
 
     def leader_accepts_claims(self, queue: Queue) -> bool:
@@ -83,7 +83,7 @@ class Claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
                 continue
-            if nodes.link_to(queue.leader) is None:
+            if nodes.connection_to(queue.leader) is None:
                 detach(claim)
                 continue
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
@@ -111,17 +111,17 @@ class Claims:
         packer = Packer()
         version.pack(packer)
         data = packer.take()
-        for link in self._nodes.links.values():
-            if link.id not in self._peers_with_all_claims:
+        for connection in self._nodes.connections.values():
+            if connection.id not in self._peers_with_all_claims:
                 continue
             if is_awaited:
-                link.send(protocol.CLAIMS_COMPLETE, data)
+                connection.send(protocol.CLAIMS_COMPLETE, data)
             else:
-                link.send_later(protocol.CLAIMS_COMPLETE, data)
+                connection.send_later(protocol.CLAIMS_COMPLETE, data)
         self._new_leader.record_applied_version(version)
         self._new_leader.serve_ready_queues()
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Mark the unacknowledged settlements for `node` as unsent, since they may not have
         arrived.
         """
@@ -129,7 +129,7 @@ class Claims:
         for each in self._unacked_settlements.get(node, ()):
             each.position = POSITION_MAX
 
-    def link_established(self, node: str) -> None:
+    def connection_established(self, node: str) -> None:
         """Resend the settlements that `node` has not acknowledged."""
         self._peers_with_all_claims[node] = True
         for each in self._unacked_settlements.pop(node, ()):
@@ -168,8 +168,8 @@ class Claims:
         """Notify all peers that this node is resigning as the queue's leader and ignores further
         settlements.
         """
-        for link in self._nodes.links.values():
-            send_settlements_ignored(link, queue)
+        for connection in self._nodes.connections.values():
+            send_settlements_ignored(connection, queue)
 
     def on_settlements_ignored(self, node: str, unpacker: Unpacker) -> None:
         """Collect the settlements that a resigning leader ignored, so that they can be resent to

@@ -1,9 +1,9 @@
 """The I/O-free core of a cluster node: handshakes, register updates and message dispatch.
 
-The I/O layer opens the links and passes incoming bytes to `received`. On behalf of the election,
-the I/O layer also reads and writes the register (the membership record in ZooKeeper). The node
-calls `end_turn` after each turn, and each peer then gets that turn's messages in one packet
-(links/packets.py).
+The I/O layer opens the connections and passes incoming bytes to `received`. On behalf of the
+election, the I/O layer also reads and writes the register (the membership record in ZooKeeper). The
+node calls `end_turn` after each turn, and each peer then gets that turn's messages in one packet
+(transport/packets.py).
 """
 
 from __future__ import annotations
@@ -23,20 +23,20 @@ from amqbroker.cluster.definitions.log import (
     Definitions,
     read_version,
 )
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packets import Packet
-from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.membership.clock import ClockComparison
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import Packet
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import release_of
 from amqbroker.store.journal import Journal
 
 # The inter-node protocol version. Nodes with a different version are refused.
 PROTOCOL: Final = 1
-# The maximum interval between packets on a link.
+# The maximum interval between packets on a connection.
 HEARTBEAT_S: Final = 0.5
 # The name of the on-disk record in which this node saves its latest copy of the membership
 # register.
@@ -52,7 +52,7 @@ CLOCK_WARNING_S: Final = 5.0
 TIME_REQUESTS_MIN_RELEASE: Final = 4
 # The first release that knows APPEND_RUN.
 RUNS_MIN_RELEASE: Final = 4
-# Queue changes are not held back once a link has buffered this many bytes of messages.
+# Queue changes are not held back once a connection has buffered this many bytes of messages.
 HELD_BYTES_MAX: Final = 1024 * 1024
 # After messages were replicated, settlements wait this long to share a packet with the next ones.
 SETTLEMENT_DELAY_S: Final = 0.005
@@ -69,7 +69,7 @@ MEMBERSHIP_KINDS: Final = (
 
 @final
 class Cluster:
-    """The local node's membership, links and definition commits."""
+    """The local node's membership, connections and definition commits."""
 
     def __init__(
         self,
@@ -81,7 +81,7 @@ class Cluster:
     ) -> None:
         self.nodes = nodes
         self.election = nodes.election
-        self.links = nodes.links
+        self.connections = nodes.connections
         self.own_id = nodes.own_id
         self.version = __version__
         self.election.own_member.version = __version__
@@ -152,8 +152,8 @@ class Cluster:
         assert register is not None
         if before is None or before.write_count < register.write_count:
             self._definitions.write_local_record(REGISTER_RECORD, register.encode())
-            for link in self.links.values():
-                self._send_register(link)
+            for connection in self.connections.values():
+                self._send_register(connection)
         if register.epoch != self.nodes.epoch:
             self.nodes.epoch = register.epoch
             self.nodes.followed_controller = register.controller
@@ -186,11 +186,11 @@ class Cluster:
             self.has_founded_cluster = True
         text = f"this node is the controller of the cluster (epoch {register.epoch})"
         self._host.log(20, text)
-        for member_id in self.links:
+        for member_id in self.connections:
             self._send_hello(member_id)
         self._host.resend_requests()
 
-    # Links.
+    # Peer connections.
 
     def addresses(self) -> dict[str, str]:
         """Return the addresses of the other members, by id."""
@@ -205,29 +205,29 @@ class Cluster:
                 addresses[member.id] = member.address
         return addresses
 
-    def link_opened(self, member_id: str, now: float) -> None:
-        """Create the link for a new connection and start the handshake."""
-        self.links[member_id] = Link(member_id, now)
+    def connection_opened(self, member_id: str, now: float) -> None:
+        """Set up a new connection and start the handshake."""
+        self.connections[member_id] = PeerLink(member_id, now)
         self._send_hello(member_id)
-        self._send_unreachable(self.links[member_id])
-        self._send_register(self.links[member_id])
-        self.disk_versions.send_to(self.links[member_id])
+        self._send_unreachable(self.connections[member_id])
+        self._send_register(self.connections[member_id])
+        self.disk_versions.send_to(self.connections[member_id])
 
-    def link_closed(self, member_id: str, now: float) -> None:
+    def connection_closed(self, member_id: str, now: float) -> None:
         """Handle a lost connection."""
-        if self.links.pop(member_id, None) is None:
+        if self.connections.pop(member_id, None) is None:
             return
-        self.election.link_lost(member_id)
-        self.commits.link_lost(member_id)
-        self._host.link_lost(member_id)
+        self.election.connection_lost(member_id)
+        self.commits.connection_lost(member_id)
+        self._host.connection_lost(member_id)
 
     def set_socket_full(self, member_id: str, is_full: bool) -> None:
         """Record whether the socket to a peer is full. Output for a full socket stays buffered in
-        the link.
+        the connection.
         """
-        link = self.links.get(member_id)
-        if link is not None:
-            link.is_socket_full = is_full
+        connection = self.connections.get(member_id)
+        if connection is not None:
+            connection.is_socket_full = is_full
 
     def connection_refused(self, member_id: str, now: float) -> None:
         """Record that a peer's address refused a connection."""
@@ -237,78 +237,80 @@ class Cluster:
         """Process bytes from a peer. Raises PacketError if they are malformed.
 
         Bytes that arrive after a long silence are stale: this process may have been paused while
-        the cluster continued without it. The link is then dropped, and the caller must close the
-        connection.
+        the cluster continued without it. The connection is then dropped, and the caller must close
+        its socket.
         """
-        link = self.links.get(member_id)
-        if link is None:
+        connection = self.connections.get(member_id)
+        if connection is None:
             return
-        if now - link.last_received_at > FAILURE_TIMEOUT_S - HEARTBEAT_S:
-            self.link_closed(member_id, now)
+        if now - connection.last_received_at > FAILURE_TIMEOUT_S - HEARTBEAT_S:
+            self.connection_closed(member_id, now)
             return
-        link.last_received_at = now
+        connection.last_received_at = now
         if member_id not in self._refusal_reasons:
             # Ignore traffic from a refused member for failure detection, so that the member times
             # out and is removed.
             self.election.record_contact(member_id, now)
-        for packet in link.reader.receive(data):
-            self._process_packet(link, packet, now)
+        for packet in connection.reader.receive(data):
+            self._process_packet(connection, packet, now)
 
-    def _process_packet(self, link: Link, packet: Packet, now: float) -> None:
+    def _process_packet(self, connection: PeerLink, packet: Packet, now: float) -> None:
         is_awaited = False
         only_replicates = True
         for kind, body in packet.messages:
             is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
             only_replicates = only_replicates and kind in (protocol.APPEND_RUN, protocol.SETTLED)
             if kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
-                self._dispatch(link, kind, Unpacker(body), now)
-            elif link.handshake_done:
-                self._host.received(link.id, kind, body)
+                self._dispatch(connection, kind, Unpacker(body), now)
+            elif connection.handshake_done:
+                self._host.received(connection.id, kind, body)
         # Process acknowledgements last. A single packet can both acknowledge changes and report
         # that the mirror ignored them, and the report must be handled first.
-        link.record_acks(packet)
+        connection.record_acks(packet)
         if packet.messages:
             position = self._journal.barrier_position()
-            link.record_processed(
+            connection.record_processed(
                 packet, position, is_awaited=is_awaited, only_replicates=only_replicates
             )
 
-    def _dispatch(self, link: Link, kind: int, unpacker: Unpacker, now: float) -> None:
+    def _dispatch(self, connection: PeerLink, kind: int, unpacker: Unpacker, now: float) -> None:
         """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
         if kind == protocol.HELLO:
-            self._on_hello(link, unpacker, now)
+            self._on_hello(connection, unpacker, now)
         elif kind == protocol.REFUSED:
             self.refusal_reason = unpacker.text()
-        elif not link.handshake_done:
+        elif not connection.handshake_done:
             return
         elif kind == protocol.CHANGE:
             if self.disk_versions.may_store_changes():
-                self.commits.on_change(link, unpacker)
+                self.commits.on_change(connection, unpacker)
         elif kind == protocol.STORED:
-            self.commits.on_stored(link, unpacker)
+            self.commits.on_stored(connection, unpacker)
         elif kind == protocol.COMMITTED:
-            self.commits.on_committed(link, unpacker)
+            self.commits.on_committed(connection, unpacker)
         elif kind == protocol.APPLIED:
-            self.commits.on_applied(link, unpacker)
+            self.commits.on_applied(connection, unpacker)
         elif kind == protocol.UNREACHABLE_MEMBERS:
-            self._on_unreachable(link.id, unpacker)
+            self._on_unreachable(connection.id, unpacker)
         elif kind == protocol.REGISTER:
             self._on_register(unpacker, now)
         elif kind == protocol.DISK_VERSION:
-            self.disk_versions.on_disk_version(link.id, unpacker)
+            self.disk_versions.on_disk_version(connection.id, unpacker)
         elif kind == protocol.TIME_REQUEST:
             wall_ms = round(self._host.wall_time() * 1000)
-            link.send(protocol.TIME_REPLY, pack_integers(unpacker.number(), wall_ms))
-        elif kind == protocol.TIME_REPLY and link.id == self.nodes.followed_controller:
+            connection.send(protocol.TIME_REPLY, pack_integers(unpacker.number(), wall_ms))
+        elif kind == protocol.TIME_REPLY and connection.id == self.nodes.followed_controller:
             self._on_time_reply(unpacker)
-        elif kind == protocol.CONTROLLER_STALLED and link.id == self.nodes.followed_controller:
+        elif (
+            kind == protocol.CONTROLLER_STALLED and connection.id == self.nodes.followed_controller
+        ):
             self.election.controller_is_stuck = True
 
     # Handshake.
 
     def _send_hello(self, member_id: str) -> None:
-        link = self.links.get(member_id)
-        if link is None:
+        connection = self.connections.get(member_id)
+        if connection is None:
             return
         me = self.election.own_member
         packer = Packer()
@@ -326,21 +328,21 @@ class Cluster:
         packer.number(0 if self.commits.log.known_version().is_same(NONE) else 1)
         for former in self.election.former_ids:
             packer.text(former)
-        link.send(protocol.HELLO, packer.take())
+        connection.send(protocol.HELLO, packer.take())
 
-    def _send_unreachable(self, link: Link) -> None:
+    def _send_unreachable(self, connection: PeerLink) -> None:
         packer = Packer()
         for member_id in sorted(self._unreachable_members):
             packer.text(member_id)
-        link.send(protocol.UNREACHABLE_MEMBERS, packer.take())
+        connection.send(protocol.UNREACHABLE_MEMBERS, packer.take())
 
-    def _send_register(self, link: Link) -> None:
+    def _send_register(self, connection: PeerLink) -> None:
         register = self.election.register
         if register is not None:
             packer = Packer()
             packer.number(register.version)
             packer.blob(register.encode())
-            link.send(protocol.REGISTER, packer.take())
+            connection.send(protocol.REGISTER, packer.take())
 
     def _on_unreachable(self, member_id: str, unpacker: Unpacker) -> None:
         unreachable: list[str] = []
@@ -348,33 +350,33 @@ class Cluster:
             unreachable.append(unpacker.text())
         self.election.neighbours[member_id].unreachable_members = frozenset(unreachable)
 
-    def _on_hello(self, link: Link, unpacker: Unpacker, now: float) -> None:
+    def _on_hello(self, connection: PeerLink, unpacker: Unpacker, now: float) -> None:
         protocol_version, version = unpacker.number(), unpacker.text()
         if protocol_version != PROTOCOL:
             self._refuse(
-                link,
-                f"node {link.id} runs version {version}, which is incompatible with version "
+                connection,
+                f"node {connection.id} runs version {version}, which is incompatible with version "
                 f"{self.version}: upgrade through an intermediate version",
             )
             return
         cluster_id, name, address = unpacker.text(), unpacker.text(), unpacker.text()
         incarnation, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
         stored, applied = read_version(unpacker), read_version(unpacker)
-        reason = self._refusal_reason(link.id, cluster_id, name, address)
+        reason = self._refusal_reason(connection.id, cluster_id, name, address)
         reason = reason or self._release_refusal_reason(name, version)
         if reason:
-            self._refuse(link, reason)
+            self._refuse(connection, reason)
             return
-        if self._refusal_reasons.pop(link.id, ""):
-            self.election.record_contact(link.id, now)
+        if self._refusal_reasons.pop(connection.id, ""):
+            self.election.record_contact(connection.id, now)
         if epoch > self.nodes.epoch:
             self.election.request_register_read()
-        member = Member(link.id, name, address, 0, version)
+        member = Member(connection.id, name, address, 0, version)
         neighbour = self.election.neighbour(member, now)
         neighbour.member = member
         has_restarted = neighbour.incarnation not in (0, incarnation)
-        is_new_link = not link.handshake_done
-        neighbour.is_linked = True
+        is_new_connection = not connection.handshake_done
+        neighbour.is_connected = True
         neighbour.incarnation = incarnation
         neighbour.version = version
         neighbour.has_definitions = not stored.is_same(NONE)
@@ -383,18 +385,18 @@ class Cluster:
         neighbour.former_ids = []
         while unpacker.has_more():
             neighbour.former_ids.append(unpacker.text())
-        link.handshake_done = True
-        link.accepts_runs = release_of(version) >= RUNS_MIN_RELEASE
-        if link.id == self.nodes.followed_controller:
+        connection.handshake_done = True
+        connection.accepts_runs = release_of(version) >= RUNS_MIN_RELEASE
+        if connection.id == self.nodes.followed_controller:
             self._adopt_time(name, version, wall_s)
             # The peer may have become the controller since our last HELLO.
-            self._send_hello(link.id)
+            self._send_hello(connection.id)
             self._request_time()
         if has_restarted and self.nodes.is_controller:
-            self._host.member_left(link.id)
-        self.commits.on_handshake(link, stored, applied)
-        if is_new_link:
-            self._host.link_established(link.id)
+            self._host.member_left(connection.id)
+        self.commits.on_handshake(connection, stored, applied)
+        if is_new_connection:
+            self._host.connection_established(connection.id)
         else:
             self._host.retry_waiting_commands()
 
@@ -404,7 +406,7 @@ class Cluster:
             return f"the data directory of node '{name}' belongs to another cluster"
         register = self.election.register
         for member in register.members.values() if register is not None else ():
-            is_connected = member.id == self.own_id or member.id in self.links
+            is_connected = member.id == self.own_id or member.id in self.connections
             if member.name == name and member.id != node and is_connected:
                 return (
                     f"there are two nodes with the name '{name}', at {member.address} and "
@@ -429,14 +431,14 @@ class Cluster:
             f"{unsupported}: install the same version as on the other nodes"
         )
 
-    def _refuse(self, link: Link, reason: str) -> None:
+    def _refuse(self, connection: PeerLink, reason: str) -> None:
         """Notify a peer that it may not join the cluster, and log the reason."""
         packer = Packer()
         packer.text(reason)
-        link.send(protocol.REFUSED, packer.take())
-        if self._refusal_reasons.get(link.id) != reason:
+        connection.send(protocol.REFUSED, packer.take())
+        if self._refusal_reasons.get(connection.id) != reason:
             # Log each reason only once, because the peer keeps retrying.
-            self._refusal_reasons[link.id] = reason
+            self._refusal_reasons[connection.id] = reason
             self._host.log(30, f"another node was refused: {reason}")
 
     def _adopt_time(self, name: str, version: str, wall_s: float) -> None:
@@ -462,9 +464,9 @@ class Cluster:
             )
 
     def _request_time(self) -> None:
-        link = self.nodes.link_to(self.nodes.followed_controller)
-        if link is not None and self._clock_comparison.is_request_due():
-            link.send(
+        connection = self.nodes.connection_to(self.nodes.followed_controller)
+        if connection is not None and self._clock_comparison.is_request_due():
+            connection.send(
                 protocol.TIME_REQUEST,
                 pack_integers(self._clock_comparison.start_request(self._host.wall_time())),
             )
@@ -490,20 +492,20 @@ class Cluster:
         unreachable = self.election.unreachable_members(now)
         if unreachable != self._unreachable_members:
             self._unreachable_members = unreachable
-            for link in self.links.values():
-                self._send_unreachable(link)
-        for link in self.links.values():
-            link.flush_deferred()
+            for connection in self.connections.values():
+                self._send_unreachable(connection)
+        for connection in self.connections.values():
+            connection.flush_deferred()
             if self.election.is_stuck:
-                link.send(protocol.CONTROLLER_STALLED, b"")
+                connection.send(protocol.CONTROLLER_STALLED, b"")
 
     def end_turn(self, now: float) -> None:
-        """Replicate this turn's definition changes and update the acknowledgements on all links."""
+        """Replicate this turn's definition changes and update the acknowledgements to all peers."""
         self.commits.report_stored()
         self.commits.replicate_changes()
         own = self.done_position()
-        for link in self.links.values():
-            link.advance_acks(self._journal.synced_position, own)
+        for connection in self.connections.values():
+            connection.advance_acks(self._journal.synced_position, own)
 
     def done_position(self) -> i64:
         """Return the journal position up to which this node's turns are done.
@@ -522,14 +524,14 @@ class Cluster:
         self.deadline = None
         if self._is_flush_requested or not self._may_hold_changes(now):
             self._is_flush_requested = False
-            for link in self.links.values():
-                link.flush_changes()
-        for link in self.links.values():
-            if link.is_socket_full:
+            for connection in self.connections.values():
+                connection.flush_changes()
+        for connection in self.connections.values():
+            if connection.is_socket_full:
                 continue
-            if _needs_packet(link, now):
-                has_content = has_content or link.writer.size() > 0
-                packets.append((link.id, link.take_packet(position, now)))
+            if _needs_packet(connection, now):
+                has_content = has_content or connection.writer.size() > 0
+                packets.append((connection.id, connection.take_packet(position, now)))
         if has_content or self._journal.awaits_turn:
             # Advance the journal position, so that an acknowledgement of these packets does not
             # cover later output.
@@ -552,11 +554,11 @@ class Cluster:
         if journal.awaits_turn or journal.is_disk_full():
             return False
         has_messages = has_settlements = False
-        for link in self.links.values():
-            if link.changes.message_bytes > HELD_BYTES_MAX or _needs_packet(link, now):
+        for connection in self.connections.values():
+            if connection.changes.message_bytes > HELD_BYTES_MAX or _needs_packet(connection, now):
                 return False
-            has_messages = has_messages or link.changes.message_bytes > 0
-            has_settlements = has_settlements or link.changes.has_settlements()
+            has_messages = has_messages or connection.changes.message_bytes > 0
+            has_settlements = has_settlements or connection.changes.has_settlements()
         if journal.appended and not journal.is_idle():
             return True
         if has_messages:
@@ -569,8 +571,8 @@ class Cluster:
         return False
 
 
-def _needs_packet(link: Link, now: float) -> bool:
-    return link.is_packet_due() or now - link.last_sent_at >= HEARTBEAT_S
+def _needs_packet(connection: PeerLink, now: float) -> bool:
+    return connection.is_packet_due() or now - connection.last_sent_at >= HEARTBEAT_S
 
 
 def min_position(position: i64, limit: i64) -> i64:

@@ -129,9 +129,9 @@ class Failover:
             )
         self._claims.announce_claims_complete(version, is_awaited=bool(moved))
 
-    def link_established(self, node: str) -> None:
-        """Report local clients' consumers and unsettled messages to `node` again, after the link to
-        it is restored.
+    def connection_established(self, node: str) -> None:
+        """Report local clients' consumers and unsettled messages to `node` again, after the
+        connection to it is restored.
         """
         queues = {
             int(queue.id): queue

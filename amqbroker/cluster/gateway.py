@@ -18,8 +18,6 @@ from amqbroker.cluster.cluster import Cluster, min_position
 from amqbroker.cluster.definitions.deletions import Deletions
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.handover import Handovers
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.slow_disks import SlowDisks
 from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
@@ -33,6 +31,8 @@ from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.cluster.replication.replica_states import ReplicaStates
 from amqbroker.cluster.replication.reports import ReplacedNodeReports, ReplicationReports
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
 from amqbroker.message import Message
@@ -47,8 +47,8 @@ from amqbroker.store.recovery import Recovered
 
 @final
 class ControlMessage:
-    """An event for the I/O layer: a peer's control request or response, or the loss of the link to
-    a peer.
+    """An event for the I/O layer: a peer's control request or response, or the loss of the
+    connection to a peer.
     """
 
     def __init__(self, node: str, kind: int, body: bytes) -> None:
@@ -217,12 +217,12 @@ class ClusterGateway(ClusterApi):
     def name_of(self, node: str) -> str:
         return self.nodes.name_of(node)
 
-    def is_link_full(self, node: str) -> bool:
+    def is_peer_congested(self, node: str) -> bool:
         """Return whether the bytes in flight to `node` exceed the limit at which publishers are
         paused.
         """
-        link = self.nodes.links.get(node)
-        return link is not None and link.is_full()
+        connection = self.nodes.connections.get(node)
+        return connection is not None and connection.is_full()
 
     def has_slow_disk(self, node: str) -> bool:
         return node in self.slow_disks.slow_nodes
@@ -435,24 +435,28 @@ class ClusterGateway(ClusterApi):
 
     # Control commands.
 
-    def linked_nodes(self) -> list[str]:
+    def connected_nodes(self) -> list[str]:
         """Return the ids of the currently reachable peers."""
-        return [link.id for link in self.nodes.links.values() if link.handshake_done]
+        return [
+            connection.id
+            for connection in self.nodes.connections.values()
+            if connection.handshake_done
+        ]
 
     def send_control(self, node: str, kind: int, body: bytes) -> bool:
         """Send a control message to `node` on behalf of the I/O layer. Return False if there is no
-        link.
+        connection.
         """
-        link = self.nodes.links.get(node)
-        if link is None:
+        connection = self.nodes.connections.get(node)
+        if connection is None:
             return False
-        link.send(kind, body)
+        connection.send(kind, body)
         return True
 
     def bytes_in_flight(self, node: str) -> int:
-        """Return the number of bytes in flight to `node`, or 0 if there is no link."""
-        link = self.nodes.links.get(node)
-        return 0 if link is None else link.bytes_in_flight()
+        """Return the number of bytes in flight to `node`, or 0 if there is no connection."""
+        connection = self.nodes.connections.get(node)
+        return 0 if connection is None else connection.bytes_in_flight()
 
     def take_control_messages(self) -> list[ControlMessage]:
         """Return and clear the events queued for the I/O layer."""
@@ -548,43 +552,43 @@ class ClusterGateway(ClusterApi):
     def _process_acks(self) -> None:
         self.queue_leaders.check_stored()
         self.forwarding.acknowledge(self.node_id, self.cluster.done_position())
-        for each in self.nodes.links.values():
+        for each in self.nodes.connections.values():
             self.forwarding.acknowledge(each.id, each.peer_done_position)
             self.forwarding.resume(each)
             self.claims.acknowledge(each.id, each.peer_done_position)
-        controller = self.nodes.links.get(self.nodes.election.controller())
+        controller = self.nodes.connections.get(self.nodes.election.controller())
         self.deletions.drop_completed(controller, self.cluster.done_position())
 
-    # Links.
+    # Peer connections.
 
-    def link_established(self, node: str) -> None:
-        """Resend status, claims and unacknowledged publishes after a link is established."""
-        link = self.nodes.links[node]
-        self.statuses.send_to(link)
-        self.replica_states.send_to(link)
-        self.slow_disks.send_to(link)
-        self.lost_writes.remind(link)
-        self.new_leader.link_changed(node)
-        self.failover.link_established(node)
-        self.claims.link_established(node)
+    def connection_established(self, node: str) -> None:
+        """Resend status, claims and unacknowledged publishes after a connection is established."""
+        connection = self.nodes.connections[node]
+        self.statuses.send_to(connection)
+        self.replica_states.send_to(connection)
+        self.slow_disks.send_to(connection)
+        self.lost_writes.remind(connection)
+        self.new_leader.connection_changed(node)
+        self.failover.connection_established(node)
+        self.claims.connection_established(node)
         packer = Packer()
         self.cluster.commits.log.applied_up_to().pack(packer)
-        link.send(protocol.CLAIMS_COMPLETE, packer.take())
+        connection.send(protocol.CLAIMS_COMPLETE, packer.take())
         self.forwarding.resend(node)
         self.placements.nodes_changed()
 
-    def link_lost(self, node: str) -> None:
-        """Notify all components that the link to `node` is lost."""
-        self.forwarding.link_lost(node)
-        self.commit_checks.link_lost(node)
-        self.queue_leaders.link_lost(node)
-        self.mirrored_queues.link_lost(node)
-        self.replica_states.link_lost(node)
-        self.claims.link_lost(node)
-        self.new_leader.link_changed(node)
-        self.sessions.link_lost(node)
+    def connection_lost(self, node: str) -> None:
+        """Notify all components that the connection to `node` is lost."""
+        self.forwarding.connection_lost(node)
+        self.commit_checks.connection_lost(node)
+        self.queue_leaders.connection_lost(node)
+        self.mirrored_queues.connection_lost(node)
+        self.replica_states.connection_lost(node)
+        self.claims.connection_lost(node)
+        self.new_leader.connection_changed(node)
+        self.sessions.connection_lost(node)
         self.statuses.update(node, None)
-        self.slow_disks.link_lost(node)
-        self._control_messages.append(ControlMessage(node, protocol.LINK_LOST, b""))
+        self.slow_disks.connection_lost(node)
+        self._control_messages.append(ControlMessage(node, protocol.CONNECTION_LOST, b""))
         # Retry waiting commands, because another node may have become the controller.
         self.retry_waiting()

@@ -15,12 +15,12 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.failover import Failover
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.placement import Placements
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue

@@ -16,12 +16,12 @@ from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.clients.reservations import RESERVATION_TIMEOUT_S
 from amqbroker.cluster.definitions.log import NONE, Version, read_version
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.exchanges.base import Table
@@ -121,14 +121,14 @@ def read_settlement(unpacker: Unpacker) -> Settlement:
     return Settlement(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
 
 
-def send_settlements_ignored(link: Link, queue: Queue) -> None:
+def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
     """Notify a peer that this node ignores any settlements for `queue` that it has not already
     processed.
     """
     assert queue.placement is not None, queue.name
-    link.send(
+    connection.send(
         protocol.SETTLEMENTS_IGNORED,
-        pack_integers(queue.id, link.seen_position, queue.placement.term),
+        pack_integers(queue.id, connection.seen_position, queue.placement.term),
     )
 
 
@@ -252,7 +252,8 @@ class NewLeader:
         self._forwarding = forwarding
         self._sessions = sessions
         self.takeovers: dict[int, Takeover] = {}
-        # The definitions version up to which each peer has sent all claims on its current link.
+        # The definitions version up to which each peer has sent all claims on its current
+        # connection.
         self._claimed_versions: dict[str, Version] = {}
         # The claims of remote clients, keyed by (queue id, term). The term is needed because a
         # claim can arrive before this node learns that it is the leader.
@@ -314,7 +315,7 @@ class NewLeader:
         if term < own_term:
             return
         if queue_id not in self.takeovers and queue.role != REMOTE_LEADER:
-            # The queue is already being served, so this claim follows a link reset.
+            # The queue is already being served, so this claim follows a connection reset.
             entries = self._reclaim(
                 queue, node, claim.client_id, claim.channel_number, claim.message_keys
             )
@@ -362,7 +363,7 @@ class NewLeader:
             else:
                 # This node no longer serves the queue. The peer must resend the settlement once it
                 # learns of the next leader.
-                send_settlements_ignored(self._nodes.links[node], queue)
+                send_settlements_ignored(self._nodes.connections[node], queue)
             return
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
@@ -373,7 +374,7 @@ class NewLeader:
             if entry is not None:
                 settling.apply_outcome(channel, [entry], settlement.outcome)
             return
-        # The proxy channel does not hold the message, because the link broke after the client
+        # The proxy channel does not hold the message, because the connection broke after the client
         # settled it.
         found = self._reclaim(queue, node, settlement.client_id, settlement.channel_number, [key])
         for entry in found.values():
@@ -387,8 +388,8 @@ class NewLeader:
         number: int,
         message_keys: list[tuple[int, int]],
     ) -> dict[tuple[int, int], QueueEntry]:
-        """Take back the messages that a remote client's channel held when the link to its node
-        broke.
+        """Take back the messages that a remote client's channel held when the connection to its
+        node broke.
 
         If their reservation has expired, the messages were requeued. Only messages that have not
         been delivered again can then be taken back.
@@ -411,14 +412,14 @@ class NewLeader:
 
     def on_claims_complete(self, node: str, unpacker: Unpacker) -> None:
         """Record that a peer has sent all its claims for a version of the definitions."""
-        if self._nodes.link_to(node) is not None:
+        if self._nodes.connection_to(node) is not None:
             self._claimed_versions[node] = read_version(unpacker)
             self._sessions.reservations.release(node)
             self.serve_ready_queues()
 
-    def link_changed(self, node: str) -> None:
-        """Require a peer to report its clients' state again, because the link to the peer was lost
-        or replaced.
+    def connection_changed(self, node: str) -> None:
+        """Require a peer to report its clients' state again, because the connection to the peer was
+        lost or replaced.
         """
         self._claimed_versions.pop(node, None)
 
@@ -446,7 +447,7 @@ class NewLeader:
         for node in self._nodes.members():
             if node == self._nodes.own_id:
                 continue
-            if self._nodes.link_to(node) is None:
+            if self._nodes.connection_to(node) is None:
                 # Wait only a limited time for an unreachable node.
                 if self._broker.now - takeover.began_at < timeout_s:
                     return False

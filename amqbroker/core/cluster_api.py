@@ -260,8 +260,8 @@ class ClusterApi(Forwarder):
         """Return whether so much data is in flight to other nodes that publishers must wait."""
         raise NotImplementedError
 
-    def is_link_full(self, node: str) -> bool:
-        """Return whether the link to `node` is so congested that publishes to that node must
+    def is_peer_congested(self, node: str) -> bool:
+        """Return whether the connection to `node` is so congested that publishes to that node must
         wait.
         """
         raise NotImplementedError

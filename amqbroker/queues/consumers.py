@@ -1,7 +1,7 @@
 """The consumers of a queue, and the order in which the queue serves them.
 
 A queue delivers through the `Consumer` interface. AMQP consumers implement it in
-sessions/consumer.py; other recipients, such as links to other nodes, have their own subclasses.
+sessions/consumer.py; other recipients, such as consumers on other nodes, have their own subclasses.
 
 Consumers of the highest priority are served round-robin. A lower priority receives messages only
 while all higher-priority consumers are blocked by their prefetch limit or a full output buffer. A

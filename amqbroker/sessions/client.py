@@ -248,7 +248,7 @@ class Client(TimerTarget):
         """Return whether backpressure prevents executing further commands.
 
         The causes are an alarm, too many unread replies or deferred commands, a pending password
-        check, a full link to another node, a slow disk, and a backlog of dead letters.
+        check, a congested peer connection, a slow disk, and a backlog of dead letters.
         """
         if self.reading_blocked or self.output.reply_bytes > UNREAD_REPLY_BYTES_MAX:
             return True
@@ -258,7 +258,7 @@ class Client(TimerTarget):
         if cluster is not None and not self.broker.alarm_reason:
             if cluster.is_publisher_paused(self.id):
                 return True
-            if self.last_publish_node and cluster.is_link_full(self.last_publish_node):
+            if self.last_publish_node and cluster.is_peer_congested(self.last_publish_node):
                 return True
         return self.has_published and self.broker.must_publishers_wait()
 

@@ -1,8 +1,8 @@
 """Proxies, which execute commands for clients connected to other nodes (remote_sessions.py).
 
-A proxy is a `Client` whose transport is the link to the client's node. The client logged in on that
-node, so the proxy has no handshake, heartbeats or frame size limit, and does not count towards
-connection limits.
+A proxy is a `Client` whose transport is the peer connection to the client's node. The client logged
+in on that node, so the proxy has no handshake, heartbeats or frame size limit, and does not count
+towards connection limits.
 """
 
 from __future__ import annotations

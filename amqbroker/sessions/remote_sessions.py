@@ -405,7 +405,7 @@ class RemoteSession:
 
 
 def supports_claims(queue: Queue) -> bool:
-    """Return whether remote clients keep their deliveries from this queue when a node link breaks.
+    """Return whether remote clients keep this queue's deliveries when a peer connection breaks.
 
     If not, the queue's leader requeues those deliveries.
     """

@@ -59,7 +59,7 @@ class PartitionablePeers(Peers):
         self._cut_peer_ids.clear()
 
     async def connect(self, peer_id: str, address: str) -> None:
-        """Connect to a node. If the link to that node is cut, the attempt hangs."""
+        """Connect to a node. If the connection to that node is cut, the attempt hangs."""
         if peer_id in self._cut_peer_ids:
             await asyncio.sleep(STOP_TIMEOUT_S)
         await super().connect(peer_id, address)
@@ -67,12 +67,12 @@ class PartitionablePeers(Peers):
 
 @final
 class _NodeEnvironment(ThreadEnvironment):
-    """The environment of a test node, with an in-memory coordinator and links that can be cut."""
+    """The environment of a test node: an in-memory coordinator, and connections that can be cut."""
 
     def __init__(self, coordinator_state: InMemoryStore, clock_ahead_s: float) -> None:
         super().__init__(clock_ahead_s)
         self._coordinator_state = coordinator_state
-        self.links: PartitionablePeers | None = None
+        self.partitionable: PartitionablePeers | None = None
 
     def coordinator(self, cluster: ClusterConfig) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
@@ -80,8 +80,8 @@ class _NodeEnvironment(ThreadEnvironment):
 
     def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
         """Return peer connections that support simulated partitions."""
-        self.links = PartitionablePeers(runner, access)
-        return self.links
+        self.partitionable = PartitionablePeers(runner, access)
+        return self.partitionable
 
 
 @final
@@ -94,13 +94,13 @@ class _Node(BrokerThread):
         self._resume_event: Event | None = None
 
     @property
-    def links(self) -> PartitionablePeers:
+    def peers(self) -> PartitionablePeers:
         """The node's connections to its peers."""
-        assert self._environment.links is not None
-        return self._environment.links
+        assert self._environment.partitionable is not None
+        return self._environment.partitionable
 
     def peer_transports(self) -> list[asyncio.Transport | None]:
-        return [connection.transport for connection in self.links.connections.values()]
+        return [connection.transport for connection in self.peers.connections.values()]
 
     def is_responsive(self) -> bool:
         """Return whether the node is neither paused nor cut off from the cluster."""
@@ -117,14 +117,14 @@ class _Node(BrokerThread):
 
     def is_ready_member(self, count: int) -> bool:
         """Return whether the node is ready and fully connected in a cluster of `count` members."""
-        cluster = self.links.cluster
+        cluster = self.peers.cluster
         register = cluster.election.register
         return (
             register is not None
             and len(register.members) == count
             and cluster.nodes.is_ready
             and not cluster.election.is_cut_off(self.runner.now)
-            and len(cluster.links) == count - 1
+            and len(cluster.connections) == count - 1
         )
 
     def pause(self) -> None:
@@ -165,7 +165,7 @@ class Cluster(Inspection):
 
     def __init__(self, settings: list[dict[str, object]]) -> None:
         self._settings = settings
-        # True if no node is paused and no link is cut.
+        # True if no node is paused and no connection is cut.
         self._is_healthy = True
         self._coordinator_state = InMemoryStore()
         self._nodes: dict[int, _Node] = {}
@@ -194,16 +194,16 @@ class Cluster(Inspection):
         """Partition two nodes until `heal` is called. Clients can still reach both."""
         self._is_healthy = False
         for here, there in ((one, other), (other, one)):
-            links = self._nodes[here].links
+            peers = self._nodes[here].peers
             self._nodes[here].call_unless_paused(
-                partial(links.cut, self._nodes[there].links.cluster.own_id)
+                partial(peers.cut, self._nodes[there].peers.cluster.own_id)
             )
 
     def heal(self) -> None:
         """Undo all pauses and partitions, and wait until the running nodes have reconnected."""
         for thread in self._nodes.values():
             thread.resume()
-            thread.call_unless_paused(thread.links.heal)
+            thread.call_unless_paused(thread.peers.heal)
         self._is_healthy = True
         self._wait_until_formed()
 
@@ -233,7 +233,7 @@ class Cluster(Inspection):
             self._settings[number]["listeners"] = [f"{host}:{port}"]
             section = self._settings[number]["cluster"]
             assert isinstance(section, dict)
-            section["bind"] = thread.links.cluster.election.own_member.address
+            section["bind"] = thread.peers.cluster.election.own_member.address
         self._wait_until_formed()
 
     def _wait_until_formed(self) -> None:

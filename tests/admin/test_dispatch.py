@@ -24,8 +24,8 @@ from amqbroker.admin.registry import (
     Rows,
     Since,
 )
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.listing import CONSUMERS
 
 
@@ -52,7 +52,7 @@ class OtherNodes:
     def name_of(self, node):
         return f"node-{node}"
 
-    def linked_nodes(self):
+    def connected_nodes(self):
         return [self.other.node_id]
 
     def send_control(self, node, kind, body):
@@ -224,7 +224,7 @@ def test_who_asked_a_node_that_goes_away_hears_so():
         asked = asyncio.ensure_future(commands.run("add_user", {"name": "ann"}))
         await asyncio.sleep(0)
         await asyncio.sleep(0)
-        others._calls.append(Call("b", protocol.LINK_LOST, b""))
+        others._calls.append(Call("b", protocol.CONNECTION_LOST, b""))
         runner.end_turn()
         with pytest.raises(CommandError, match="node node-b disconnected"):
             await asked

@@ -262,7 +262,7 @@ class MemoryCluster(Broker):
                 continue
             if peer in self.hung or (sender, peer) in self.late:
                 self._unread.append((peer, sender, wire, packet))
-            elif other.is_up and sender in other.node.cluster.links:
+            elif other.is_up and sender in other.node.cluster.connections:
                 other.node.cluster.received(sender, packet, self.now)
                 busy = True
         return busy
@@ -288,19 +288,20 @@ class MemoryCluster(Broker):
     def _connect(self):
         busy = False
         for node in self.up():
-            for peer in list(node.node.cluster.links):
+            for peer in list(node.node.cluster.connections):
                 other = self.nodes[peer]
                 wire = self._wires.get(frozenset((node.name, peer)))
                 is_cut = frozenset((node.name, peer)) in self.cuts
                 # A peer that has closed its end replies with a reset.
-                is_cut = is_cut or (other.is_up and node.name not in other.node.cluster.links)
+                is_cut = is_cut or (other.is_up and node.name not in other.node.cluster.connections)
                 # A silent connection times out.
                 is_cut = (
                     is_cut
-                    or self.now - node.node.cluster.links[peer].last_received_at > FAILURE_TIMEOUT_S
+                    or self.now - node.node.cluster.connections[peer].last_received_at
+                    > FAILURE_TIMEOUT_S
                 )
                 if not other.is_up or is_cut or wire != self._wire(node, other):
-                    node.node.cluster.link_closed(peer, self.now)
+                    node.node.cluster.connection_closed(peer, self.now)
                     busy = True
         for node in self.up():
             for peer in node.node.cluster.addresses():
@@ -315,13 +316,13 @@ class MemoryCluster(Broker):
                     node.node.cluster.connection_refused(peer, self.now)
                 elif self.now < max(node.linked_from, other.linked_from):
                     continue
-                elif peer not in node.node.cluster.links:
-                    if node.name in other.node.cluster.links:
-                        other.node.cluster.link_closed(node.name, self.now)
+                elif peer not in node.node.cluster.connections:
+                    if node.name in other.node.cluster.connections:
+                        other.node.cluster.connection_closed(node.name, self.now)
                     self._wires[frozenset((node.name, peer))] = self._wire(node, other)
                     self._forget_sent({node.name, peer})
-                    node.node.cluster.link_opened(peer, self.now)
-                    other.node.cluster.link_opened(node.name, self.now)
+                    node.node.cluster.connection_opened(peer, self.now)
+                    other.node.cluster.connection_opened(node.name, self.now)
                     busy = True
         return busy
 

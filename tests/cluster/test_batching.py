@@ -4,8 +4,8 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.cluster.cluster import HELD_BYTES_MAX, SETTLEMENT_DELAY_S
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packets import PacketReader
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import PacketReader
 from amqbroker.management import actions
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster

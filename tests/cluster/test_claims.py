@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Exchange
 
-from amqbroker.cluster.links.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from tests.cluster import at_rest
@@ -20,7 +20,7 @@ def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
         declared(cluster, "b", name).publish(b"m", key=name)
     ch = channel(cluster, "c")
     tags = [ch.must_get(name).tag for name in names]
-    link = broker(cluster, "c").cluster.nodes.link_to("b")
+    link = broker(cluster, "c").cluster.nodes.connection_to("b")
     cluster.late = {("c", "b")}
     for tag in tags:
         ch.ack(tag)

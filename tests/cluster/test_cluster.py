@@ -1,12 +1,12 @@
-"""One node's links and its handling of membership messages."""
+"""One node's connections and its handling of membership messages."""
 
 import pytest
 
 from amqbroker.cluster.cluster import HEARTBEAT_S
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packets import PacketWriter
-from amqbroker.cluster.links.packing import Packer
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import PacketWriter
+from amqbroker.cluster.transport.packing import Packer
 from tests.sim.members import World
 
 
@@ -45,18 +45,18 @@ def test_what_is_for_a_full_socket_waits(world):
     cluster = world.nodes["a"].cluster
     taken(world, "a")
     for peer in "bc":
-        cluster.links[peer].send(protocol.STORAGE_ACK_REQUEST, b"")
+        cluster.connections[peer].send(protocol.STORAGE_ACK_REQUEST, b"")
     cluster.set_socket_full("b", True)
     assert taken(world, "a") == ["c"]
     cluster.set_socket_full("b", False)
     assert taken(world, "a") == ["b"]
-    # The link may be gone by then.
+    # The connection may be gone by then.
     cluster.set_socket_full("missing", True)
 
 
 def test_a_link_is_never_silent_for_long(world):
-    for link in world.nodes["b"].cluster.links.values():
-        link.send(protocol.STORAGE_ACK_REQUEST, b"")
+    for connection in world.nodes["b"].cluster.connections.values():
+        connection.send(protocol.STORAGE_ACK_REQUEST, b"")
     assert taken(world, "b") == ["a", "c"]
     world.now += HEARTBEAT_S - 0.1
     assert taken(world, "b") == []
@@ -78,10 +78,13 @@ def test_only_the_controller_can_say_that_it_is_stuck(world):
 )
 def test_what_comes_behind_a_long_silence_is_not_acted_on(world, silence_s):
     node, now = world.nodes["b"].cluster, world.now + silence_s
-    node.links["a"].last_received_at = world.now
+    node.connections["a"].last_received_at = world.now
     node.received("a", said(10**6, protocol.CONTROLLER_STALLED), now)
     is_late = silence_s > FAILURE_TIMEOUT_S - HEARTBEAT_S
-    assert ("a" in node.links, node.election.controller_is_stuck) == (not is_late, not is_late)
+    assert ("a" in node.connections, node.election.controller_is_stuck) == (
+        not is_late,
+        not is_late,
+    )
 
 
 def test_a_node_knows_that_others_went_on_without_it(world):
@@ -123,7 +126,7 @@ def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):
 def test_nothing_comes_by_a_link_that_is_gone(world):
     node = world.nodes["b"].cluster
     for _ in range(2):
-        node.link_closed("a", world.now)
+        node.connection_closed("a", world.now)
         node.received("a", said(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert not node.election.controller_is_stuck
 

@@ -1,6 +1,6 @@
 """Control messages between a node's I/O layer and other nodes."""
 
-from amqbroker.cluster.links import protocol
+from amqbroker.cluster.transport import protocol
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import declared
@@ -15,7 +15,7 @@ def test_the_edge_hears_that_a_node_cannot_be_reached():
     cluster.cuts = {frozenset("ab")}
     cluster.turn()
     assert [(call.node, call.kind) for call in others.take_control_messages()] == [
-        ("b", protocol.LINK_LOST)
+        ("b", protocol.CONNECTION_LOST)
     ]
     assert not others.send_control("b", protocol.CONTROL_REQUEST, b"")
     assert others.send_control("c", protocol.CONTROL_REQUEST, b"question")

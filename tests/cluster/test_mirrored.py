@@ -655,7 +655,7 @@ def test_a_publish_waits_for_mirrors_that_are_lost_in_the_same_turn():
     data, transport.unread = transport.unread, b""
     leader.node.client_received(transport._id, data, cluster.now)
     for mirror in "bc":
-        leader.node.cluster.link_closed(mirror, cluster.now)
+        leader.node.cluster.connection_closed(mirror, cluster.now)
     for _ in range(9):
         leader.turn()
     assert transport.output == b""

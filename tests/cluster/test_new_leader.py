@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue
 
-from amqbroker.cluster.links.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import LEADER
 from tests.cluster import at_rest

@@ -90,7 +90,7 @@ def test_a_peer_whose_handshake_completes_as_the_attempt_times_out_is_unregister
                 with accepted:
                     other = PeerHandshake("east", "b", b"secret", connects=False)
                     connection.data_received(other.take_output())
-                    while not node.cluster.is_linked:
+                    while not node.cluster.is_connected:
                         other.receive(accepted.recv(65_536))
                         connection.data_received(other.take_output())
                 attempt.cancel()
@@ -98,11 +98,11 @@ def test_a_peer_whose_handshake_completes_as_the_attempt_times_out_is_unregister
             node.peers.open_connections = Stalling()
             await asyncio.wait([attempt])
         assert attempt.cancelled()
-        assert node.cluster.links == {"b": 1}
+        assert node.cluster.connections == {"b": 1}
         node.cluster.outbox["b"] = b"packet"
         node.peers.flush()
         assert not node.peers.connections
-        assert not node.cluster.is_linked
+        assert not node.cluster.is_connected
 
     run(test())
 

@@ -9,9 +9,9 @@ from functools import cache, partial
 from amqbroker.cluster import broker, failover
 from amqbroker.cluster.clients import forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
-from amqbroker.cluster.links import changes, link
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
+from amqbroker.cluster.transport import changes, peer_link
 from amqbroker.core import dead_lettering
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
@@ -39,7 +39,7 @@ def _controller_adds_behind(patch):
     tick = election.Election.tick
 
     def add(self, now, ready):
-        known = {name: each.member for name, each in self.neighbours.items() if each.is_linked}
+        known = {name: each.member for name, each in self.neighbours.items() if each.is_connected}
         tick(self, now, known)
 
     patch(election.Election, "tick", add)
@@ -115,13 +115,13 @@ def _shrink_alone(patch):
 
 
 def _ack_unsynced(patch):
-    reached = link.Link.advance_acks
+    reached = peer_link.PeerLink.advance_acks
 
     def answer(self, stored, done):
         reached(self, stored, done)
         self.stored_position = self.seen_position
 
-    patch(link.Link, "advance_acks", answer)
+    patch(peer_link.PeerLink, "advance_acks", answer)
 
 
 def _any_leader(patch):
@@ -257,8 +257,11 @@ def _lose_a_turn(patch):
 
     def forget(self, node):
         mirror = self.mirrors.get(node)
-        if mirror is not None and mirror.link.required_position == self._led_queues.position():
-            mirror.link.required_position = 0
+        if (
+            mirror is not None
+            and mirror.connection.required_position == self._led_queues.position()
+        ):
+            mirror.connection.required_position = 0
         lost(self, node)
 
     patch(leader.QueueLeader, "remove_mirror", forget)

@@ -1,7 +1,7 @@
 """Simulation of mirrored classic queues whose clients all connect to the leader.
 
 Classic queues deliver immediately, and no forwarded traffic makes the leader send packets. Many
-messages are therefore settled before they are replicated (cluster/links/changes.py).
+messages are therefore settled before they are replicated (cluster/transport/changes.py).
 """
 
 from amqbroker.management.policies import set_policy

@@ -71,7 +71,7 @@ class Around(ClusterHost):
     def member_left(self, member_id):
         self.left.append(member_id)
 
-    def link_lost(self, member_id):
+    def connection_lost(self, member_id):
         pass
 
     def received(self, member_id, kind, body):
@@ -86,7 +86,7 @@ class Around(ClusterHost):
     def became_controller(self, epoch):
         pass
 
-    def link_established(self, member_id):
+    def connection_established(self, member_id):
         pass
 
     def retry_waiting_commands(self):
@@ -191,7 +191,7 @@ class World:
     def links(self):
         """Open and close links to match the running nodes and the network cuts."""
         for node in self.up():
-            for peer in list(node.cluster.links):
+            for peer in list(node.cluster.connections):
                 other = self.nodes[peer]
                 wire = self.wires.get(frozenset((node.name, peer)))
                 if (
@@ -199,7 +199,7 @@ class World:
                     or self.is_cut(node.name, peer)
                     or wire != self.lives(node, other)
                 ):
-                    node.cluster.link_closed(peer, self.now)
+                    node.cluster.connection_closed(peer, self.now)
         for node in self.up():
             for peer in node.cluster.addresses():
                 other = self.nodes.get(peer)
@@ -211,12 +211,12 @@ class World:
                     continue
                 if not other.is_up:
                     node.cluster.connection_refused(peer, self.now)
-                elif peer not in node.cluster.links:
-                    if node.name in other.cluster.links:
-                        other.cluster.link_closed(node.name, self.now)
+                elif peer not in node.cluster.connections:
+                    if node.name in other.cluster.connections:
+                        other.cluster.connection_closed(node.name, self.now)
                     self.wires[frozenset((node.name, peer))] = self.lives(node, other)
-                    node.cluster.link_opened(peer, self.now)
-                    other.cluster.link_opened(node.name, self.now)
+                    node.cluster.connection_opened(peer, self.now)
+                    other.cluster.connection_opened(node.name, self.now)
 
     def is_refused(self, node, peer):
         heard_at = node.cluster.election.neighbours[peer].last_received_at
@@ -235,7 +235,7 @@ class World:
             node.cluster.end_turn(self.now)
             for peer, packet in self.packets_of(node):
                 other = self.nodes[peer]
-                if other.is_up and node.name in other.cluster.links:
+                if other.is_up and node.name in other.cluster.connections:
                     other.cluster.received(node.name, packet, self.now)
             node.sync()
             node.cluster.end_turn(self.now)

@@ -134,7 +134,7 @@ class SlowCluster(MemoryCluster):
             return False
         sent_by, packet = self.wires[wire].popleft()
         other = self.nodes[receiver]
-        is_there = other.is_up and sender in other.node.cluster.links
+        is_there = other.is_up and sender in other.node.cluster.connections
         if is_there and sent_by == self._wires.get(frozenset(wire)):
             other.node.cluster.received(sender, packet, self.now)
         return True

@@ -117,7 +117,7 @@ def the_controller_dies_while_a_node_returns(_seed=0):
     channel(cluster, "a").declare_queue("q", durable=True)
     cluster.nodes["b"].start()
     neighbours = cluster.nodes["a"].node.cluster.election.neighbours
-    cluster.until(lambda: "b" in neighbours and neighbours["b"].is_linked)
+    cluster.until(lambda: "b" in neighbours and neighbours["b"].is_connected)
     cluster.late = {("a", "b")}
     cluster.advance(1.5)
     cluster.nodes["a"].stop()

@@ -3,8 +3,8 @@
 A leader accepts every dead letter that another node sends, because a refusal would arrive after
 later dead letters had been sent and would reorder them. Dead letters therefore wait in their source
 queue, and are sent in batches that the leader has approved. The request is the same as for a
-transaction (commit_checks.py). It follows the previous batch on the link, so the reply accounts for
-that batch.
+transaction (commit_checks.py). It follows the previous batch on the connection, so the reply
+accounts for that batch.
 
 The leader accepts or refuses a batch as a whole. The batch size doubles after an acceptance and
 halves after a refusal. If even one dead letter is refused, the leader reports when it has room.

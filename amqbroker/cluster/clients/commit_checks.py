@@ -19,9 +19,9 @@ from typing import final
 
 from amqbroker.cluster.clients.forwarding import NO_PUBLISHER
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
 from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
@@ -86,7 +86,9 @@ class CommitChecks:
         self._last_request_number += 1
         check = PendingCheck(committer, parts)
         self._pending_checks[self._last_request_number] = check
-        if not parts or any(self._nodes.link_to(node) is None for node in check.awaited_nodes):
+        if not parts or any(
+            self._nodes.connection_to(node) is None for node in check.awaited_nodes
+        ):
             check.must_retry = True
             return
         for node in check.awaited_nodes:
@@ -121,7 +123,7 @@ class CommitChecks:
             del self._pending_checks[number]
             check.committer.on_verdict(verdict)
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Mark all checks that involve `node` for retry."""
         for check in self._pending_checks.values():
             if any(leader == node for _, leader in check.leaders):

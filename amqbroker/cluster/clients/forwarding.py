@@ -20,12 +20,12 @@ from amqbroker.cluster.clients.outgoing import (
     read_publish,
 )
 from amqbroker.cluster.clients.queue_acks import QueueAcks
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders, ReplicaCountListener
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.core.delay_queues import is_shared
@@ -49,7 +49,7 @@ DUPLICATE: Final = -3
 
 @final
 class IncomingPublishes:
-    """The state of the publishes that one peer forwards to this node over the current link."""
+    """The state of the publishes that one peer forwards over its current connection."""
 
     def __init__(self, source: i64) -> None:
         self.source_id: i64 = source
@@ -108,7 +108,7 @@ class Forwarding(ReplicaCountListener):
         )
         buffer = self._buffer_for(queue.leader)
         if queue.leader != self._nodes.own_id:
-            buffer.add(self._nodes.link_to(queue.leader), pending, position)
+            buffer.add(self._nodes.connection_to(queue.leader), pending, position)
             self._needs_resend = self._needs_resend or pending.sent_position > position
         elif not self._accepts_publishes(queue) or queue.id in self._deferred_queues:
             # Buffer the publish until the leader is known and earlier publishes have been admitted.
@@ -196,9 +196,9 @@ class Forwarding(ReplicaCountListener):
                     elif self._queue_leaders.has_too_few_replicas(pending.queue):
                         self.set_too_few_replicas(node, pending.queue.id, has_few=True)
             return
-        link = self._nodes.link_to(node)
-        if link is not None:
-            buffer.resend(link, position)
+        connection = self._nodes.connection_to(node)
+        if connection is not None:
+            buffer.resend(connection, position)
 
     def tick(self, now: float) -> None:
         """Resend the publishes that a leader did not accept. Refuse publishes to queues for which
@@ -234,13 +234,13 @@ class Forwarding(ReplicaCountListener):
         if buffer is not None:
             buffer.acknowledge(position)
 
-    def resume(self, link: Link) -> None:
+    def resume(self, connection: PeerLink) -> None:
         """Resume forwarding to queues that refused a publish, once their leader has processed the
         publishes that were in flight.
         """
-        buffer = self._buffers.get(link.id)
+        buffer = self._buffers.get(connection.id)
         if buffer is not None:
-            buffer.resume(link, self._broker.journal.position)
+            buffer.resume(connection, self._broker.journal.position)
 
     def acked_up_to(self) -> i64:
         """Return the journal position up to which leaders have acknowledged all publishes, or -1 if
@@ -264,10 +264,10 @@ class Forwarding(ReplicaCountListener):
     def on_publish_refused(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's refusal of a publish."""
         number, queue_id = unpacker.number(), unpacker.number()
-        buffer, link = self._buffers.get(node), self._nodes.link_to(node)
-        if buffer is not None and link is not None:
+        buffer, connection = self._buffers.get(node), self._nodes.connection_to(node)
+        if buffer is not None and connection is not None:
             position = self._broker.journal.position
-            pending = buffer.mark_refused(link, number, queue_id, position)
+            pending = buffer.mark_refused(connection, number, queue_id, position)
             if pending is not None:
                 self._refuse(pending)
 
@@ -386,7 +386,7 @@ class Forwarding(ReplicaCountListener):
         if self._nodes.election.register is None:
             return True
         if queue.placement is None:
-            return queue.leader in self._nodes.links or self._nodes.is_member(queue.leader)
+            return queue.leader in self._nodes.connections or self._nodes.is_member(queue.leader)
         return any(self._nodes.is_member(node) for node in queue.placement.in_sync)
 
     def _accepts_publishes(self, queue: Queue) -> bool:
@@ -401,18 +401,18 @@ class Forwarding(ReplicaCountListener):
         found = self._nodes.election.neighbours.get(node)
         return source_id(node, 0 if found is None else found.incarnation)
 
-    # Links.
+    # Peer connections.
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Discard the state of publishes received from `node`, and mark the publishes sent to
         `node` for resending.
         """
         self._incoming_by_node.pop(node, None)
         if self.queue_acks is not None:
-            self.queue_acks.link_lost(node)
+            self.queue_acks.connection_lost(node)
         buffer = self._buffers.get(node)
         if buffer is not None:
-            buffer.link_lost()
+            buffer.connection_lost()
             self._needs_resend = True
 
     # Incoming publishes.
@@ -458,8 +458,8 @@ class Forwarding(ReplicaCountListener):
         in-sync replicas to confirm publishes.
         """
         self.set_too_few_replicas(self._nodes.own_id, queue.id, has_few=has_few)
-        for link in self._nodes.links.values():
-            self._send_integers(link.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
+        for connection in self._nodes.connections.values():
+            self._send_integers(connection.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
 
     def stop_accepting(self, queue: Queue) -> None:
         """Stop accepting publishes for a queue that is moving to another leader.

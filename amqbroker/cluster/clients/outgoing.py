@@ -4,8 +4,8 @@ A node keeps each publish until the queue's leader has acknowledged or refused i
 fails, the publish is resent to the next leader and marked as redelivered.
 
 Each queue receives a node's publishes in order and exactly once. The node numbers them, and the
-leader skips numbers that it has already seen (replication/publish_numbers.py). On a new link, or
-for a new leader, the node starts with its oldest buffered publish for the queue and flags it as
+leader skips numbers that it has already seen (replication/publish_numbers.py). On a new connection,
+or for a new leader, the node starts with its oldest buffered publish for the queue and flags it as
 OLDEST. The leader accepts nothing from the node before that flag.
 
 After refusing a publish, the leader accepts no later ones from that node until the node knows of
@@ -28,9 +28,9 @@ from typing import Final, final
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import PacketError, read_message, write_message
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import PacketError, read_message, write_message
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.admission import RESENT
@@ -133,19 +133,19 @@ class PublishBuffer:
         # The acknowledged journal position at the last stall check.
         self._last_acked_position: i64 = -1
         self._last_progress_at = 0.0
-        # The queues for which the OLDEST flag has been sent on the current link.
+        # The queues for which the OLDEST flag has been sent on the current connection.
         self._started_queues: dict[int, bool] = {}
         # The queues with unsent publishes, which new publishes must not overtake.
         self._held_back_queues: dict[int, bool] = {}
         # Maps the id of each queue that refused a publish to the local journal position at the
         # refusal. Sending resumes once the leader has processed that position.
         self._refusal_positions: dict[int, int] = {}
-        # The last message sent on the link. A repeat of this message is sent as just the
+        # The last message sent on the connection. A repeat of this message is sent as just the
         # SAME_MESSAGE flag.
         self._last_message: Message | None = None
 
-    def add(self, link: Link | None, publish: PendingPublish, position: i64) -> None:
-        """Buffer a publish, and send it unless there is no link or older publishes are still
+    def add(self, connection: PeerLink | None, publish: PendingPublish, position: i64) -> None:
+        """Buffer a publish, and send it unless there is no connection or older publishes are still
         unsent.
         """
         # Acknowledgements are cumulative, so the buffer must be ordered by both number and
@@ -155,8 +155,8 @@ class PublishBuffer:
         else:
             self.publishes.append(publish)
         self.bytes += publish.message.cost
-        if link is not None and publish.queue.id not in self._held_back_queues:
-            self._send(link, publish, 0, position)
+        if connection is not None and publish.queue.id not in self._held_back_queues:
+            self._send(connection, publish, 0, position)
         elif publish.sent_position == UNSENT:
             self._held_back_queues[publish.queue.id] = True
             self.detach(publish)
@@ -177,7 +177,7 @@ class PublishBuffer:
             self._detached_count += 1
             self._first_attached_position = -1
 
-    def link_lost(self) -> None:
+    def connection_lost(self) -> None:
         """Mark all publishes for resending, because it is unknown which of them arrived."""
         self._last_message = None
         self._started_queues = {}
@@ -215,7 +215,7 @@ class PublishBuffer:
                 refused.append(publish)
         return refused
 
-    def resend(self, link: Link, position: i64) -> None:
+    def resend(self, connection: PeerLink, position: i64) -> None:
         """Send all unsent publishes, oldest first."""
         self._held_back_queues = dict.fromkeys(self._refusal_positions, True)
         for publish in self.publishes:
@@ -223,7 +223,7 @@ class PublishBuffer:
                 publish.sent_position == UNSENT and publish.queue.id not in self._refusal_positions
             )
             if is_due and not publish.is_refused:
-                self._send(link, publish, RESENT, position)
+                self._send(connection, publish, RESENT, position)
 
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
@@ -283,7 +283,7 @@ class PublishBuffer:
                 publish.publisher.on_accepted(publish.sequence)
 
     def mark_refused(
-        self, link: Link, number: i64, queue_id: i64, position: i64
+        self, connection: PeerLink, number: i64, queue_id: i64, position: i64
     ) -> PendingPublish | None:
         """Mark a publish as refused, and pause sending to its queue.
 
@@ -292,7 +292,7 @@ class PublishBuffer:
         if queue_id not in self._refusal_positions:
             self._refusal_positions[queue_id] = int(position)
             self._held_back_queues[queue_id] = True
-            link.send(protocol.STORAGE_ACK_REQUEST, b"")
+            connection.send(protocol.STORAGE_ACK_REQUEST, b"")
         found: PendingPublish | None = None
         for publish in self.publishes:
             if publish.number == number and not publish.is_refused:
@@ -321,12 +321,12 @@ class PublishBuffer:
         while self.publishes and self.publishes[0].is_refused:
             self._complete(self.publishes.popleft())
 
-    def resume(self, link: Link, position: i64) -> None:
+    def resume(self, connection: PeerLink, position: i64) -> None:
         """Resume sending to queues that refused a publish, once the leader has seen everything that
         was in flight.
         """
         for queue_id, refusal_position in list(self._refusal_positions.items()):
-            if refusal_position > link.peer_seen_position:
+            if refusal_position > connection.peer_seen_position:
                 continue
             del self._refusal_positions[queue_id]
             self._held_back_queues.pop(queue_id, None)
@@ -337,7 +337,7 @@ class PublishBuffer:
                     and publish.sent_position == UNSENT
                     and not publish.is_refused
                 ):
-                    self._send(link, publish, 0, position)
+                    self._send(connection, publish, 0, position)
 
     def check_progress(self, now: float) -> None:
         """Switch all publishes to individual confirms if the leader has stalled, so that they do
@@ -406,7 +406,9 @@ class PublishBuffer:
         combined.sort(key=publish_sort_key)
         self.publishes = deque(combined)
 
-    def _send(self, link: Link, publish: PendingPublish, extra_flags: i64, position: i64) -> None:
+    def _send(
+        self, connection: PeerLink, publish: PendingPublish, extra_flags: i64, position: i64
+    ) -> None:
         message = publish.message
         flags = publish.flags | extra_flags
         if message.bits & MOVED != 0:
@@ -420,7 +422,7 @@ class PublishBuffer:
         if not is_same:
             size += 8 + len(message.address) + len(message.header) + len(message.body)
             flags |= PERSISTENT if message.persistent else 0
-        out = link.begin(protocol.PUBLISH, size)
+        out = connection.begin(protocol.PUBLISH, size)
         write_i64_be(out, publish.number)
         write_i64_be(out, publish.queue.id)
         out.append(int(flags | (SAME_MESSAGE if is_same else 0)))

@@ -92,7 +92,7 @@ class QueueAcks:
                 del self._admitted[key]
         return stored
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Forget a peer's publishes, because it reuses their numbers after a restart."""
         self._admitted = {key: each for key, each in self._admitted.items() if key[0] != node}
 

@@ -18,9 +18,9 @@ from mypy_extensions import i64
 from amqbroker.auth.backends import EXTERNAL_USERS_RELEASE
 from amqbroker.auth.users import INTERNAL, parse_qualified_name
 from amqbroker.cluster.clients.reservations import Reservations
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.errors import not_allowed
 from amqbroker.message import Message
@@ -61,9 +61,9 @@ class RemoteSessions:
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send frames to a client's proxy, or from a proxy to its client."""
-        link = self._nodes.links.get(node)
-        if link is not None:
-            out = link.begin(protocol.SESSION_BYTES, 8 + len(data))
+        connection = self._nodes.connections.get(node)
+        if connection is not None:
+            out = connection.begin(protocol.SESSION_BYTES, 8 + len(data))
             write_i64_be(out, client_id)
             out.write(data)
 
@@ -128,7 +128,7 @@ class RemoteSessions:
                 client for client in outputs if not client.proxy_for
             ]
             for proxy in outputs:
-                # Output from before a link failure must not leak into the next session.
+                # Output from before a connection failure must not leak into the next session.
                 if proxy.proxy_for and self.proxy(proxy.proxy_for, proxy.id) is proxy:
                     data = proxies.take_output(proxy)
                     if data:
@@ -248,7 +248,7 @@ class RemoteSessions:
         if requester is not None:
             deliver_reply(requester, Message(0, address, 0, header, body, False))
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Close all sessions with `node`, and reserve the messages and consumers of its clients."""
         self.reservations.reserve(node, list(self._proxies.get(node, {}).values()))
         for client_id in list(self._proxies.get(node, {})):

@@ -1,13 +1,13 @@
-"""Reserves the messages and consumers of another node's clients while the link to that node is
-down.
+"""Reserves the messages and consumers of another node's clients while the connection to that node
+is down.
 
-The clients are unaware of the broken link and keep working. If their messages were requeued, a
-second worker would get the same message, or the next message in its group. The messages therefore
+The clients are unaware of the broken connection and keep working. If their messages were requeued,
+a second worker would get the same message, or the next message in its group. The messages therefore
 stay unacknowledged, and a placeholder stands in for each consumer, so that a single active consumer
 stays active and an auto-delete queue is not deleted.
 
-When the link is restored, the node claims the messages and consumers that its clients still hold
-(claims.py), and anything unclaimed is released. The whole reservation is released if the node
+When the connection is restored, the node claims the messages and consumers that its clients still
+hold (claims.py), and anything unclaimed is released. The whole reservation is released if the node
 leaves the cluster.
 """
 
@@ -121,7 +121,7 @@ class Reservations:
         self._reservations_by_node: dict[str, Reservation] = {}
 
     def reserve(self, node: str, proxies: list[Client]) -> None:
-        """Reserve the messages and consumers of proxies whose link was lost."""
+        """Reserve the messages and consumers of proxies whose connection was lost."""
         if not proxies or not self._nodes.is_member(node):
             return
         reservation = self._reservations_by_node.get(node)

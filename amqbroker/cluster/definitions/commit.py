@@ -21,11 +21,11 @@ from amqbroker.cluster.definitions.log import (
     Version,
     read_version,
 )
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.store.journal import Journal
 
 
@@ -182,17 +182,17 @@ class CommitProtocol:
         position = int(self._journal.position)
         self.controller.unapplied_changes.append((entry.version, position))
         self._await_stored(position, entry.version)
-        for link in self._nodes.links.values():
-            self._send_missing_changes(link)
+        for connection in self._nodes.connections.values():
+            self._send_missing_changes(connection)
         self._journal.advance_position()
 
-    def _send_missing_changes(self, link: Link) -> None:
+    def _send_missing_changes(self, connection: PeerLink) -> None:
         """Send a member the definition changes that it is missing."""
         # If a snapshot is sent, its version must cover the changes made so far in this turn.
         self.replicate_changes()
         controller = self.controller
-        progress = None if controller is None else controller.members.get(link.id)
-        if controller is None or progress is None or not link.handshake_done:
+        progress = None if controller is None else controller.members.get(connection.id)
+        if controller is None or progress is None or not connection.handshake_done:
             return
         known = (
             progress.sent_version
@@ -205,22 +205,22 @@ class CommitProtocol:
             entry.version.pack(packer)
             packer.number(1 if entry.is_snapshot else 0)
             packer.blob(entry.changes)
-            link.send(protocol.CHANGE, packer.take())
+            connection.send(protocol.CHANGE, packer.take())
         progress.sent_version = self.log.newest_version
         if not controller.committed_version.is_same(progress.applied_version):
-            _send_version(link, protocol.COMMITTED, controller.committed_version)
+            _send_version(connection, protocol.COMMITTED, controller.committed_version)
 
-    def on_handshake(self, link: Link, stored: Version, applied: Version) -> None:
+    def on_handshake(self, connection: PeerLink, stored: Version, applied: Version) -> None:
         """Bring a newly connected node up to date, if this node is the controller."""
         if self.controller is not None:
-            self.controller.members[link.id] = MemberProgress(stored, applied)
-            self._send_missing_changes(link)
+            self.controller.members[connection.id] = MemberProgress(stored, applied)
+            self._send_missing_changes(connection)
             if self.controller.committed_version.is_same(applied):
                 # The node is up to date, but waits for a COMMITTED message before it serves
                 # clients.
-                _send_version(link, protocol.COMMITTED, applied)
+                _send_version(connection, protocol.COMMITTED, applied)
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Forget the replication progress of a disconnected node."""
         if self.controller is not None:
             self.controller.members.pop(node, None)
@@ -243,23 +243,23 @@ class CommitProtocol:
                     found[node] = neighbour.member
         return found
 
-    def on_stored(self, link: Link, unpacker: Unpacker) -> None:
+    def on_stored(self, connection: PeerLink, unpacker: Unpacker) -> None:
         """Record the version that a member has stored."""
         controller = self.controller
-        progress = None if controller is None else controller.members.get(link.id)
+        progress = None if controller is None else controller.members.get(connection.id)
         if controller is None or progress is None:
             return
         progress.stored_version = read_version(unpacker)
         if progress.stored_version.epoch != controller.epoch:
             # The member rejected the change and needs a snapshot.
             progress.sent_version = progress.stored_version
-            self._send_missing_changes(link)
+            self._send_missing_changes(connection)
         self.commit()
 
-    def on_applied(self, link: Link, unpacker: Unpacker) -> None:
+    def on_applied(self, connection: PeerLink, unpacker: Unpacker) -> None:
         """Record the version that a member has applied."""
         controller = self.controller
-        progress = None if controller is None else controller.members.get(link.id)
+        progress = None if controller is None else controller.members.get(connection.id)
         if progress is not None:
             progress.applied_version = read_version(unpacker)
             self.commit()
@@ -278,8 +278,8 @@ class CommitProtocol:
         )
         if controller.committed_version.is_before(committed):
             controller.committed_version = committed
-            for link in self._nodes.links.values():
-                _send_version(link, protocol.COMMITTED, committed)
+            for connection in self._nodes.connections.values():
+                _send_version(connection, protocol.COMMITTED, committed)
             if self.log.commit(committed):
                 self._host.definitions_applied()
             own = controller.members.get(self._nodes.own_id)
@@ -295,9 +295,9 @@ class CommitProtocol:
 
     # Follower side.
 
-    def on_change(self, link: Link, unpacker: Unpacker) -> None:
+    def on_change(self, connection: PeerLink, unpacker: Unpacker) -> None:
         """Store a change from the controller as pending."""
-        if link.id != self._nodes.followed_controller or self.controller is not None:
+        if connection.id != self._nodes.followed_controller or self.controller is not None:
             return
         before, version = read_version(unpacker), read_version(unpacker)
         if version.epoch != self._nodes.epoch:
@@ -311,17 +311,17 @@ class CommitProtocol:
             position = self._versions_being_stored[-1][0] if self._versions_being_stored else 0
         self._await_stored(position, self.log.known_version())
 
-    def on_committed(self, link: Link, unpacker: Unpacker) -> None:
+    def on_committed(self, connection: PeerLink, unpacker: Unpacker) -> None:
         """Apply all changes up to the committed version."""
         version, epoch = read_version(unpacker), self._nodes.epoch
-        if link.id != self._nodes.followed_controller or version.epoch != epoch:
+        if connection.id != self._nodes.followed_controller or version.epoch != epoch:
             return
         if self.log.newest_version.epoch != epoch:
             # Pending changes from an earlier controller may have been abandoned.
             return
         if self.log.commit(version):
             self._host.definitions_applied()
-        _send_version(link, protocol.APPLIED, self.log.applied_version)
+        _send_version(connection, protocol.APPLIED, self.log.applied_version)
         if (
             not self._nodes.is_ready
             and self.log.applied_version.epoch == epoch
@@ -353,9 +353,9 @@ class CommitProtocol:
         self.stored_version = version
         controller = self.controller
         if controller is None:
-            link = self._nodes.links.get(self._nodes.followed_controller)
-            if link is not None:
-                _send_version(link, protocol.STORED, version)
+            connection = self._nodes.connections.get(self._nodes.followed_controller)
+            if connection is not None:
+                _send_version(connection, protocol.STORED, version)
             return
         own = controller.members.get(self._nodes.own_id)
         if own is None:
@@ -368,7 +368,7 @@ class CommitProtocol:
         self.commit()
 
 
-def _send_version(link: Link, kind: int, version: Version) -> None:
+def _send_version(connection: PeerLink, kind: int, version: Version) -> None:
     packer = Packer()
     version.pack(packer)
-    link.send(kind, packer.take())
+    connection.send(kind, packer.take())

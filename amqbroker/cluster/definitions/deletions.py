@@ -7,24 +7,24 @@ from typing import final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 
 
 @final
 class DeletionRequest:
-    """A pending request to delete a queue. `link` is the link that carried the request, or None."""
+    """A pending request to delete a queue. `connection` carried the request, or is None."""
 
-    __slots__ = ("link", "position", "queue_id", "sent_position")
+    __slots__ = ("connection", "position", "queue_id", "sent_position")
 
     def __init__(self, queue_id: i64, position: i64) -> None:
         self.queue_id: i64 = queue_id
         self.position: i64 = position
-        self.link: Link | None = None
+        self.connection: PeerLink | None = None
         self.sent_position: i64 = position
 
 
@@ -33,9 +33,9 @@ class Deletions:
     """Sends queue deletion requests to the controller, and executes them if this node is the
     controller.
 
-    A request is complete only when the peer has acknowledged it on the same link and the queue has
-    been deleted locally. An acknowledgement alone proves nothing, because a node that is not the
-    controller also acknowledges the packet.
+    A request is complete only when the peer has acknowledged it on the same connection and the
+    queue has been deleted locally. An acknowledgement alone proves nothing, because a node that is
+    not the controller also acknowledges the packet.
     """
 
     def __init__(self, broker: Broker, nodes: Nodes) -> None:
@@ -59,17 +59,17 @@ class Deletions:
         """Return the position up to which all requests are complete, or -1 if none is pending."""
         return self._requests[0].position - 1 if self._requests else -1
 
-    def drop_completed(self, controller: Link | None, own_position: i64) -> None:
+    def drop_completed(self, controller: PeerLink | None, own_position: i64) -> None:
         """Remove completed requests.
 
-        Progress is read from the link to the controller, or from `own_position` if this node is the
-        controller.
+        Progress is read from the connection to the controller, or from `own_position` if this node
+        is the controller.
         """
         while self._requests:
             request = self._requests[0]
             done = own_position
             if not self._nodes.is_controller:
-                if controller is None or request.link is not controller:
+                if controller is None or request.connection is not controller:
                     return
                 done = controller.peer_done_position
             if request.sent_position > done or request.queue_id in self._broker.queues_by_id:
@@ -82,17 +82,17 @@ class Deletions:
             self._send(each)
 
     def tick(self) -> None:
-        """Resend deletion requests that were lost with a link, or that arrived before the receiver
-        knew it was the controller.
+        """Resend deletion requests that were lost with a connection, or that arrived before the
+        receiver knew it was the controller.
         """
         if not self._requests:
             return
-        controller = self._nodes.link_to(self._nodes.controller())
+        controller = self._nodes.connection_to(self._nodes.controller())
         if controller is None:
             return
         for each in self._requests:
             is_acknowledged = each.sent_position <= controller.peer_done_position
-            if each.link is not controller or (
+            if each.connection is not controller or (
                 is_acknowledged and each.queue_id in self._broker.queues_by_id
             ):
                 self._send(each)
@@ -109,8 +109,8 @@ class Deletions:
 
     def _send(self, request: DeletionRequest) -> None:
         request.sent_position = self._broker.journal.position
-        request.link = self._nodes.link_to(self._nodes.election.controller())
+        request.connection = self._nodes.connection_to(self._nodes.election.controller())
         if self._nodes.is_controller:
             self._delete(request.queue_id)
-        elif request.link is not None:
-            request.link.send(protocol.DELETE_REQUEST, pack_integers(request.queue_id))
+        elif request.connection is not None:
+            request.connection.send(protocol.DELETE_REQUEST, pack_integers(request.queue_id))

@@ -13,11 +13,11 @@ from typing import Final, final
 from amqbroker import log
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import DAMAGED, DIVERGED, NONE, DefinitionLog, read_version
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.witnesses import REPLACE, TAKE_OVER
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 
 # A wait for a witness is logged after this time, and then at the longer interval.
 WAIT_NOTICE_S: Final = 2.0
@@ -44,10 +44,10 @@ class DiskVersions:
         self._is_ignoring_changes = False
         self._announced_epoch = 0
 
-    def send_to(self, link: Link) -> None:
+    def send_to(self, connection: PeerLink) -> None:
         """Send a peer the version on this node's disk."""
         epoch, number = self._witnesses.own_version
-        link.send_later(protocol.DISK_VERSION, pack_integers(epoch, number))
+        connection.send_later(protocol.DISK_VERSION, pack_integers(epoch, number))
 
     def on_disk_version(self, node: str, unpacker: Unpacker) -> None:
         """Record the version on a peer's disk."""
@@ -59,8 +59,8 @@ class DiskVersions:
         before = self._witnesses.own_version
         self._update_own_version()
         if self._witnesses.own_version != before:
-            for link in self._nodes.links.values():
-                self.send_to(link)
+            for connection in self._nodes.connections.values():
+                self.send_to(connection)
         if self._witnesses.awaited_nodes is None:
             self._notice_at = 0.0
         elif self._notice_at == 0:

@@ -36,8 +36,8 @@ class ClusterHost:
         """
         raise NotImplementedError
 
-    def link_lost(self, member_id: str) -> None:
-        """Handle the loss of the link to a peer."""
+    def connection_lost(self, member_id: str) -> None:
+        """Handle the loss of the connection to a peer."""
         raise NotImplementedError
 
     def received(self, member_id: str, kind: int, body: bytes) -> None:
@@ -56,7 +56,7 @@ class ClusterHost:
         """Take over the controller's duties, including the assignment of queue ids."""
         raise NotImplementedError
 
-    def link_established(self, member_id: str) -> None:
+    def connection_established(self, member_id: str) -> None:
         """Handle a completed handshake with a peer."""
         raise NotImplementedError
 

@@ -24,8 +24,8 @@ from typing import Final, final
 
 from mypy_extensions import i64, mypyc_attr
 
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.older_nodes import first_unsupported_definition
 
 # The number of recent changes kept for members that reconnect after a brief outage.

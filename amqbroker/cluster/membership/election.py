@@ -1,8 +1,8 @@
 """Membership decisions and controller election, as run by each node.
 
 The register (register.py) lists the members and the controller. A node reads it every second and
-whenever its copy may be stale, and updates it by compare-and-set. Traffic on the links shows which
-nodes are alive. A node is in one of these states:
+whenever its copy may be stale, and updates it by compare-and-set. Traffic on the connections shows
+which nodes are alive. A node is in one of these states:
 
     follower     is in contact with the controller and applies its decisions
     controller   distributes definitions, admits nodes and removes unresponsive members
@@ -55,16 +55,16 @@ PROPOSAL_TIMEOUT_S: Final = 0.5
 
 @final
 class Neighbour:
-    """A peer's liveness and version, as observed on the link to that peer."""
+    """A peer's liveness and version, as observed on the connection to that peer."""
 
     def __init__(self, member: Member, now: float) -> None:
         self.member = member
-        self.is_linked = False
+        self.is_connected = False
         # Whether the peer's port refuses connections, which indicates a dead process or a firewall.
         self.refuses_connections = False
         # Whether the peer responds but its disk has stopped completing writes.
         self.disk_hangs = False
-        # Whether the peer had all definitions when the link was established.
+        # Whether the peer had all definitions when the connection was established.
         self.has_definitions = False
         self.last_received_at = now
         self.incarnation = 0
@@ -77,7 +77,7 @@ class Neighbour:
 
     def has_failed(self, now: float) -> bool:
         """Return whether the peer is considered dead, hung or disconnected."""
-        if not self.is_linked and self.refuses_connections and now >= self.last_received_at:
+        if not self.is_connected and self.refuses_connections and now >= self.last_received_at:
             return True
         return self.is_silent(now)
 
@@ -179,7 +179,7 @@ class Election:
         A disk that the register lists under another name has only been moved or renamed.
         """
         running = [self.own_member]
-        running += [each.member for each in self.neighbours.values() if each.is_linked]
+        running += [each.member for each in self.neighbours.values() if each.is_connected]
         if any(each.id == node.id for each in running):
             return None
         for each in running:
@@ -241,7 +241,7 @@ class Election:
         """Request an immediate read of the register, because the local copy may be stale."""
         self._register_read_at = -POLL_INTERVAL_S
 
-    # Link events.
+    # Connection events.
 
     def neighbour(self, member: Member, now: float) -> Neighbour:
         """Return the record for a peer, creating it if necessary."""
@@ -258,11 +258,11 @@ class Election:
             neighbour.last_received_at = now
             neighbour.refuses_connections = False
 
-    def link_lost(self, member_id: str) -> None:
+    def connection_lost(self, member_id: str) -> None:
         """Record a lost connection. The I/O layer reconnects at once, to detect a closed port."""
         neighbour = self.neighbours.get(member_id)
         if neighbour is not None:
-            neighbour.is_linked = False
+            neighbour.is_connected = False
         self.witnesses.peer_versions.pop(member_id, None)
 
     def set_disk_hangs(self, member_id: str, hangs: bool) -> None:
@@ -278,11 +278,11 @@ class Election:
         firewall.
         """
         neighbour = self.neighbours.get(member_id)
-        if neighbour is not None and not neighbour.is_linked and not neighbour.is_silent(now):
+        if neighbour is not None and not neighbour.is_connected and not neighbour.is_silent(now):
             neighbour.refuses_connections = True
 
     def unreachable_members(self, now: float) -> frozenset[str]:
-        """Return the ids of the members that have timed out on their links to this node."""
+        """Return the ids of the members that have timed out on their connections to this node."""
         register = self.register
         if register is None:
             return frozenset()
@@ -415,7 +415,7 @@ class Election:
                 self._fill_vacancy(register, now)
             return
         self._is_join_pending = any(
-            known.is_linked and known.member.id not in register.members
+            known.is_connected and known.member.id not in register.members
             for known in self.neighbours.values()
         )
         if self.disk_hangs:
@@ -449,7 +449,7 @@ class Election:
             running = {
                 node: member
                 for node, member in register.members.items()
-                if self.neighbours[node].is_linked
+                if self.neighbours[node].is_connected
             }
             self._force_recovery(running, now)
         elif verdict == TAKE_OVER:
@@ -500,7 +500,7 @@ class Election:
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
         """Remove entries from `members` until the remaining members can all reach each other.
 
-        The member with the most broken links is removed first. In a tie, the newer member is
+        The member with the most broken connections is removed first. In a tie, the newer member is
         removed.
         """
         while True:
@@ -579,7 +579,9 @@ class Election:
         if member_id == self.own_member.id:
             return False
         neighbour = self.neighbours[member_id]
-        return neighbour.has_definitions if neighbour.is_linked else not neighbour.has_failed(now)
+        return (
+            neighbour.has_definitions if neighbour.is_connected else not neighbour.has_failed(now)
+        )
 
     def _count_reachable(self, register: Register, now: float) -> tuple[int, int]:
         """Return the number of reachable members (including this node) and the number of silent

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from amqbroker.cluster.links.packing import Unpacker
+from amqbroker.cluster.transport.packing import Unpacker
 from amqbroker.store.local_records import local_key
 from amqbroker.store.recovery import Recovered
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import final
 
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer
 from amqbroker.cluster.membership.election import Election, Neighbour
+from amqbroker.cluster.transport.packing import Packer
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import WITNESS_RELEASE, release_of
 
 
 @final
 class Nodes:
-    """Looks up the membership, names and links of all nodes, including the local one, by id."""
+    """Looks up the membership, name and connection of any node, including the local one, by id."""
 
     def __init__(self, election: Election) -> None:
         self.election = election
         self.own_id = election.own_member.id
-        self.links: dict[str, Link] = {}
+        self.connections: dict[str, PeerLink] = {}
         # The id of the controller that this node follows.
         self.followed_controller = ""
         self.epoch = 0
@@ -121,7 +121,7 @@ class Nodes:
         return [
             found
             for node, found in self.election.neighbours.items()
-            if node != self.own_id and (found.is_linked or self.is_member(node))
+            if node != self.own_id and (found.is_connected or self.is_member(node))
         ]
 
     # Names.
@@ -155,16 +155,16 @@ class Nodes:
         found.sort(key=self.is_up, reverse=is_running)
         return found[0] if found else ""
 
-    # Links.
+    # Peer connections.
 
-    def link_to(self, node: str) -> Link | None:
-        """Return the link to `node` if its handshake is complete."""
-        link = self.links.get(node)
-        return link if link is not None and link.handshake_done else None
+    def connection_to(self, node: str) -> PeerLink | None:
+        """Return the connection to `node` if its handshake is complete."""
+        connection = self.connections.get(node)
+        return connection if connection is not None and connection.handshake_done else None
 
     def is_up(self, node: str) -> bool:
         """Return whether `node` is the local node or is currently reachable."""
-        return node == self.own_id or self.link_to(node) is not None
+        return node == self.own_id or self.connection_to(node) is not None
 
     def incarnation_of(self, node: str) -> int:
         """Return the number that identifies the current process of `node`, or 0 if the node is
@@ -173,12 +173,14 @@ class Nodes:
         if node == self.own_id:
             return self.election.incarnation
         found = self.election.neighbours.get(node)
-        return found.incarnation if found is not None and self.link_to(node) is not None else 0
+        return (
+            found.incarnation if found is not None and self.connection_to(node) is not None else 0
+        )
 
     def send(self, node: str, kind: int, packer: Packer) -> None:
-        """Send a message at the end of the turn, or drop the message if there is no link to
+        """Send a message at the end of the turn, or drop the message if there is no connection to
         `node`.
         """
-        link = self.links.get(node)
-        if link is not None:
-            link.send(kind, packer.take())
+        connection = self.connections.get(node)
+        if connection is not None:
+            connection.send(kind, packer.take())

@@ -20,10 +20,10 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker import log
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import pack_integers
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.store.journal import Journal
 from amqbroker.store.local_records import write_local_record
@@ -132,19 +132,19 @@ class SlowDisks:
 
     def tick(self, now: float) -> None:
         """Time the local disk, and tell all peers if its speed has changed."""
-        for peer in self._nodes.links.values():
+        for peer in self._nodes.connections.values():
             if now - peer.last_received_at > SILENCE_S and self._nodes.is_member(peer.id):
                 self._silence_at = now
         self.timer.tick(now)
         if self.timer.speed != self._speeds.get(self._nodes.own_id, FAST):
             self.update(self._nodes.own_id, self.timer.speed)
-            for link in self._nodes.links.values():
-                link.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
+            for connection in self._nodes.connections.values():
+                connection.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
 
-    def send_to(self, link: Link) -> None:
+    def send_to(self, connection: PeerLink) -> None:
         """Tell a newly connected peer if the local disk is not fast."""
         if self.timer.speed != FAST:
-            link.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
+            connection.send(protocol.DISK_SPEED, pack_integers(self.timer.speed))
 
     def may_delay_confirms(self) -> bool:
         """Return whether the disk of any member is, or may be, slow."""
@@ -167,7 +167,7 @@ class SlowDisks:
         elif speed != SLOW and was_slow:
             self._broker.log(log.INFO, f"{disk} is fast again")
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Forget the speed of a disconnected peer's disk."""
         self._set_speed(node, FAST)
 

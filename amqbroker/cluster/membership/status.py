@@ -9,11 +9,11 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import REMOTE_LEADER
 
@@ -165,13 +165,13 @@ class StatusExchange:
         encoded = status.pack()
         if encoded != self._last_sent_status:
             self._last_sent_status = encoded
-            for link in self._nodes.links.values():
-                link.send(protocol.STATUS, encoded)
+            for connection in self._nodes.connections.values():
+                connection.send(protocol.STATUS, encoded)
 
-    def send_to(self, link: Link) -> None:
+    def send_to(self, connection: PeerLink) -> None:
         """Send the local status to a newly connected peer."""
         if self._last_sent_status:
-            link.send(protocol.STATUS, self._last_sent_status)
+            connection.send(protocol.STATUS, self._last_sent_status)
 
     def _disk_hangs(self) -> bool:
         """Return whether the local disk has failed, or has been stalled or full for so long that

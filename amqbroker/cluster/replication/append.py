@@ -6,7 +6,7 @@
 can no longer be resent.
 
 APPEND is used for catch-up and for mirrors of release 0.3. Other mirrors receive new messages as
-APPEND_RUN (links/changes.py).
+APPEND_RUN (transport/changes.py).
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i64_be, write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import PacketError, read_message, write_message
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import PacketError, read_message, write_message
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
 
 PERSISTENT: Final = 1
@@ -58,10 +58,10 @@ class Append:
         self.message = read_message(body, APPEND_HEADER_BYTES, body[56] & PERSISTENT != 0)
 
 
-def begin_append(link: Link, message: Message) -> BytesWriter:
+def begin_append(connection: PeerLink, message: Message) -> BytesWriter:
     """Start an APPEND. The caller writes the first five fields, then calls `end_append`."""
     size = APPEND_HEADER_BYTES + 8 + len(message.address) + len(message.header) + len(message.body)
-    return link.begin(protocol.APPEND, size)
+    return connection.begin(protocol.APPEND, size)
 
 
 def end_append(out: BytesWriter, message: Message, source: i64, number: i64, flags: i64) -> None:

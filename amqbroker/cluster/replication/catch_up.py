@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Final, final
 from librt.strings import write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, pack_integers, pack_ranges
 from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_append
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, pack_integers, pack_ranges
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.log import ERROR
 from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.damage import has_other_source
@@ -49,11 +49,11 @@ STEP_INDEXES_MAX: Final = 4096
 class CatchUpTarget:
     """The leader's handle on a mirror that is catching up."""
 
-    __slots__ = ("link", "node", "queue_id")
+    __slots__ = ("connection", "node", "queue_id")
 
-    def __init__(self, node: str, link: Link, queue_id: i64) -> None:
+    def __init__(self, node: str, connection: PeerLink, queue_id: i64) -> None:
         self.node = node
-        self.link = link
+        self.connection = connection
         self.queue_id: i64 = queue_id
 
     def is_following(self) -> bool:
@@ -98,7 +98,7 @@ def send_withdrawn(
         extra = difference(earlier, own.get(line_id, []))
         unknown = cache.ranges_without_ids(priority, extra) if extra else extra
         if unknown:
-            mirror.link.send(protocol.WITHDRAWN, pack_ranges(queue.id, priority, unknown))
+            mirror.connection.send(protocol.WITHDRAWN, pack_ranges(queue.id, priority, unknown))
 
 
 class Transfer(ReadHandler):
@@ -151,7 +151,7 @@ class DeduplicationIdTransfer(Transfer):
             packer.number(self.mirror.queue_id)
             packer.blob(self._records.popleft())
             data = packer.take()
-            self.mirror.link.send(protocol.DEDUPLICATION_IDS, data)
+            self.mirror.connection.send(protocol.DEDUPLICATION_IDS, data)
             sent += len(data)
         return sent
 
@@ -194,7 +194,7 @@ class DeliveryCountTransfer(Transfer):
         while self._indexes and sent < STEP_BYTES_MAX:
             index = self._indexes.popleft()
             data = pack_integers(queue_id, priority, index, self._replica.deliveries_of(index))
-            self.mirror.link.send(protocol.DELIVERY_COUNT, data)
+            self.mirror.connection.send(protocol.DELIVERY_COUNT, data)
             sent += len(data)
         return sent
 
@@ -244,11 +244,11 @@ class CatchUp(Transfer):
 
         It then erases the record of its gap, which even a full disk accepts.
         """
-        link = self.mirror.link
+        connection = self.mirror.connection
         if self._done_position == 0 and self.is_done():
             self._done_position = position
-            link.send(protocol.STORAGE_ACK_REQUEST, b"")
-        return 0 < self._done_position <= link.peer_stored_position
+            connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        return 0 < self._done_position <= connection.peer_stored_position
 
     def step(self) -> i64:
         log = self._replica.line.log
@@ -279,7 +279,7 @@ class CatchUp(Transfer):
 
     def _send(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> None:
         queue_id = self.mirror.queue_id
-        out = begin_append(self.mirror.link, message)
+        out = begin_append(self.mirror.connection, message)
         for number in (queue_id, self._replica.line.id - queue_id, index, expires_at, deliveries):
             write_i64_be(out, number)
         source, number = self.mirror.origin_of(self._replica.line, index)
@@ -437,7 +437,7 @@ class CatchUps:
         """Start sending deduplication ids. The mirror's `caught_up` is called again afterwards."""
         self._transfers.append(DeduplicationIdTransfer(mirror, records))
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Forget the data in flight to `node`."""
         self._in_flight.pop(node, None)
         self._in_flight_bytes.pop(node, None)
@@ -448,7 +448,7 @@ class CatchUps:
         self._in_flight_bytes[node] = self._in_flight_bytes.get(node, 0) + size
 
     def advance(self, position: i64) -> None:
-        """Advance each transfer whose link has capacity, in round-robin order."""
+        """Advance each transfer whose connection has capacity, in round-robin order."""
         if not self._transfers:
             return
         idle: list[Transfer] = []
@@ -477,12 +477,12 @@ class CatchUps:
                     mirror.caught_up()
 
     def _has_capacity(self, mirror: CatchUpTarget) -> bool:
-        link = mirror.link
+        connection = mirror.connection
         in_flight = self._in_flight.get(mirror.node)
-        if link.is_socket_full:
+        if connection.is_socket_full:
             return False
         if in_flight is None:
             return True
-        while in_flight and in_flight[0][0] <= link.peer_stored_position:
+        while in_flight and in_flight[0][0] <= connection.peer_stored_position:
             self._in_flight_bytes[mirror.node] -= in_flight.popleft()[1]
         return self._in_flight_bytes[mirror.node] < IN_FLIGHT_BYTES_MAX

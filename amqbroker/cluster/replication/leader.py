@@ -23,9 +23,6 @@ from typing import Final, final
 from librt.strings import write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers, pack_ranges
 from amqbroker.cluster.membership.in_sync import InSyncSet
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import begin_append, end_append
@@ -38,6 +35,9 @@ from amqbroker.cluster.replication.catch_up import (
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers, pack_ranges
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
 from amqbroker.queues.dead_letter_checkpoint import stored_record
@@ -78,8 +78,8 @@ class Mirror(CatchUpTarget):
         "sync_position",
     )
 
-    def __init__(self, node: str, link: Link, queue: QueueLeader) -> None:
-        super().__init__(node, link, queue.queue.id)
+    def __init__(self, node: str, connection: PeerLink, queue: QueueLeader) -> None:
+        super().__init__(node, connection, queue.queue.id)
         self._queue_leader = queue
         # Whether the mirror has been sent all messages.
         self.is_complete = False
@@ -101,7 +101,7 @@ class Mirror(CatchUpTarget):
         return self._queue_leader.publish_origins.get((int(line.id), int(index)), (0, 0))
 
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
-        self.link.send_later(
+        self.connection.send_later(
             protocol.CATCH_UP_LIMIT,
             pack_integers(self.queue_id, line.id - self.queue_id, missing_until, line.next_index),
         )
@@ -116,9 +116,9 @@ class QueueLeader(Replicator):
 
     __slots__ = (
         "_catch_up_end_position",
-        "_in_sync_links",
+        "_connections",
+        "_in_sync_connections",
         "_led_queues",
-        "_links",
         "_overflow_drops",
         "_publish_number",
         "_requested_at",
@@ -160,10 +160,10 @@ class QueueLeader(Replicator):
         # Maps (line id, index) to (source id, publish number) for each message appended while a
         # replica was lagging.
         self.publish_origins: dict[tuple[int, int], tuple[int, int]] = {}
-        # The links to all mirrors.
-        self._links: list[Link] = []
-        # The links to the mirrors that must store a message before it is confirmed.
-        self._in_sync_links: list[Link] = []
+        # The connections to all mirrors.
+        self._connections: list[PeerLink] = []
+        # The connections to the mirrors that must store a message before it is confirmed.
+        self._in_sync_connections: list[PeerLink] = []
         # The journal position at which the lagging replicas were sent their last missing messages,
         # or 0 while a replica is still catching up.
         self._catch_up_end_position: i64 = 0
@@ -224,26 +224,26 @@ class QueueLeader(Replicator):
             and queue.stream is None
             and source == led.publish_numbers.own_source_id
         )
-        for link in self._links:
-            if link.accepts_runs:
-                link.changes.append(queue.id, entry, source, number, may_omit)
+        for connection in self._connections:
+            if connection.accepts_runs:
+                connection.changes.append(queue.id, entry, source, number, may_omit)
                 continue
-            out = begin_append(link, entry.message)
+            out = begin_append(connection, entry.message)
             write_i64_be(out, queue.id)
             write_i64_be(out, line.id - queue.id)
             write_i64_be(out, entry.index)
             write_i64_be(out, entry.expires_at)
             write_i64_be(out, entry.deliveries)
             end_append(out, entry.message, source, number, 0)
-        for link in self._in_sync_links:
-            link.required_position = position
+        for connection in self._in_sync_connections:
+            connection.required_position = position
 
     def hold_confirms(self) -> None:
         """Hold back confirms from this turn onward while an in-sync replica is missing messages."""
         if self.has_lagging_replica and self.first_missing_position == 0:
             # The FOLLOW requests of a new queue may still be deferred.
-            for link in self._led_queues.nodes.links.values():
-                link.flush_deferred()
+            for connection in self._led_queues.nodes.connections.values():
+                connection.flush_deferred()
             self.first_missing_position = self._led_queues.position()
             self._led_queues.lagging_queues[self.queue.id] = self
 
@@ -253,15 +253,15 @@ class QueueLeader(Replicator):
         """
         self.hold_confirms()
         position = self._led_queues.position()
-        for link in self._in_sync_links:
-            if link.required_position < position:
-                self._request_storage_ack(link)
-        if self.has_lagging_replica or self._in_sync_links:
+        for connection in self._in_sync_connections:
+            if connection.required_position < position:
+                self._request_storage_ack(connection)
+        if self.has_lagging_replica or self._in_sync_connections:
             self._led_queues.await_turn()
 
     def settled(self, line: Line, first: i64, last: i64) -> None:
         """Record settled messages, to be sent to the mirrors at the end of the turn."""
-        if not self._links:
+        if not self._connections:
             return
         if not self._settled_ranges and not self._overflow_drops:
             self._led_queues.queues_with_settlements[self.queue.id] = self
@@ -282,19 +282,19 @@ class QueueLeader(Replicator):
         """Send the mirrors the delivery count of a requeued message."""
         queue_id = self.queue.id
         data = pack_integers(queue_id, line.id - queue_id, entry.index, entry.deliveries)
-        for link in self._links:
-            link.send(protocol.DELIVERY_COUNT, data)
+        for connection in self._connections:
+            connection.send(protocol.DELIVERY_COUNT, data)
 
     def checkpoint_saved(self, record: bytes) -> None:
         """Send the mirrors the checkpoint of a stream or of a queue's dead letters."""
-        for link in self._links:
-            self._send_checkpoint(link, record)
+        for connection in self._connections:
+            self._send_checkpoint(connection, record)
 
-    def _send_checkpoint(self, link: Link, record: bytes) -> None:
+    def _send_checkpoint(self, connection: PeerLink, record: bytes) -> None:
         packer = Packer()
         packer.number(self.queue.id)
         packer.blob(record)
-        link.send(protocol.CHECKPOINT, packer.take())
+        connection.send(protocol.CHECKPOINT, packer.take())
 
     def reserve_offsets(self, limit: i64) -> None:
         self._led_queues.placements.reserve_offsets(self.queue, limit)
@@ -308,10 +308,10 @@ class QueueLeader(Replicator):
             # A stream's removals must keep their order among its messages, and a handover waits for
             # the settlements. Neither can be buffered.
             if self.queue.stream is not None or self.handover_position != 0:
-                self._send_settled(self._links, line_id, ranges)
+                self._send_settled(self._connections, line_id, ranges)
                 continue
-            for link in self._links:
-                link.changes.settle(self.queue.id, line_id, ranges)
+            for connection in self._connections:
+                connection.changes.settle(self.queue.id, line_id, ranges)
         if self._overflow_drops:
             self._send_overflow_drops()
         for mirror in self.mirrors.values():
@@ -319,12 +319,12 @@ class QueueLeader(Replicator):
                 self._send_surplus(mirror)
 
     def _send_surplus(self, mirror: Mirror) -> None:
-        if mirror.link.peer_stored_position < mirror.catch_up_end_position:
+        if mirror.connection.peer_stored_position < mirror.catch_up_end_position:
             self._led_queues.queues_with_settlements[self.queue.id] = self
             return
         surplus, mirror.surplus_ranges = mirror.surplus_ranges, {}
         for line_id, ranges in surplus.items():
-            self._send_settled([mirror.link], line_id, ranges)
+            self._send_settled([mirror.connection], line_id, ranges)
 
     def _send_overflow_drops(self) -> None:
         stored = 0
@@ -332,14 +332,16 @@ class QueueLeader(Replicator):
             if not self.has_stored(position):
                 self._led_queues.queues_with_settlements[self.queue.id] = self
                 break
-            self._send_settled(self._links, line_id, [(first, last)])
+            self._send_settled(self._connections, line_id, [(first, last)])
             stored += 1
         del self._overflow_drops[:stored]
 
-    def _send_settled(self, links: list[Link], line_id: i64, ranges: list[tuple[int, int]]) -> None:
+    def _send_settled(
+        self, connections: list[PeerLink], line_id: i64, ranges: list[tuple[int, int]]
+    ) -> None:
         data = pack_ranges(self.queue.id, line_id - self.queue.id, ranges)
-        for link in links:
-            link.send(protocol.SETTLED, data)
+        for connection in connections:
+            connection.send(protocol.SETTLED, data)
         if self.handover_position != 0:
             self.flush_for_handover()
 
@@ -384,9 +386,9 @@ class QueueLeader(Replicator):
                 self.queue, has_few=self.has_too_few_replicas()
             )
         in_sync = self.in_sync.all_nodes() if not self.is_async else frozenset()
-        self._links = [mirror.link for mirror in self.mirrors.values()]
-        self._in_sync_links = [
-            mirror.link
+        self._connections = [mirror.connection for mirror in self.mirrors.values()]
+        self._in_sync_connections = [
+            mirror.connection
             for mirror in self.mirrors.values()
             if mirror.is_complete and mirror.node in in_sync
         ]
@@ -398,8 +400,8 @@ class QueueLeader(Replicator):
         if self.first_missing_position != 0 and not self.has_lagging_replica:
             # The lagging replicas will have all messages once they have stored this turn's output.
             self._catch_up_end_position = self._led_queues.position()
-            for link in self._in_sync_links:
-                self._request_storage_ack(link)
+            for connection in self._in_sync_connections:
+                self._request_storage_ack(connection)
         self._spared_nodes = self._nodes_to_spare()
         if self.is_fully_replicated():
             self._led_queues.under_replicated_queues.pop(self.queue.id, None)
@@ -434,7 +436,8 @@ class QueueLeader(Replicator):
         messages.
         """
         if self._catch_up_end_position != 0 and all(
-            link.peer_stored_position >= self._catch_up_end_position for link in self._in_sync_links
+            connection.peer_stored_position >= self._catch_up_end_position
+            for connection in self._in_sync_connections
         ):
             assert not self.has_lagging_replica, "an in-sync replica is missing messages"
             self.first_missing_position = 0
@@ -442,10 +445,10 @@ class QueueLeader(Replicator):
             self._catch_up_end_position = 0
             del self._led_queues.lagging_queues[self.queue.id]
 
-    def _request_storage_ack(self, link: Link) -> None:
-        """Make confirms wait until the peer has stored everything sent on this link so far."""
-        link.send(protocol.STORAGE_ACK_REQUEST, b"")
-        link.required_position = self._led_queues.position()
+    def _request_storage_ack(self, connection: PeerLink) -> None:
+        """Make confirms wait until the peer has stored everything sent to it so far."""
+        connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        connection.required_position = self._led_queues.position()
 
     def _has_all_messages(self, node: str) -> bool:
         mirror = self.mirrors.get(node)
@@ -464,8 +467,8 @@ class QueueLeader(Replicator):
         mirror = self.mirrors.pop(node, None)
         if mirror is None:
             return
-        since = mirror.link.peer_stored_position + 1
-        if self.confirms_wait_for(node) and mirror.link.required_position >= since:
+        since = mirror.connection.peer_stored_position + 1
+        if self.confirms_wait_for(node) and mirror.connection.required_position >= since:
             # Another mirror may already be lagging from a later position.
             if self.first_missing_position == 0 or since < self.first_missing_position:
                 self.first_missing_position = since
@@ -483,16 +486,16 @@ class QueueLeader(Replicator):
         """
         if 0 < self.first_missing_position <= limit:
             limit = self.first_missing_position - 1
-        for link in self._in_sync_links:
-            if link.peer_stored_position < min(link.required_position, limit):
-                limit = link.peer_stored_position
+        for connection in self._in_sync_connections:
+            if connection.peer_stored_position < min(connection.required_position, limit):
+                limit = connection.peer_stored_position
         return limit
 
     def stop(self) -> None:
         """Stop replicating, because this node no longer leads the queue."""
         self.mirrors = {}
-        self._links = []
-        self._in_sync_links = []
+        self._connections = []
+        self._in_sync_connections = []
         self._settled_ranges = {}
         self._overflow_drops = []
         if self.first_missing_position != 0:
@@ -543,24 +546,24 @@ class QueueLeader(Replicator):
                     continue
                 if mirror.sync_position == 0:
                     self.in_sync.propose(frozenset([node]))
-                    self._request_storage_ack(mirror.link)
-                    mirror.sync_position = mirror.link.required_position
+                    self._request_storage_ack(mirror.connection)
+                    mirror.sync_position = mirror.connection.required_position
                     self.refresh()
-                elif mirror.link.peer_stored_position >= mirror.sync_position:
+                elif mirror.connection.peer_stored_position >= mirror.sync_position:
                     self._propose_in_sync(now, [*self.placement.in_sync, node])
 
     def _send_follow(self, node: str) -> bool:
         """Ask a node which messages it has. Return False if it is unreachable or not a member."""
-        link = self._led_queues.nodes.link_to(node)
-        if link is None or not self._led_queues.nodes.is_member(node):
+        connection = self._led_queues.nodes.connection_to(node)
+        if connection is None or not self._led_queues.nodes.is_member(node):
             return False
         request = pack_integers(self.queue.id, self.placement.term)
         if self.placement.term == 0 and self.first_missing_position == 0:
             # The request can be deferred, because a new queue needs no mirrors until its first
             # publish.
-            link.send_later(protocol.FOLLOW, request)
+            connection.send_later(protocol.FOLLOW, request)
         else:
-            link.send(protocol.FOLLOW, request)
+            connection.send(protocol.FOLLOW, request)
         return True
 
     def _propose_in_sync(self, now: float, in_sync: list[str]) -> None:
@@ -570,7 +573,7 @@ class QueueLeader(Replicator):
             self._led_queues.placements.propose_in_sync(self.queue, self.placement.version, in_sync)
 
     def add_mirror(
-        self, node: str, link: Link, mirror_ranges: dict[int, list[tuple[int, int]]]
+        self, node: str, connection: PeerLink, mirror_ranges: dict[int, list[tuple[int, int]]]
     ) -> None:
         """Start synchronizing a mirror, given the index ranges that it has in each line.
 
@@ -579,12 +582,12 @@ class QueueLeader(Replicator):
         """
         if node in self.mirrors:
             return
-        mirror = Mirror(node, link, self)
+        mirror = Mirror(node, connection, self)
         self.mirrors[node] = mirror
         if self.queue.stream is not None:
-            self._send_checkpoint(link, self.queue.stream.checkpoint.encode())
+            self._send_checkpoint(connection, self.queue.stream.checkpoint.encode())
         elif stored_record(self.queue):
-            self._send_checkpoint(link, stored_record(self.queue))
+            self._send_checkpoint(connection, stored_record(self.queue))
         send_withdrawn(mirror, self.queue, mirror_ranges)
         missing = self._compare_ranges(mirror, mirror_ranges)
         if missing:
@@ -599,7 +602,7 @@ class QueueLeader(Replicator):
         """Return the messages that a mirror is missing, and make the mirror drop messages that the
         leader does not have.
         """
-        link = mirror.link
+        connection = mirror.connection
         missing: list[MissingMessages] = []
         has_strays = False
         for line in self.queue.lines():
@@ -624,7 +627,7 @@ class QueueLeader(Replicator):
         if has_strays:
             # The mirror has publishes that reached no other node. These publishes will be resent,
             # so reset the mirror's publish numbers to keep it from treating them as duplicates.
-            link.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
+            connection.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
         return missing
 
     def _drop_from_mirror(
@@ -637,7 +640,7 @@ class QueueLeader(Replicator):
         A stream's mirror must drop them first, because newer messages may reuse their offsets.
         """
         if not self.queue.rules.has_length_limit() or self.queue.stream is not None:
-            self._send_settled([mirror.link], line_id, ranges)
+            self._send_settled([mirror.connection], line_id, ranges)
         else:
             mirror.surplus_ranges[int(line_id)] = ranges
 
@@ -659,7 +662,7 @@ class QueueLeader(Replicator):
         mirror.is_complete = True
         if mirror.surplus_ranges:
             mirror.catch_up_end_position = self._led_queues.position()
-            mirror.link.send(protocol.STORAGE_ACK_REQUEST, b"")
+            mirror.connection.send(protocol.STORAGE_ACK_REQUEST, b"")
             self._led_queues.queues_with_settlements[self.queue.id] = self
         packer = Packer()
         packer.number(self.queue.id)
@@ -669,7 +672,7 @@ class QueueLeader(Replicator):
         ).items():
             packer.number(source)
             packer.number(number)
-        mirror.link.send_later(protocol.PUBLISH_NUMBERS, packer.take())
+        mirror.connection.send_later(protocol.PUBLISH_NUMBERS, packer.take())
         self.refresh()
 
     # Takeover by a new leader.
@@ -750,13 +753,13 @@ class QueueLeaders:
             # position onward.
             if limit < 0 or queue.first_missing_position - 1 < limit:
                 limit = queue.first_missing_position - 1
-        for link in self.nodes.links.values():
+        for connection in self.nodes.connections.values():
             # A mirror that is not lagging receives messages immediately, so confirms are limited by
             # the position that it has stored.
-            if link.peer_stored_position < link.required_position and (
-                limit < 0 or link.peer_stored_position < limit
+            if connection.peer_stored_position < connection.required_position and (
+                limit < 0 or connection.peer_stored_position < limit
             ):
-                limit = link.peer_stored_position
+                limit = connection.peer_stored_position
         return limit
 
     def position(self) -> i64:
@@ -806,11 +809,11 @@ class QueueLeaders:
 
     def _stop_waiting_for_former_mirrors(self) -> None:
         """Stop delaying confirms for peers that are no longer in sync for any queue."""
-        for link in self.nodes.links.values():
-            if link.required_position > link.peer_stored_position and not any(
-                led.confirms_wait_for(link.id) for led in self.queues.values()
+        for connection in self.nodes.connections.values():
+            if connection.required_position > connection.peer_stored_position and not any(
+                led.confirms_wait_for(connection.id) for led in self.queues.values()
             ):
-                link.required_position = 0
+                connection.required_position = 0
 
     def lead(self, queue: Queue, placement: Placement) -> None:
         """Start replicating a queue as its leader."""
@@ -846,9 +849,9 @@ class QueueLeaders:
                 first = unpacker.number()
                 ranges.append((first, unpacker.number()))
             mirror_ranges[queue_id + priority] = ranges
-        led, link = self.queues.get(queue_id), self.nodes.link_to(node)
-        if led is not None and led.placement.term == term and link is not None:
-            led.add_mirror(node, link, mirror_ranges)
+        led, connection = self.queues.get(queue_id), self.nodes.connection_to(node)
+        if led is not None and led.placement.term == term and connection is not None:
+            led.add_mirror(node, connection, mirror_ranges)
 
     def on_not_following(self, node: str, unpacker: Unpacker) -> None:
         """Remove a mirror that has stopped following."""
@@ -856,8 +859,8 @@ class QueueLeaders:
         if led is not None:
             led.remove_mirror(node)
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Remove a disconnected node from the mirrors of all queues."""
-        self.catch_ups.link_lost(node)
+        self.catch_ups.connection_lost(node)
         for led in self.queues.values():
             led.remove_mirror(node)

@@ -11,10 +11,10 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker import log
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.store.local_records import local_key, write_local_record
 
@@ -49,8 +49,8 @@ class LostWrites:
         if self.synced_block == self._announced_block:
             return
         self._announced_block = self.synced_block
-        for link in self._nodes.links.values():
-            link.send_later(protocol.SYNCED_BLOCK, pack_integers(self.synced_block))
+        for connection in self._nodes.connections.values():
+            connection.send_later(protocol.SYNCED_BLOCK, pack_integers(self.synced_block))
         if self.synced_block - self._recorded_at_block >= BLOCKS_PER_RECORD:
             self._recorded_at_block = self.synced_block
             packer = Packer()
@@ -64,11 +64,11 @@ class LostWrites:
         """Remember the last block that a peer has synced."""
         self._peer_blocks[node] = (self._nodes.incarnation_of(node), unpacker.number())
 
-    def remind(self, link: Link) -> None:
+    def remind(self, connection: PeerLink) -> None:
         """Tell a peer that has restarted how far its journal reached before."""
-        incarnation, block = self._peer_blocks.get(link.id, (0, 0))
-        if block > 0 and incarnation != self._nodes.incarnation_of(link.id):
-            link.send(protocol.EARLIER_BLOCK, pack_integers(block))
+        incarnation, block = self._peer_blocks.get(connection.id, (0, 0))
+        if block > 0 and incarnation != self._nodes.incarnation_of(connection.id):
+            connection.send(protocol.EARLIER_BLOCK, pack_integers(block))
 
     def on_earlier_block(self, node: str, unpacker: Unpacker) -> None:
         """Report a loss if a peer remembers a block that the journal did not have at startup."""

@@ -11,14 +11,14 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.changes import read_run
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.repair import Repairs
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.changes import read_run
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.queues.dead_letter_checkpoint import store_record
 from amqbroker.queues.deduplication import DeduplicationCache
@@ -177,7 +177,7 @@ class MirroredQueues:
             and queue_id not in self._queue_leaders.queues
         )
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Stop following a disconnected leader."""
         for queue_id, leader in list(self._followed_leaders.items()):
             if leader == node:

@@ -20,8 +20,6 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
@@ -36,6 +34,8 @@ from amqbroker.cluster.replication.policies import (
 from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
 from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
 from amqbroker.cluster.replication.succession import Succession
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.delay_queues import create_shared_delay_queues

@@ -20,8 +20,6 @@ from mypy_extensions import i64
 
 from amqbroker import log
 from amqbroker.cluster.definitions.log import DefinitionLog
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.replacements import has_replica
 from amqbroker.cluster.replication.replica_states import (
@@ -36,6 +34,8 @@ from amqbroker.cluster.replication.replica_states import (
     read_indexes,
     read_state,
 )
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.damage import has_other_source

@@ -13,10 +13,10 @@ from typing import final
 
 from amqbroker import log
 from amqbroker.cluster.definitions.log import Definitions
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue

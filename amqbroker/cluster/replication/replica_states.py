@@ -5,8 +5,8 @@ a restart it has only its disk's word, until a leader has brought it up to date.
 replicas to all peers, so that any of them can choose a leader as soon as it becomes the controller
 (succession.py).
 
-A node sends its full list once on each link, when it has the cluster's definitions, and then every
-change. A replica that is not in the list is trusted.
+A node sends its full list once on each connection, when it has the cluster's definitions, and then
+every change. A replica that is not in the list is trusted.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import Packer, Unpacker
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.queue import Queue
 from amqbroker.releases import WITNESS_RELEASE
@@ -147,15 +147,15 @@ class ReplicaStates:
         """Send the full list for the first time."""
         self._by_node[self._nodes.own_id] = states
         self.has_new_list = True
-        for link in self._nodes.links.values():
-            if link.handshake_done:
-                self.send_to(link)
+        for connection in self._nodes.connections.values():
+            if connection.handshake_done:
+                self.send_to(connection)
 
-    def send_to(self, link: Link) -> None:
-        """Send the full list on a new link."""
+    def send_to(self, connection: PeerLink) -> None:
+        """Send the full list on a new connection."""
         states = self._by_node.get(self._nodes.own_id)
         if states is not None:
-            link.send(protocol.REPLICA_STATES, _encode(states))
+            connection.send(protocol.REPLICA_STATES, _encode(states))
 
     def report(self, queue_id: int, state: ReplicaState) -> None:
         """Send a change, unless the full list is still to come."""
@@ -164,9 +164,9 @@ class ReplicaStates:
             return
         self._update(states, queue_id, state)
         body = _encode({queue_id: state})
-        for link in self._nodes.links.values():
-            if link.handshake_done:
-                link.send(protocol.REPLICA_STATES, body)
+        for connection in self._nodes.connections.values():
+            if connection.handshake_done:
+                connection.send(protocol.REPLICA_STATES, body)
 
     # The reports of peers.
 
@@ -179,7 +179,7 @@ class ReplicaStates:
             queue_id = unpacker.number()
             self._update(self._by_node[node], queue_id, read_state(unpacker))
 
-    def link_lost(self, node: str) -> None:
+    def connection_lost(self, node: str) -> None:
         """Forget the reports of a peer, which may restart before it reconnects."""
         self._by_node.pop(node, None)
 

@@ -16,8 +16,8 @@ import socket
 import ssl
 from typing import TYPE_CHECKING, Final, cast
 
-from amqbroker.cluster.links.packing import PacketError
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
 from amqbroker.server.connecting import lost_if_cancelled
 
@@ -230,11 +230,13 @@ class Peers:
                 return
             existing.peer_id = ""
             existing.drop()
-            self.runner.administer(lambda _: self.cluster.link_closed(peer_id, self.runner.now))
+            self.runner.administer(
+                lambda _: self.cluster.connection_closed(peer_id, self.runner.now)
+            )
         connection.peer_id = peer_id
         self.connections[peer_id] = connection
         self._last_refusals.pop(_host_of(connection), None)
-        self.runner.administer(lambda _: self.cluster.link_opened(peer_id, self.runner.now))
+        self.runner.administer(lambda _: self.cluster.connection_opened(peer_id, self.runner.now))
 
     def on_data_received(self, connection: PeerConnection, data: bytes) -> None:
         """Pass a peer's input to the cluster."""
@@ -250,8 +252,8 @@ class Peers:
                 "an internal error closed a connection between nodes: please report this as a bug"
             )
             connection.drop()
-        if connection.peer_id not in self.cluster.links:
-            # The core has timed out the link to this peer. Drop the connection to reconnect at
+        if connection.peer_id not in self.cluster.connections:
+            # The core has timed out this peer. Close the socket to reconnect at
             # once.
             connection.drop()
         self.runner.end_turn()
@@ -270,7 +272,9 @@ class Peers:
             del self.connections[peer_id]
             # Reconnect immediately: a refused connection shows that the node is dead.
             self._next_check_at = 0.0
-            self.runner.administer(lambda _: self.cluster.link_closed(peer_id, self.runner.now))
+            self.runner.administer(
+                lambda _: self.cluster.connection_closed(peer_id, self.runner.now)
+            )
 
     def log_refusal(self, connection: PeerConnection, reason: str) -> None:
         """Log a refused connection, unless that would repeat the last reason logged for its

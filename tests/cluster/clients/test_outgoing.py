@@ -9,10 +9,10 @@ from amqbroker.cluster.clients.outgoing import (
     PublishBuffer,
     read_publish,
 )
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packets import Packet, PacketReader
-from amqbroker.cluster.links.packing import PacketError
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import Packet, PacketReader
+from amqbroker.cluster.transport.packing import PacketError
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
 from amqbroker.queues.admission import RESENT
 from amqbroker.sessions.remote_confirms import ChannelPublisher
@@ -34,11 +34,11 @@ class Publishing:
         (client,) = self.house.node.broker.clients.values()
         self.channel = client.channels[1]
         self.publisher = ChannelPublisher(self.channel)
-        self.outgoing, self.link = PublishBuffer(), Link("b", 0.0)
+        self.outgoing, self.connection = PublishBuffer(), PeerLink("b", 0.0)
         self.kept, self.position, self.taken_at = {}, 0, 0
         self.last = None
 
-    def publish(self, name, *, is_linked=True, publisher=True, message=None):
+    def publish(self, name, *, is_connected=True, publisher=True, message=None):
         """One more; its number."""
         self.position += 1
         number = len(self.kept) + 1
@@ -54,15 +54,15 @@ class Publishing:
             sequence,
         )
         self.kept[number] = kept
-        self.outgoing.add(self.link if is_linked else None, kept, self.position)
+        self.outgoing.add(self.connection if is_connected else None, kept, self.position)
         if publisher:
             self.channel.confirms.add(self.position)
         return number
 
     def sent(self):
-        """What the link has for the other node: number and flags of each publish."""
+        """What the connection has for the other node: number and flags of each publish."""
         self.taken_at += 1
-        (packet,) = PacketReader().receive(self.link.take_packet(self.taken_at, 0.0))
+        (packet,) = PacketReader().receive(self.connection.take_packet(self.taken_at, 0.0))
         found = []
         for kind, body in packet.messages:
             if kind == protocol.PUBLISH:
@@ -81,13 +81,13 @@ class Publishing:
         return found
 
     def break_link(self):
-        self.outgoing.link_lost()
-        self.link, self.last = Link("b", 0.0), None
+        self.outgoing.connection_lost()
+        self.connection, self.last = PeerLink("b", 0.0), None
 
     def heard(self, position):
         """The other node has seen our packets up to this one."""
-        self.link.record_acks(Packet(1, position, 0, 0))
-        self.outgoing.resume(self.link, self.position)
+        self.connection.record_acks(Packet(1, position, 0, 0))
+        self.outgoing.resume(self.connection, self.position)
 
     def pending(self):
         """How many publishes the client waits for."""
@@ -111,7 +111,7 @@ def test_each_queue_begins_with_its_oldest_publish(publishing):
 def test_a_message_for_two_queues_goes_once(publishing):
     publishing.publish("q", message=Message(1, b"\0\1q", 0, b"header", b"1" * 1000, False))
     publishing.publish("r", message=publishing.kept[1].message)
-    assert publishing.link.writer.size() < 1200
+    assert publishing.connection.writer.size() < 1200
     assert publishing.sent() == [(1, OLDEST), (2, OLDEST)]
 
 
@@ -122,9 +122,9 @@ def test_what_was_not_answered_goes_again_by_the_next_link(publishing):
     publishing.outgoing.acknowledge(1)
     publishing.break_link()
     # It waits behind the others.
-    publishing.publish("q", is_linked=False)
+    publishing.publish("q", is_connected=False)
     assert publishing.sent() == []
-    publishing.outgoing.resend(publishing.link, 5)
+    publishing.outgoing.resend(publishing.connection, 5)
     assert publishing.sent() == [(2, RESENT | OLDEST), (3, RESENT | OLDEST), (4, RESENT)]
     publishing.publish("q")
     assert publishing.sent() == [(5, 0)]
@@ -138,13 +138,13 @@ def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishin
     publishing.sent()
     queue_id = publishing.queues["q"].id
     outgoing = publishing.outgoing
-    assert outgoing.mark_refused(publishing.link, 1, queue_id, 4) is publishing.kept[1]
-    assert outgoing.mark_refused(publishing.link, 1, queue_id, 4) is None
+    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is publishing.kept[1]
+    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is None
     # The leader says that it did not take the next one either, and has not heard that we know.
     outgoing.mark_for_resend(queue_id)
     publishing.publish("q")
     publishing.publish("r")
-    outgoing.resend(publishing.link, 5)
+    outgoing.resend(publishing.connection, 5)
     assert publishing.sent() == [protocol.STORAGE_ACK_REQUEST, (5, 0)]
     publishing.heard(3)
     assert publishing.sent() == []
@@ -165,9 +165,9 @@ def test_what_is_kept_is_counted_in_bytes(publishing):
     outgoing.adopt_publishes(other.take_publishes({int(q.id): q}))
     assert [kept.number for kept in outgoing.publishes] == [1, 2, 3, 4, 5]
     assert (outgoing.bytes, other.bytes) == (sum(costs), 0)
-    outgoing.mark_refused(publishing.link, 1, q.id, 6)
+    outgoing.mark_refused(publishing.connection, 1, q.id, 6)
     assert outgoing.bytes == sum(costs[1:])
-    outgoing.resend(publishing.link, 6)
+    outgoing.resend(publishing.connection, 6)
     outgoing.acknowledge(6)
     assert outgoing.bytes == costs[2] + costs[4]
 
@@ -178,7 +178,7 @@ def test_who_published_to_others_does_not_wait_for_a_lost_link(publishing):
     publishing.break_link()
     assert publishing.outgoing.acked_up_to() == -1
     assert publishing.pending() == 1
-    publishing.outgoing.resend(publishing.link, 2)
+    publishing.outgoing.resend(publishing.connection, 2)
     publishing.publish("r")
     assert publishing.outgoing.acked_up_to() == 1
     publishing.outgoing.acknowledge(1)
@@ -248,18 +248,18 @@ def test_a_publish_that_had_few_copies_is_answered_by_the_next_link(publishing, 
         )
     else:
         publishing.break_link()
-    publishing.outgoing.resend(publishing.link, 5)
+    publishing.outgoing.resend(publishing.connection, 5)
     publishing.outgoing.acknowledge(5)
     assert publishing.pending() == 0
 
 
 def test_a_publish_overtakes_none_that_waits_for_a_link(publishing):
-    publishing.publish("q", is_linked=False)
+    publishing.publish("q", is_connected=False)
     publishing.publish("q")
     assert publishing.outgoing.acked_up_to() == -1
     publishing.publish("r")
     assert [number for number, _ in publishing.sent()] == [3]
-    publishing.outgoing.resend(publishing.link, 5)
+    publishing.outgoing.resend(publishing.connection, 5)
     assert [number for number, _ in publishing.sent()] == [1, 2]
 
 

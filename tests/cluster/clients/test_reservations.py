@@ -57,9 +57,9 @@ FAULTS = {
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_group_stays_with_its_worker(fault):
     cluster, first, second, tag = workers(QUORUM | GROUPS)
-    link = broker(cluster, "b").cluster.nodes.links["c"]
+    link = broker(cluster, "b").cluster.nodes.connections["c"]
     FAULTS[fault](cluster)
-    assert broker(cluster, "b").cluster.nodes.links["c"] is not link
+    assert broker(cluster, "b").cluster.nodes.connections["c"] is not link
     assert first.peer.waiting() == second.peer.waiting() == []
     second.peer.drop()
     first.ack(tag)

@@ -1,13 +1,13 @@
 """Members store the controller's changes. See also tests/cluster/test_members.py."""
 
 from amqbroker.cluster.definitions.log import Change, Version, pack_changes
-from amqbroker.cluster.links.packing import Packer, Unpacker
+from amqbroker.cluster.transport.packing import Packer, Unpacker
 from tests.cluster.nodes import MemoryCluster
 
 
 def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():
     commits = MemoryCluster().nodes["c"].node.cluster.commits
-    links = commits._nodes.links
+    links = commits._nodes.connections
     before = commits.log.known_version()
     packer = Packer()
     before.pack(packer)

@@ -33,7 +33,7 @@ def election(me, found=None, remembered=None, now=100.0):
     if found is not None:
         made.on_register_read(found, now)
         for neighbour in made.neighbours.values():
-            neighbour.is_linked = True
+            neighbour.is_connected = True
     return made
 
 
@@ -121,7 +121,7 @@ def test_a_controller_whose_disk_hangs_says_that_others_must_go_on():
 
 def ready(node, *members):
     for each in members:
-        node.neighbour(each, 100.0).is_linked = True
+        node.neighbour(each, 100.0).is_connected = True
     return {each.id: each for each in members}
 
 
@@ -208,7 +208,7 @@ def wishes(node, now, until):
 
 def dies(node, name, now):
     """The connection ends, and the port refuses another one."""
-    node.link_lost(name)
+    node.connection_lost(name)
     node.connection_refused(name, now)
 
 
@@ -228,7 +228,7 @@ def test_a_controller_that_is_back_in_time_goes_on():
     node = election(C, register(A, B, C))
     dies(node, "a", 100.0)
     node.tick(100.0, {})
-    node.neighbours["a"].is_linked = True
+    node.neighbours["a"].is_connected = True
     hear(node, 100.1, "a")
     node.tick(100.1, {})
     # Patience begins anew.

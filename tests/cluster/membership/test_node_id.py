@@ -1,7 +1,7 @@
 """The choice of a node's id at startup."""
 
-from amqbroker.cluster.links.packing import Packer
 from amqbroker.cluster.membership.node_id import IDS_RECORD, choose_node_id
+from amqbroker.cluster.transport.packing import Packer
 from amqbroker.store.local_records import local_key
 from amqbroker.store.recovery import Problem, Recovered
 

@@ -2,8 +2,6 @@
 
 import pytest
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packets import PacketReader
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.catch_up import (
     IN_FLIGHT_BYTES_MAX,
@@ -11,6 +9,8 @@ from amqbroker.cluster.replication.catch_up import (
     DeduplicationIdTransfer,
     MissingMessages,
 )
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import PacketReader
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.memory import READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
@@ -101,9 +101,9 @@ def test_a_mirror_that_left_gets_nothing(leader):
     copy = queue(leader, "b").line.log.observer
     led.catch_ups.begin(mirror, [MissingMessages(copy, copy.indexes(), [])])
     lead.remove_mirror("c")
-    size = mirror.link.writer.size()
+    size = mirror.connection.writer.size()
     leader.nodes["b"].turn()
-    assert mirror.link.writer.size() - size < 100
+    assert mirror.connection.writer.size() - size < 100
 
 
 def test_only_so_much_is_under_way_to_one_node(leader):
@@ -111,14 +111,14 @@ def test_only_so_much_is_under_way_to_one_node(leader):
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
     catch_ups = led.catch_ups
-    position = mirror.link.peer_stored_position + 1
+    position = mirror.connection.peer_stored_position + 1
     catch_ups.record_sent("c", int(position), IN_FLIGHT_BYTES_MAX - 1)
     assert catch_ups._has_capacity(mirror)
     catch_ups.record_sent("c", int(position) + 1, 1)
     assert not catch_ups._has_capacity(mirror)
-    mirror.link.peer_stored_position = position
+    mirror.connection.peer_stored_position = position
     assert catch_ups._has_capacity(mirror)
-    mirror.link.is_socket_full = True
+    mirror.connection.is_socket_full = True
     assert not catch_ups._has_capacity(mirror)
 
 

@@ -12,7 +12,7 @@ def test_messages_are_confirmed_up_to_the_slowest_disk():
     declared(cluster, "b")
     led = broker(cluster, "b").cluster.queue_leaders
     assert led.confirmed_up_to() == -1
-    first, second = led.nodes.links.values()
+    first, second = led.nodes.connections.values()
     first.required_position, second.required_position = (
         first.peer_stored_position + 5,
         second.peer_stored_position + 9,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from amqbroker.cluster.links.packing import Unpacker, pack_integers
 from amqbroker.cluster.replication.mirror import _is_settling
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from tests.cluster.nodes import MemoryCluster
 from tests.cluster.test_mirrored import bodies, declared, in_sync

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from amqbroker.cluster.links.packing import PacketError
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
+from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.server.cluster import peers
 from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from tests.ports import free_port
@@ -22,8 +22,8 @@ class Cluster:
         # Where the others are.
         self.known = {}
         # How often there was a connection to each.
-        self.links = {}
-        self.is_linked = False
+        self.connections = {}
+        self.is_connected = False
         self.clogged = set()
         self.refusing = set()
         self.outbox = {}
@@ -32,13 +32,13 @@ class Cluster:
     def addresses(self):
         return self.known
 
-    def link_opened(self, peer_id, now):
-        self.links[peer_id] = self.links.get(peer_id, 0) + 1
+    def connection_opened(self, peer_id, now):
+        self.connections[peer_id] = self.connections.get(peer_id, 0) + 1
         self.refusing.discard(peer_id)
-        self.is_linked = True
+        self.is_connected = True
 
-    def link_closed(self, peer_id, now):
-        self.is_linked = False
+    def connection_closed(self, peer_id, now):
+        self.is_connected = False
 
     def set_socket_full(self, peer_id, is_clogged):
         (self.clogged.add if is_clogged else self.clogged.discard)(peer_id)
@@ -47,7 +47,7 @@ class Cluster:
         self.refusing.add(peer_id)
 
     def take_outputs(self, now):
-        if not self.is_linked:
+        if not self.is_connected:
             return []
         taken, self.outbox = self.outbox, {}
         return list(taken.items())
@@ -127,13 +127,13 @@ def are_linked(*nodes):
     """Whether there is one connection between two nodes, and both know it."""
     return all(
         len(node.peers.open_connections) == len(node.peers.connections) == 1
-        and node.cluster.is_linked
+        and node.cluster.is_connected
         for node in nodes
     )
 
 
 @asynccontextmanager
-async def linked():
+async def connected():
     """Two nodes, the first of which has connected to the other."""
     async with running("a") as (first,), running("b") as (second,):
         first.cluster.known = {"b": second.address}
@@ -170,7 +170,7 @@ def test_of_two_connections_that_of_the_smaller_id_stays(name):
             await until(lambda: are_linked(first, second))
             # The other one connects, too, as it did not know yet.
             await other.peers.connect(name, one.address)
-            await until(lambda: sum(one.cluster.links.values()) == (1 if name == "a" else 2))
+            await until(lambda: sum(one.cluster.connections.values()) == (1 if name == "a" else 2))
             await until(lambda: are_linked(first, second))
             assert first.peers.connections["b"].is_outgoing
             assert not second.peers.connections["a"].is_outgoing
@@ -180,10 +180,10 @@ def test_of_two_connections_that_of_the_smaller_id_stays(name):
 
 def test_a_connection_that_breaks_is_made_again():
     async def test():
-        async with linked() as (first, second):
-            before = first.cluster.links["b"]
+        async with connected() as (first, second):
+            before = first.cluster.connections["b"]
             first.peers.connections["b"].drop()
-            await until(lambda: first.cluster.links["b"] > before)
+            await until(lambda: first.cluster.connections["b"] > before)
             await until(lambda: are_linked(first, second))
 
     run(test)
@@ -191,18 +191,18 @@ def test_a_connection_that_breaks_is_made_again():
 
 def test_a_connection_that_is_silent_for_long_is_replaced():
     async def test():
-        async with linked() as (first, second):
-            before = first.cluster.links["b"]
+        async with connected() as (first, second):
+            before = first.cluster.connections["b"]
             first.runner.moved_s = FAILURE_TIMEOUT_S - 1
             await asyncio.sleep(3 * peers.CHECK_INTERVAL_S)
-            assert first.cluster.links["b"] == before
+            assert first.cluster.connections["b"] == before
             second.cluster.outbox["a"] = b"still here"
             await until(lambda: first.cluster.heard)
             first.runner.moved_s = FAILURE_TIMEOUT_S + 1
             await asyncio.sleep(3 * peers.CHECK_INTERVAL_S)
-            assert first.cluster.links["b"] == before
+            assert first.cluster.connections["b"] == before
             first.runner.moved_s = 2 * FAILURE_TIMEOUT_S + 1
-            await until(lambda: first.cluster.links["b"] > before)
+            await until(lambda: first.cluster.connections["b"] > before)
 
     run(test)
 
@@ -234,8 +234,8 @@ def test_a_node_with_another_secret_has_one_line(caplog):
             await until(lambda: len(caplog.messages) == 2)
             first.peers._last_refusals.clear()
             await until(lambda: len(caplog.messages) == 3)
-            assert not first.cluster.links
-            assert not second.cluster.links
+            assert not first.cluster.connections
+            assert not second.cluster.connections
 
     run(test)
     assert all("refused a connection between nodes with 127.0.0.1:" in m for m in caplog.messages)
@@ -244,15 +244,15 @@ def test_a_node_with_another_secret_has_one_line(caplog):
 
 def test_who_sends_what_cannot_be_read_is_dropped(caplog):
     async def test():
-        async with linked() as (first, second):
+        async with connected() as (first, second):
             for text, line in (
                 (b"bad", "it sent a malformed packet: no packet"),
                 (b"bug", "an internal error closed a connection between nodes"),
             ):
                 await until(lambda: are_linked(first, second))
-                before = second.cluster.links["a"]
+                before = second.cluster.connections["a"]
                 first.cluster.outbox["b"] = text
-                await until(lambda before=before: second.cluster.links["a"] > before)
+                await until(lambda before=before: second.cluster.connections["a"] > before)
                 assert line in caplog.text
 
     run(test)
@@ -260,7 +260,7 @@ def test_who_sends_what_cannot_be_read_is_dropped(caplog):
 
 def test_a_socket_that_does_not_keep_up_gets_no_more():
     async def test():
-        async with linked() as (first, second):
+        async with connected() as (first, second):
             (reading,) = second.peers.connections.values()
             reading.transport.pause_reading()
             first.cluster.outbox["b"] = bytes(32 * peers.WRITE_BUFFER_BYTES)
@@ -302,7 +302,7 @@ def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch
 
 def test_a_closed_node_has_no_connections_and_makes_none():
     async def test():
-        async with linked() as (first, second):
+        async with connected() as (first, second):
             second.peers.close()
             await until(lambda: not second.peers.open_connections)
             await until(lambda: first.cluster.refusing == {"b"})

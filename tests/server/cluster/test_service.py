@@ -13,9 +13,9 @@ from kazoo.client import KazooClient
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.cli.ctl.group import ctl
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packets import PacketWriter
-from amqbroker.cluster.links.packing import Packer
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import PacketWriter
+from amqbroker.cluster.transport.packing import Packer
 from amqbroker.server.cluster.handshake import PeerHandshake
 from tests.api.client import Api
 from tests.cli.rabbitmq.commands import invoke

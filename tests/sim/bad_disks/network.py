@@ -135,7 +135,9 @@ class Cluster(runs.Cluster):
         for node in self.up():
             for peer_id, address in node.node.cluster.addresses().items():
                 key = node.name, node.life, peer_id
-                if peer_id not in node.node.cluster.links and self.now >= self._dial_at.get(key, 0):
+                if peer_id not in node.node.cluster.connections and self.now >= self._dial_at.get(
+                    key, 0
+                ):
                     self._dial_at[key] = self.now + RETRY_S
                     busy = self._dial(node, peer_id, self.nodes[address]) or busy
         return busy
@@ -145,7 +147,7 @@ class Cluster(runs.Cluster):
             node = self.nodes[name]
             if not node.is_up or node.life != connection.lives[name]:
                 return True
-            link = node.node.cluster.links.get(connection.ids[peer])
+            link = node.node.cluster.connections.get(connection.ids[peer])
             if link is None or self.now - link.last_received_at > FAILURE_TIMEOUT_S:
                 return True
         return False
@@ -156,7 +158,7 @@ class Cluster(runs.Cluster):
         for name, peer in (tuple(connection.ids), tuple(connection.ids)[::-1]):
             node = self.nodes[name]
             if node.is_up and node.life == connection.lives[name]:
-                node.node.cluster.link_closed(connection.ids[peer], self.now)
+                node.node.cluster.connection_closed(connection.ids[peer], self.now)
 
     def _dial(self, node, peer_id, other):
         """Connect to the address of `peer_id`, and return whether a link has opened."""
@@ -174,6 +176,6 @@ class Cluster(runs.Cluster):
         ends = node, other
         ids, lives = {end.name: end.id for end in ends}, {end.name: end.life for end in ends}
         self.connections[pair] = Connection(node.name, ids, lives)
-        node.node.cluster.link_opened(other.id, self.now)
-        other.node.cluster.link_opened(node.id, self.now)
+        node.node.cluster.connection_opened(other.id, self.now)
+        other.node.cluster.connection_opened(node.id, self.now)
         return True

@@ -56,7 +56,7 @@ class Faults:
     def is_whole(self):
         nodes = self.cluster.nodes.values()
         return len(self.cluster.register.members) == len(nodes) and all(
-            len(node.node.cluster.links) == len(nodes) - 1
+            len(node.node.cluster.connections) == len(nodes) - 1
             and not node.node.broker.cluster.is_cut_off()
             and not node.node.broker.cluster.queue_leaders.under_replicated_queues
             for node in nodes

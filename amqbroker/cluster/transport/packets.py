@@ -21,7 +21,7 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be
 from mypy_extensions import i32, i64, u8
 
-from amqbroker.cluster.links.packing import PacketError
+from amqbroker.cluster.transport.packing import PacketError
 
 HEADER_BYTES: Final = 36
 # The size of a message's type and length prefix.

@@ -20,9 +20,9 @@ from typing import Final, final
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from mypy_extensions import i32, i64
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.packets import PacketWriter
-from amqbroker.cluster.links.packing import PacketError, pack_ranges
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import PacketWriter
+from amqbroker.cluster.transport.packing import PacketError, pack_ranges
 from amqbroker.message import Entry, Message
 from amqbroker.store.ranges import Ranges
 
@@ -82,7 +82,7 @@ class Run:
 
 @final
 class Changes:
-    """The new messages and settlements that have not been encoded for a link yet."""
+    """The new messages and settlements that have not been encoded for a connection yet."""
 
     __slots__ = ("_runs", "_settled", "message_bytes")
 

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.cluster.links.packets import PacketReader, PacketWriter
-from amqbroker.cluster.links.packing import Packer, PacketError, Unpacker
+from amqbroker.cluster.transport.packets import PacketReader, PacketWriter
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
 
 messages = st.lists(st.tuples(st.integers(1, 255), st.binary(max_size=50)), max_size=5)
 

@@ -170,13 +170,13 @@ RESIGN: Final = 49
 # Notifies the controller that the leader has resigned. Fields: queue id, placement version.
 RESIGNED: Final = 50
 
-# Control commands, handled by the I/O layer. LINK_LOST is a local event, never sent.
+# Control commands, handled by the I/O layer. CONNECTION_LOST is a local event, never sent.
 CONTROL_REQUEST: Final = 64
 CONTROL_RESPONSE: Final = 65
-LINK_LOST: Final = 66
+CONNECTION_LOST: Final = 66
 
 # Message types whose senders wait for an acknowledgement. For all other types, the acknowledgement
-# can be deferred to the next packet (links/link.py).
+# can be deferred to the next packet (transport/peer_link.py).
 NEEDS_PROMPT_ACK: Final = frozenset(
     (PUBLISH, APPEND, APPEND_RUN, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE)
 )

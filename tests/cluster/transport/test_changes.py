@@ -2,26 +2,28 @@
 
 import pytest
 
-from amqbroker.cluster.links import protocol
-from amqbroker.cluster.links.changes import RUN_HEADER_BYTES, read_run
-from amqbroker.cluster.links.link import Link
-from amqbroker.cluster.links.packing import PacketError, pack_ranges
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.changes import RUN_HEADER_BYTES, read_run
+from amqbroker.cluster.transport.packing import PacketError, pack_ranges
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import RELEASED_MESSAGE, Entry, Message
-from tests.cluster.links.test_link import take
+from tests.cluster.transport.test_peer_link import take
 
 QUEUE, SOURCE = 256, 7
 
 
-def append(link, index, *, line=QUEUE, source=SOURCE, may_omit=True, message=None, **fields):
+def append(connection, index, *, line=QUEUE, source=SOURCE, may_omit=True, message=None, **fields):
     entry = Entry(message or Message(1, b"to", 0, b"header", b"%d" % index, True), line, index)
     for name, value in fields.items():
         setattr(entry, name, value)
-    link.changes.append(QUEUE, entry, source, 100 + index, may_omit)
+    connection.changes.append(QUEUE, entry, source, 100 + index, may_omit)
     return entry
 
 
-def runs(link):
-    return [read_run(body) for kind, body in take(link).messages if kind == protocol.APPEND_RUN]
+def runs(connection):
+    return [
+        read_run(body) for kind, body in take(connection).messages if kind == protocol.APPEND_RUN
+    ]
 
 
 def bodies(run):
@@ -29,7 +31,7 @@ def bodies(run):
 
 
 def test_consecutive_messages_form_one_run():
-    link = Link("b", 0.0)
+    connection = PeerLink("b", 0.0)
     contents = [
         (b"to", b"header", b"1", True),
         (b"to", b"header", b"", False),
@@ -39,16 +41,18 @@ def test_consecutive_messages_form_one_run():
     ]
     for index, (address, header, body, persistent) in enumerate(contents, 5):
         message = Message(1, address, 0, header, body, persistent)
-        entry = append(link, index, line=QUEUE + 2, message=message, expires_at=9, deliveries=3)
+        entry = append(
+            connection, index, line=QUEUE + 2, message=message, expires_at=9, deliveries=3
+        )
         # Paging out an entry must not affect the buffered message.
         entry.message = RELEASED_MESSAGE
-    (run,) = runs(link)
+    (run,) = runs(connection)
     assert (run.queue_id, run.line_id, run.first_index) == (QUEUE, QUEUE + 2, 5)
     assert (run.expires_at, run.deliveries) == (9, 3)
     assert (run.source_id, run.last_publish_number) == (SOURCE, 109)
     assert [(m.address, m.header, m.body, m.persistent) for m in run.messages] == contents
-    assert link.changes.is_empty()
-    assert link.changes.message_bytes == 0
+    assert connection.changes.is_empty()
+    assert connection.changes.message_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -56,20 +60,20 @@ def test_consecutive_messages_form_one_run():
     [{"index": 2}, {"line": QUEUE + 1}, {"source": 8}, {"expires_at": 1}, {"deliveries": 1}],
 )
 def test_any_other_metadata_starts_a_new_run(difference):
-    link = Link("b", 0.0)
-    append(link, 0)
-    append(link, **{"index": 1} | difference)
-    assert [len(run.messages) for run in runs(link)] == [1, 1]
+    connection = PeerLink("b", 0.0)
+    append(connection, 0)
+    append(connection, **{"index": 1} | difference)
+    assert [len(run.messages) for run in runs(connection)] == [1, 1]
 
 
 def test_settled_messages_are_omitted_and_their_settlement_follows():
-    link = Link("b", 0.0)
-    link.changes.settle(QUEUE, QUEUE, [(0, 1)])
+    connection = PeerLink("b", 0.0)
+    connection.changes.settle(QUEUE, QUEUE, [(0, 1)])
     for index in range(2, 7):
-        append(link, index)
-    append(link, 2, line=QUEUE + 1)
-    link.changes.settle(QUEUE, QUEUE, [(6, 6), (2, 2), (4, 4)])
-    (_, first), (_, second), settled = take(link).messages
+        append(connection, index)
+    append(connection, 2, line=QUEUE + 1)
+    connection.changes.settle(QUEUE, QUEUE, [(6, 6), (2, 2), (4, 4)])
+    (_, first), (_, second), settled = take(connection).messages
     assert bodies(read_run(first)) == [None, b"3", None, b"5", None]
     assert read_run(first).last_publish_number == 106
     assert bodies(read_run(second)) == [b"2"]
@@ -78,32 +82,32 @@ def test_settled_messages_are_omitted_and_their_settlement_follows():
 
 @pytest.mark.parametrize("needed", [0, 1])
 def test_a_message_that_the_mirror_needs_is_not_omitted(needed):
-    link = Link("b", 0.0)
+    connection = PeerLink("b", 0.0)
     for index in range(2):
-        append(link, index, may_omit=index != needed)
-    link.changes.settle(QUEUE, QUEUE, [(0, 1)])
-    assert bodies(runs(link)[0])[needed] == b"%d" % needed
+        append(connection, index, may_omit=index != needed)
+    connection.changes.settle(QUEUE, QUEUE, [(0, 1)])
+    assert bodies(runs(connection)[0])[needed] == b"%d" % needed
 
 
 def test_other_messages_do_not_overtake_changes():
-    link = Link("b", 0.0)
-    append(link, 0)
-    assert not link.is_packet_due()
-    link.send_later(protocol.STATUS, b"")
-    assert link.is_packet_due()
-    link.changes.settle(QUEUE, QUEUE, [(0, 0)])
-    link.send(protocol.STORAGE_ACK_REQUEST, b"")
-    append(link, 1)
-    assert [kind for kind, _ in take(link).messages] == [
+    connection = PeerLink("b", 0.0)
+    append(connection, 0)
+    assert not connection.is_packet_due()
+    connection.send_later(protocol.STATUS, b"")
+    assert connection.is_packet_due()
+    connection.changes.settle(QUEUE, QUEUE, [(0, 0)])
+    connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+    append(connection, 1)
+    assert [kind for kind, _ in take(connection).messages] == [
         *(protocol.APPEND_RUN, protocol.STATUS, protocol.SETTLED),
         *(protocol.STORAGE_ACK_REQUEST, protocol.APPEND_RUN),
     ]
 
 
 def test_a_truncated_run_is_refused():
-    link = Link("b", 0.0)
-    append(link, 0)
-    ((_, body),) = take(link).messages
+    connection = PeerLink("b", 0.0)
+    append(connection, 0)
+    ((_, body),) = take(connection).messages
     for size in range(len(body)):
         with pytest.raises(PacketError):
             read_run(body[:size])

@@ -1,8 +1,8 @@
-"""The state of a link to a peer: buffered output and acknowledged positions in both directions.
+"""The state of a peer connection: buffered output and acknowledged positions in both directions.
 
-Positions are journal positions, which advance by one with every turn that sends something. The link
-state is lost when the link breaks, so the peer may or may not have processed the messages in
-flight.
+Positions are journal positions, which advance by one with every turn that sends something. The
+connection state is lost when the connection breaks, so the peer may or may not have processed the
+messages in flight.
 
 The overhead of a packet costs both nodes more CPU time than a typical message does. Messages that
 are not urgent are therefore deferred until the next packet or the next tick.
@@ -16,11 +16,16 @@ from typing import Final, final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from amqbroker.cluster.links.changes import Changes
-from amqbroker.cluster.links.packets import MESSAGE_HEADER_BYTES, Packet, PacketReader, PacketWriter
+from amqbroker.cluster.transport.changes import Changes
+from amqbroker.cluster.transport.packets import (
+    MESSAGE_HEADER_BYTES,
+    Packet,
+    PacketReader,
+    PacketWriter,
+)
 
 # Publishers to a peer's queues are paused when this many bytes are in flight to it. A longer
-# backlog would delay later messages on the link, such as consumer credit.
+# backlog would delay later messages on the connection, such as consumer credit.
 IN_FLIGHT_BYTES_MAX: Final = 512 * 1024
 # Acknowledge immediately after receiving this many bytes, because the peer limits its bytes in
 # flight.
@@ -31,8 +36,8 @@ UNACKED_REPLICATED_BYTES_MAX: Final = IN_FLIGHT_BYTES_MAX // 2
 
 
 @final
-class Link:
-    """The connection to one peer."""
+class PeerLink:
+    """The protocol state of one peer connection. Its socket is in server/cluster/peers.py."""
 
     def __init__(self, member_id: str, now: float) -> None:
         self.id = member_id
