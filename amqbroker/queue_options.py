@@ -651,8 +651,9 @@ _TABLE: Final = [
         DEDUPLICATION,
         _BOOLEAN,
         "Give each message a hidden id, and drop a message that a shovel or federation link sends "
-        "twice. Set it on both the source and the destination queue. Unless deduplication is on "
-        f"too, the cache defaults to {LINK_ID_CACHE_SIZE} ids and one week. Off by default.",
+        "twice. Set it on both the source and the destination queue. By default the queue "
+        f"remembers {LINK_ID_CACHE_SIZE:,} ids for a week. With deduplication enabled, its limits "
+        "apply instead. Off by default.",
         argument_types=ALL_TYPES,
         policy_noun="link ids value",
         origin=AMQBROKER,
@@ -867,9 +868,10 @@ _TABLE: Final = [
         "Home clusters",
         FEDERATION,
         AllowedValues(STRING, "a cluster name, or a list of cluster names", accepts_list=True),
-        "The clusters in which the queues are consumed. Partition n belongs to the cluster at "
-        "position n modulo the length of the list, and any other queue to the first cluster. "
-        "Elsewhere, the queue only holds messages until its home cluster fetches them.",
+        "Assign each partition to its home: the one cluster where consumers may read it. Partition "
+        "n belongs to the cluster at position n modulo the length of the list, and any other queue "
+        "to the first cluster. In other clusters, the queue only holds messages until its home "
+        "fetches them.",
         policy_noun="list of cluster names",
         origin=AMQBROKER,
         since=4,

@@ -1,7 +1,7 @@
 """The `amqbroker ctl` command group, which manages a running broker.
 
 Commands, arguments and columns are named as in rabbitmqctl, and command names can use hyphens
-instead of underscores. docs/CTL.md lists them in the same sections as `--help`.
+instead of underscores.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The sections of `amqbroker ctl --help` and docs/CTL.md."""
+"""The sections of `amqbroker ctl --help`."""
 
 from typing import Final
 
