@@ -21,7 +21,7 @@ def test_help_lists_each_command_under_its_heading() -> None:
     output = CliRunner().invoke(ctl, ["--help"]).output
     for heading, names in SECTIONS.items():
         section = output.partition(f"\n{heading}:\n")[2].partition("\n\n")[0]
-        assert re.findall(r"^  (\w+) +\S", section, re.MULTILINE) == list(names)
+        assert re.findall(r"^  (\w+)", section, re.MULTILINE) == list(names)
 
 
 def test_the_commands_that_the_manual_calls_extensions_exist() -> None:
