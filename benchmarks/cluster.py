@@ -52,7 +52,7 @@ from load.run_workloads import WORKLOADS
 from pamqp import base, commands
 
 from amqbroker.cli.client import ControlClient
-from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 NAMES = "abc"
 # The nodes of the publishers and the consumers, as indexes into NAMES. The queues are on node 0.

@@ -33,7 +33,7 @@ from load.run_workloads import WORKLOADS, listeners, rss_mib
 
 from interop.beside.brokers import rabbitmq_cluster
 from interop.beside.installed import in_prefix
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 HEADINGS = {
     "cpu_us": "CPU time (µs)",

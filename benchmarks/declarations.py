@@ -23,7 +23,7 @@ from cluster import cluster
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 QUEUES = "500,10000,20000"
 ARGUMENTS = {"x-queue-type": "quorum"}

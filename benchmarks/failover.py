@@ -23,7 +23,7 @@ from pamqp import commands
 
 from interop.failures.machines import CLIENT_PORT, Machines, wait_for
 from interop.failures.network import BROKERS, Network
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 WHOLE_S = 120.0
 

@@ -26,7 +26,7 @@ from _client import Client, publish
 from fairness import PROBE, Load
 from pamqp import commands
 
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 QUEUES = 10_000
 QUIET = "quiet"

@@ -46,7 +46,7 @@ from load.run_workloads import WORKLOADS, listeners
 from pamqp import commands
 
 from interop.beside.brokers import NoBrokerError, rabbitmq_cluster
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 # What the queues of each way to have mirrors are called, and how amqload declares them.
 OURS = {"no mirror": "none", "1 mirror": "one", "2 mirrors": "two"}

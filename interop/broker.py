@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from interop.catalog import SUITE
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 DEFAULT_COMMAND: Final = "{python} -m amqbroker serve --bind {bind} --data-dir {data}"
 

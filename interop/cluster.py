@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from interop.broker import DEFAULT_COMMAND, Broker, BrokerFailedError, started
-from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 _FRONT: Final = "front"
 _OTHERS: Final = ("first", "second")

@@ -18,6 +18,9 @@ from hypothesis import settings
 
 import amqbroker
 
+pytest.register_assert_rewrite("tests.support")
+pytest_plugins = ["tests.support.fixtures"]
+
 settings.register_profile("dev", max_examples=50, deadline=None)
 settings.register_profile("ci", max_examples=50, deadline=None, derandomize=True)
 settings.register_profile("night", max_examples=10_000, deadline=None)

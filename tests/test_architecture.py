@@ -491,6 +491,16 @@ def outside_assignments(text: str, name: str, attributes: set[str]) -> int:
     )
 
 
+def imported_test_modules(text: str) -> list[str]:
+    """Report imports from test files. Shared code belongs in tests/support."""
+    return [
+        f"line {node.lineno}: {ast.unparse(node)}"
+        for node in nodes_of(parsed(text))
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        and re.search(r"\btest_", ast.unparse(node))
+    ]
+
+
 def by_path(file: Path) -> str:
     return str(file.relative_to(ROOT))
 
@@ -513,7 +523,7 @@ def module_problems(file: Path, text: str) -> list[str]:
 def test_files_follow_the_rules(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     if text or file.name != "__init__.py":
-        assert size_problems(text) + comment_problems(text) == []
+        assert size_problems(text) + comment_problems(text) + imported_test_modules(text) == []
         assert file not in MODULES or module_problems(file, text) == []
 
 
@@ -672,6 +682,19 @@ def test_long_code_todo_comments_and_print_are_reported() -> None:
         "line 1: # TO" + "DO later",
     ]
     assert print_problems("print('x')") == ["line 1: print"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "from tests.core.test_broker import f",
+        "from tests.core import test_broker",
+        "from .test_broker import f",
+        "import tests.test_node",
+    ],
+)
+def test_an_import_from_a_test_file_is_reported(text: str) -> None:
+    assert len(imported_test_modules(text)) == 1
 
 
 def test_assignments_from_other_modules_are_counted() -> None:

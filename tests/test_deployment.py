@@ -17,9 +17,9 @@ from amqbroker import cli, testing
 from amqbroker.admin.commands import maintenance
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
-from tests.ports import free_port
-from tests.server.process import wait_until
-from tests.test_documents import blocks
+from tests.support.documents import blocks
+from tests.support.ports import free_port
+from tests.support.process import wait_until
 
 CONFIG = Path(__file__).parent.parent / "config"
 IMAGE = dict(re.findall(r"(AMQBROKER_\w+)=(\S+)", (CONFIG / "Containerfile").read_text()))

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
-from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -13,8 +11,8 @@ import pytest
 
 from amqbroker.cli import main
 from amqbroker.config import Config
+from tests.support.documents import ROOT, blocks, commands
 
-ROOT = Path(__file__).parents[1]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "interop" / "README.md"])
 SECTIONS = {
     section.name: {field.name for field in msgspec.structs.fields(section.type)}
@@ -47,21 +45,6 @@ def test_links_lead_somewhere(document: Path) -> None:
             target = document.parent / name if name else document
             assert target.exists(), link
             assert not anchor or anchor in anchors(target), link
-
-
-def blocks(document: Path, language: str) -> list[str]:
-    """The blocks of code in a language; without one, of lines for a shell."""
-    found = re.findall(r"^```(\w*)\n(.*?)^```$", document.read_text(), re.MULTILINE | re.DOTALL)
-    return [code for name, code in found if name == language]
-
-
-def commands(document: Path) -> Iterator[list[str]]:
-    """The words of every line that is a command of ours."""
-    for block in blocks(document, ""):
-        for line in block.splitlines():
-            if line.startswith("amqbroker "):
-                words = shlex.split(line.partition(" | ")[0], comments=True)
-                yield words[1:]
 
 
 @every_document

@@ -7,9 +7,9 @@ import pika
 import pytest
 
 from amqbroker.testing import broker
-from tests.cli.commands import invoke
-from tests.server.process import wait_until
-from tests.test_documents import ROOT, blocks
+from tests.support.admin.ctl import invoke
+from tests.support.documents import ROOT, blocks
+from tests.support.process import wait_until
 
 USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS, REMOVAL = blocks(ROOT / "docs" / "LINKS.md", "sh")
 

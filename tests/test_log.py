@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker import log
-from tests.core.house import make_broker
+from tests.support.factories import make_broker
 
 
 def test_levels_are_those_of_logging_and_in_order() -> None:

@@ -14,24 +14,25 @@ from amqbroker.config import Config, Store
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.queue import OUTPACED_BACKLOG_MIN, Queue
 from amqbroker.store.journal import Journal
-from tests.core.house import PERSISTENT, House, core, items
-from tests.semantics.peer import PROTOCOL_HEADER, Channel
-from tests.semantics.transports import NodeTransport
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode, items
+from tests.support.peer import PROTOCOL_HEADER, Channel
+from tests.support.transports import NodeTransport
 
 FIXED_HASH = rabbit_hash(b"fixed", b"salt")
 PEER = PeerInfo("127.0.0.1", 40001, "127.0.0.1", 5672)
 
 
 @pytest.fixture
-def house() -> House:
+def node() -> MemoryNode:
     """A fresh node with an edge."""
-    return House()
+    return MemoryNode()
 
 
 @pytest.fixture
-def ch(house: House) -> Channel:
+def ch(node: MemoryNode) -> Channel:
     """An open channel on a connection of its own."""
-    return house.channel()
+    return node.channel()
 
 
 def _node(seed: int = 1) -> Node:
@@ -138,73 +139,75 @@ def test_outputs_are_named_once_and_not_again() -> None:
     assert node.take_output(1) == []
 
 
-def test_the_next_deadline_is_the_nearest_of_timers_and_journal(house: House, ch: Channel) -> None:
-    assert house.node.next_deadline() is None
+def test_the_next_deadline_is_the_nearest_of_timers_and_journal(
+    node: MemoryNode, ch: Channel
+) -> None:
+    assert node.node.next_deadline() is None
     ch.declare_queue("q", durable=True, arguments={"x-expires": 10_000})
     ch.fill("q", b"m", properties=PERSISTENT)
-    assert house.node.next_deadline() == pytest.approx(house.now + 10.0)
+    assert node.node.next_deadline() == pytest.approx(node.now + 10.0)
     ch.ack(ch.must_get("q").tag)
-    deadline = house.node.next_deadline()
+    deadline = node.node.next_deadline()
     assert deadline is not None
-    assert house.now < deadline <= house.now + 0.1
-    house.advance(0.2)
-    assert house.node.next_deadline() == pytest.approx(house.now + 9.8)
+    assert node.now < deadline <= node.now + 0.1
+    node.advance(0.2)
+    assert node.node.next_deadline() == pytest.approx(node.now + 9.8)
 
 
-def test_confirms_wait_for_their_batch_and_not_for_the_next(house: House, ch: Channel) -> None:
+def test_confirms_wait_for_their_batch_and_not_for_the_next(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.publish(b"0", key="q", properties=PERSISTENT)
     ch.publish(b"1", key="q", properties=PERSISTENT)
-    batch = house._batch
+    batch = node._batch
     assert batch is not None
-    house.paused = True
-    house._disk.write(batch)
-    house._batch = None
-    house.node.journal_synced(batch.position)
-    house.settle()
-    house.take_output(ch.peer)
+    node.paused = True
+    node._disk.write(batch)
+    node._batch = None
+    node.node.journal_synced(batch.position)
+    node.settle()
+    node.take_output(ch.peer)
     (ack,) = items(ch)
     assert isinstance(ack, commands.Basic.Ack)
     assert (ack.delivery_tag, ack.multiple) == (1, False)
 
 
-def test_a_disk_that_fails_refuses_what_waits_for_it(house: House, ch: Channel) -> None:
+def test_a_disk_that_fails_refuses_what_waits_for_it(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     for number in range(3):
         ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
-    house.break_disk()
+    node.break_disk()
     (nack,) = items(ch)
     assert isinstance(nack, commands.Basic.Nack)
     assert (nack.delivery_tag, nack.multiple) == (3, True)
-    assert any("no space left on device" in line for line in house.log_lines)
-    assert house.node.take_batch(house.now) is None
+    assert any("no space left on device" in line for line in node.log_lines)
+    assert node.node.take_batch(node.now) is None
 
 
-def test_the_last_words_of_a_stop_are_said_once_all_are_gone(house: House, ch: Channel) -> None:
+def test_the_last_words_of_a_stop_are_said_once_all_are_gone(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"m", properties=PERSISTENT)
     ch.must_get("q")
-    house.node.shut_down("shutdown", house.now)
-    house.run()
+    node.node.shut_down("shutdown", node.now)
+    node.run()
     assert ch.peer.expect(commands.Connection.Close).reply_code == 320
-    assert core(house.node).clients != {}
+    assert node.broker.clients != {}
     ch.peer.send(0, commands.Connection.CloseOk())
     ch.peer.expect_dropped()
-    assert core(house.node).clients == {}
-    house.node.stop(house.now)
-    house.run()
-    house.restart(clean=False)
-    assert house.channel().must_get("q").redelivered
+    assert node.broker.clients == {}
+    node.node.stop(node.now)
+    node.run()
+    node.restart(clean=False)
+    assert node.channel().must_get("q").redelivered
 
 
-def test_a_bug_of_the_brokers_ends_the_connection_with_541(house: House, ch: Channel) -> None:
-    client = house.core_client(ch.peer)
-    house.node.client_failed(client.id, house.now)
-    house.run()
+def test_a_bug_of_the_brokers_ends_the_connection_with_541(node: MemoryNode, ch: Channel) -> None:
+    client = node.core_client(ch.peer)
+    node.node.client_failed(client.id, node.now)
+    node.run()
     ch.peer.expect_connection_close(
         541, "INTERNAL_ERROR - an internal error occurred, see the broker's log"
     )
@@ -212,38 +215,38 @@ def test_a_bug_of_the_brokers_ends_the_connection_with_541(house: House, ch: Cha
 
 @pytest.mark.parametrize("state", ["running", "closing"])
 def test_a_client_that_ends_its_side_is_owed_what_was_said(
-    house: House, ch: Channel, state: str
+    node: MemoryNode, ch: Channel, state: str
 ) -> None:
-    client = house.core_client(ch.peer)
+    client = node.core_client(ch.peer)
     if state == "closing":
         ch.send(commands.Channel.Open())
-    assert house.node.client_input_ended(client.id, house.now) == (state == "closing")
+    assert node.node.client_input_ended(client.id, node.now) == (state == "closing")
 
 
 def test_acks_are_written_as_late_as_the_configuration_says() -> None:
-    class Late(House):
+    class Late(MemoryNode):
         @staticmethod
         def _config() -> Config:
-            return structs.replace(House._config(), store=Store(settle_delay_ms=900))
+            return structs.replace(MemoryNode._config(), store=Store(settle_delay_ms=900))
 
-    house = Late()
-    ch = house.channel()
+    node = Late()
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"m", properties=PERSISTENT)
     ch.must_get("q", no_ack=True)
-    journal = core(house.node).journal
+    journal = node.broker.journal
     deadline = journal.deadline()
-    assert deadline == pytest.approx(house.now + 0.9)
+    assert deadline == pytest.approx(node.now + 0.9)
     written = journal.position
-    house.advance(0.8)
+    node.advance(0.8)
     assert journal.position == written
-    house.advance(0.2)
+    node.advance(0.2)
     assert journal.position > written
 
 
 def test_a_node_that_was_let_go_can_be_freed_with_its_messages() -> None:
-    house = House()
-    channel = house.channel()
+    node = MemoryNode()
+    channel = node.channel()
     channel.declare_queue("waits here")
     channel.fill("waits here", b"x")
     channel.declare_queue("is out")
@@ -251,59 +254,59 @@ def test_a_node_that_was_let_go_can_be_freed_with_its_messages() -> None:
     channel.must_get("is out")
     for name in ("is being written", "waits for the disk"):
         channel.declare_queue(name, durable=True)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     for name in ("is being written", "waits for the disk"):
         channel.publish(b"x", key=name, properties=PERSISTENT)
-        house.run()
-    house.node.release()
-    del house, channel
+        node.run()
+    node.node.release()
+    del node, channel
     gc.collect()
     names = [found.name for found in gc.get_objects() if isinstance(found, Queue)]
     for name in ("waits here", "is out", "is being written", "waits for the disk"):
         assert name not in names
 
 
-def test_a_publisher_yields_to_consumers_that_it_outruns(house: House) -> None:
-    consumer = house.channel()
+def test_a_publisher_yields_to_consumers_that_it_outruns(node: MemoryNode) -> None:
+    consumer = node.channel()
     consumer.declare_queue("q")
     consumer.qos(10)
     consumer.consume("q", "c")
-    publisher = house.channel()
-    outrun(house, publisher)
-    assert must_yield(house, publisher)
-    assert not must_yield(house, consumer), "it does not publish"
-    house.now += 0.01
+    publisher = node.channel()
+    outrun(node, publisher)
+    assert must_yield(node, publisher)
+    assert not must_yield(node, consumer), "it does not publish"
+    node.now += 0.01
     publisher.publish(key="q")
-    house.run()
-    assert not must_yield(house, publisher), "nobody acks: it would wait for nothing"
+    node.run()
+    assert not must_yield(node, publisher), "nobody acks: it would wait for nothing"
     consumer.ack(1)
-    house.run()
-    assert must_yield(house, publisher), "the consumer is at work"
+    node.run()
+    assert must_yield(node, publisher), "the consumer is at work"
 
 
-def test_a_publisher_yields_to_no_consumer_of_its_own(house: House) -> None:
+def test_a_publisher_yields_to_no_consumer_of_its_own(node: MemoryNode) -> None:
     """It may read nothing while it writes, so that its consumer would wait for as long."""
-    worker, publisher = house.channel(), house.channel()
+    worker, publisher = node.channel(), node.channel()
     worker.declare_queue("q")
     worker.fill("q", *[bytes(200_000)] * 5)
     publisher.publish(key="nobody")
-    house.paused = True
+    node.paused = True
     worker.send(commands.Basic.Consume(queue="q"))
-    house.settle()
-    assert must_yield(house, publisher)
-    assert not must_yield(house, worker)
+    node.settle()
+    assert must_yield(node, publisher)
+    assert not must_yield(node, worker)
 
 
-def outrun(house: House, publisher: Channel) -> None:
+def outrun(node: MemoryNode, publisher: Channel) -> None:
     """More messages than a queue of consumers that keep up ever has, in one turn."""
-    house.paused = True
+    node.paused = True
     for _ in range(OUTPACED_BACKLOG_MIN + 20):
         publisher.publish(key="q")
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
 
 
-def must_yield(house: House, channel: Channel) -> bool:
+def must_yield(node: MemoryNode, channel: Channel) -> bool:
     """Whether the channel's connection lets others get ahead."""
     assert isinstance(channel.peer.transport, NodeTransport)
-    return house.node.must_yield(channel.peer.transport._id)
+    return node.node.must_yield(channel.peer.transport._id)

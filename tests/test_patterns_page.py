@@ -8,9 +8,8 @@ import subprocess
 import sys
 
 from amqbroker.testing import broker
-
-from .cli.commands import invoke
-from .test_documents import ROOT, blocks, commands
+from tests.support.admin.ctl import invoke
+from tests.support.documents import ROOT, blocks, commands
 
 PAGE = ROOT / "docs" / "PATTERNS.md"
 # The output of each program.

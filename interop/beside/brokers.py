@@ -20,7 +20,7 @@ from interop import cluster
 from interop.beside import definitions
 from interop.beside.installed import SYSTEM, Installed, reference
 from interop.clients.python.address import Address
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 _START_S: Final = 180.0
 _STOP_S: Final = 20.0

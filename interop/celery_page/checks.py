@@ -17,7 +17,7 @@ from kombu.exceptions import OperationalError
 from amqbroker import testing
 from interop.catalog import SUITE
 from interop.celery_page.project import URL, WAIT_S, Project, files_of, kill
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 PAGE: Final = SUITE.parent / "docs" / "CELERY.md"
 README: Final = SUITE.parent / "README.md"

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.core.house import PERSISTENT
 from tests.durability.encrypted import leaks
-from tests.server.process import broker_process
+from tests.support.messages import PERSISTENT
+from tests.support.process import broker_process
 
 PAGE = Path(__file__).parents[2] / "docs" / "SECURITY.md"
 SECTION = PAGE.read_text().partition("\n## Encryption at rest\n")[2].partition("\n## ")[0]

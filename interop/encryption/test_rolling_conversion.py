@@ -14,11 +14,11 @@ import pika
 import pytest
 from pika.exceptions import AMQPError
 
-from tests.admin.commands.test_queues import ask, rows
-from tests.cluster.processes import Processes
-from tests.cluster.real_zookeeper import RealZooKeeper
 from tests.durability.encrypted import convert, leaks
-from tests.server.process import wait_until
+from tests.support.admin.control import ask, rows
+from tests.support.cluster.processes import Processes
+from tests.support.cluster.zookeeper import RealZooKeeper
+from tests.support.process import wait_until
 
 QUEUE = "customer orders"
 PLAINTEXT = (QUEUE.encode(), b"card number", b"$argon2")

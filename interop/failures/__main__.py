@@ -25,7 +25,7 @@ from interop.failures.load import Load
 from interop.failures.machines import FailedError, Machines
 from interop.failures.network import Network, enter_own_namespaces
 from interop.failures.upgrade import rolling_restart
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 # How long clients of surviving nodes may wait, and how much longer after a cut.
 PAUSE_S: Final = 5.0

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 from amqbroker.cli.client import ControlClient
 from interop.failures.network import BROKERS, KEEPERS, Network, mount_memory
-from tests.cluster.real_zookeeper import JARS, MAIN, QUICK, SETTINGS
-from tests.semantics.balance import describe_unbalanced
+from tests.support.balance import describe_unbalanced
+from tests.support.cluster.zookeeper import JARS, MAIN, QUICK, SETTINGS
 
 CLIENT_PORT: Final = 17672
 PEER_PORT: Final = 17673

@@ -15,7 +15,7 @@ from interop.beside import brokers
 from interop.beside.installed import in_prefix
 from interop.clients.python.address import Address
 from interop.management.api import Api
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 _PLUGINS: Final = (
     "rabbitmq_shovel_management",

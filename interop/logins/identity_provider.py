@@ -10,7 +10,7 @@ import jwt
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from interop.logins.servers import fetch
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 DIRECTORY = Path(__file__).with_name("provider")
 

@@ -14,7 +14,7 @@ from interop import broker
 from interop.beside import brokers
 from interop.beside.installed import in_prefix
 from interop.clients.python.address import Address
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 @dataclass(frozen=True)

@@ -9,9 +9,9 @@ import pytest
 from pika.exceptions import ProbableAuthenticationError
 
 from interop.logins.servers import Server
-from tests.ports import free_port
-from tests.server.certificates import Authority
-from tests.server.process import broker_process, wait_until
+from tests.support.auth.certificates import Authority
+from tests.support.ports import free_port
+from tests.support.process import broker_process, wait_until
 
 # HAProxy connects from this address, so that the broker can tell it from a direct client.
 BALANCER = "127.0.0.2"

@@ -13,7 +13,7 @@ from pika.exceptions import (
 )
 
 from interop.logins import servers
-from tests.auth.service import http_service, usual_response
+from tests.support.auth.service import http_service, usual_response
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from pika.exceptions import ProbableAccessDeniedError, ProbableAuthenticationErr
 
 from amqbroker.server.oauth.provider import DISCOVERY_PATH
 from interop.logins import servers
-from tests.auth.provider import Issuer
+from tests.support.auth.provider import Issuer
 
 PAGE = Path(__file__).parents[2] / "docs" / "SECURITY.md"
 # The outcomes of an AMQP login. With NO_ACCESS, the token is valid but has no scope for the vhost.

@@ -5,7 +5,7 @@ import pytest
 from interop.logins import servers
 from interop.logins.identity_provider import identity_provider
 from interop.management.browser import Page, chromium
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from typing import Final
 
 import celery
 
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 TASKS: Final = 3
 WAIT_S: Final = 30.0

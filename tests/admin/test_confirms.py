@@ -4,42 +4,17 @@ from base64 import b64encode
 
 import pytest
 
-from amqbroker.admin.registry import CommandError
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session
-from tests.cluster.test_sessions import broker, channel
-from tests.cluster.test_trouble import cluster, confirming, publish
-from tests.sim.administrators import commands_of
-
-__all__ = ["cluster"]
+from tests.support.admin.memory_command import Command
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.remote_clients import cluster_with_queues, confirming, publish
 
 
-class Command:
-    """A command of the control socket, turn by turn."""
-
-    def __init__(self, cluster, node, command, **arguments):
-        known = commands_of(cluster.nodes[node])[1]
-        self.running = known.run_locally(command, {"vhost": "/", **arguments})
-        self.cluster, self.result, self.error = cluster, None, ""
-        self.go_on()
-
-    def go_on(self):
-        try:
-            self.running.send(None)
-        except StopIteration as end:
-            self.result = end.value
-        except CommandError as error:
-            self.error = error.text
-
-    def end(self, seconds=20.0):
-        """What it says within this time; None for nothing."""
-        for _ in range(int(seconds / 0.5)):
-            if self.result is not None or self.error:
-                break
-            self.cluster.advance(0.5)
-            self.go_on()
-        return self.error or self.result
+@pytest.fixture
+def cluster():
+    return cluster_with_queues()
 
 
 def ctl_publish(cluster, node, key, body=b"m"):

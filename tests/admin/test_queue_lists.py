@@ -3,9 +3,9 @@
 from amqbroker import testing
 from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import Rows
-from tests.admin.commands.test_health import GUEST, get
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
+from tests.admin.health_requests import GUEST, get
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
 
 
 def listed(found, rows, columns=("name", "state"), **given):

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.testing import broker
-from tests.api.client import Api
+from tests.support.admin.api import Api
 
 TAGS = ("management", "policymaker", "monitoring", "administrator", "other")
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.api.conftest import EVERYTHING
-from tests.api.test_waiting import wait_until
+from tests.api.queue_requests import wait_for_queue
 
 
 def statuses(api, *asked):
@@ -84,7 +84,7 @@ def test_totals_are_those_of_the_users_virtual_hosts(api):
         **{"connections": 1, "channels": 0, "consumers": 0},
         **{"exchanges": len(own), "queues": queues},
     }
-    wait_until(api, "vhosts/closed", messages=1)
+    wait_for_queue(api, "vhosts/closed", messages=1)
     path = "overview?lengths_age=60&lengths_incr=5&msg_rates_age=60&msg_rates_incr=5"
     ours = api.as_user("management").get(path)
     assert ours["queue_totals"]["messages"] == ours["message_stats"]["publish"] == 0

@@ -10,8 +10,8 @@ from amqbroker.api.access import PENDING_CHECKS_MAX
 from amqbroker.api.routes import ROUTES
 from amqbroker.api.server import CONCURRENT_REQUESTS_MAX
 from amqbroker.testing import broker, cluster
-from tests.api.client import Api
-from tests.auth.service import http_service, usual_response
+from tests.support.admin.api import Api
+from tests.support.auth.service import http_service, usual_response
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
 MESSAGE = {"payload": "m", "payload_encoding": "string", "properties": {}, "routing_key": "q"}

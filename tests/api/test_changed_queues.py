@@ -5,7 +5,7 @@ from contextlib import suppress
 import pika
 from pika.exceptions import AMQPConnectionError
 
-from tests.api.client import path
+from tests.support.admin.api import path
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 

@@ -1,13 +1,12 @@
 """The status and control of links over HTTP, and their findings and metrics."""
 
 import time
-import urllib.request
 
 import pytest
 
-from tests.server.process import wait_until
-
-SHOVEL = {"src-uri": "amqp://", "src-queue": "in", "dest-uri": "amqp://", "dest-queue": "out"}
+from tests.support.admin.metrics import metrics
+from tests.support.links.parameters import SHOVEL
+from tests.support.process import wait_until
 
 
 @pytest.fixture
@@ -30,11 +29,6 @@ def only(api, path, **wanted):
 
 def refused_uri(api):
     return f"amqp://nobody:s3cret@{api.running.host}:{api.running.port}"
-
-
-def metrics(url):
-    with urllib.request.urlopen(url, timeout=5) as response:
-        return response.read().decode().splitlines()
 
 
 def test_a_shovel_reports_its_progress(api, metrics_url):

@@ -9,10 +9,10 @@ from http.client import HTTPSConnection
 import pytest
 
 from amqbroker.testing import broker
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY
-from tests.server.certificates import Authority
-from tests.server.process import broker_process
+from tests.support.admin.api import Api
+from tests.support.auth.certificates import Authority
+from tests.support.auth.provider import API_ONLY
+from tests.support.process import broker_process
 
 
 def test_a_port_that_is_taken_is_a_warning(tmp_path):

@@ -4,12 +4,7 @@ from base64 import b64encode
 
 import pytest
 
-MESSAGE = {
-    "properties": {"delivery_mode": 2, "headers": {"h": 1}},
-    "routing_key": "q",
-    "payload": "hello",
-    "payload_encoding": "string",
-}
+from tests.api.queue_requests import publish
 
 
 @pytest.fixture
@@ -17,10 +12,6 @@ def queue(api):
     api.put("queues/%2F/q", {"durable": True})
     api.ask("DELETE", "queues/%2F/q/contents")
     return "queues/%2F/q"
-
-
-def publish(api, **more):
-    return api.ask("POST", "exchanges/%2F/amq.default/publish", {**MESSAGE, **more})
 
 
 def take(api, queue, ackmode, count=9, **more):

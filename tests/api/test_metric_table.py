@@ -1,16 +1,12 @@
 """promtool checks that the rules in config/alerts.yaml fire on metrics from real nodes."""
 
 import re
-import shutil
 
 import pika
-import pytest
 
 from amqbroker import testing
-from tests.api.alerts import RULES, assert_firing, scrape
-from tests.server.process import wait_until
-
-needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
+from tests.support.admin.metrics import RULES, assert_firing, needs_promtool, scrape
+from tests.support.process import wait_until
 
 
 def test_each_metric_of_a_rule_is_served(metrics_url):

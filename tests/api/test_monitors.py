@@ -8,8 +8,8 @@ import json
 
 import pytest
 
-from tests.api.client import Api
-from tests.api.test_messages import publish
+from tests.api.queue_requests import publish
+from tests.support.admin.api import Api
 
 NUMBER = (int, float)
 TOTALS = {"messages": int, "messages_ready": int, "messages_unacknowledged": int}

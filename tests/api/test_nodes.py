@@ -9,9 +9,9 @@ import pytest
 from amqbroker.config import Config
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.testing import broker
-from tests.api.client import Api, path
-from tests.core.house import House, core
-from tests.server.certificates import Authority
+from tests.support.admin.api import Api, path
+from tests.support.auth.certificates import Authority
+from tests.support.node import MemoryNode
 
 
 def test_an_overview_of_everything(api):
@@ -75,11 +75,11 @@ def test_a_cluster_has_the_name_that_it_was_given(api, metrics_url):
 
 
 def test_a_cluster_is_called_by_its_own_name_or_as_its_clients_are_told():
-    house = House()
+    node = MemoryNode()
     for told, expected in (("amqbroker", "west"), ("shop", "shop")):
         settings = {"cluster": {"name": "west"}, "server_properties": {"cluster_name": told}}
-        core(house.node).config = msgspec.convert(settings, Config)
-        assert cluster_name(core(house.node)) == expected
+        node.broker.config = msgspec.convert(settings, Config)
+        assert cluster_name(node.broker) == expected
 
 
 def test_a_connection_is_listed_at_once_and_told_why_it_ends(api):
@@ -90,10 +90,10 @@ def test_a_connection_is_listed_at_once_and_told_why_it_ends(api):
     place = path("connections", found["name"])
     assert len(api.get(f"{place}/channels")) == 1
     assert api.get(path("channels", f"{found['name']} (1)"))["number"] == 1
-    assert api.ask("DELETE", place, X_Reason="moving house") == (204, None)
+    assert api.ask("DELETE", place, X_Reason="moving node") == (204, None)
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker) as error:
         connection.process_data_events(5)
-    assert "moving house" in error.value.reply_text
+    assert "moving node" in error.value.reply_text
     assert api.ask("GET", place)[0] == 404
 
 

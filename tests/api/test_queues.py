@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.api.client import path
+from tests.support.admin.api import path
 
 
 @pytest.fixture(scope="module")
 def many(running):
     """Queues of two types in a virtual host of their own, with as many messages as their numbers
     say."""
-    from tests.api.client import Api
+    from tests.support.admin.api import Api
 
     api = Api(running)
     api.put("vhosts/many", {})

@@ -6,7 +6,7 @@ import urllib.request
 
 import pytest
 
-from tests.api.client import path
+from tests.support.admin.api import path
 
 
 def test_a_wrong_password_is_refused_and_the_browser_asks_for_one(api):

@@ -3,8 +3,8 @@
 import json
 
 from amqbroker.testing import broker
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY, Issuer
+from tests.support.admin.api import Api
+from tests.support.auth.provider import API_ONLY, Issuer
 
 
 def settings_and_policy(api):

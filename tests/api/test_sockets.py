@@ -5,7 +5,7 @@ import socket
 from contextlib import ExitStack
 
 from amqbroker.api.sockets import CONNECTIONS_MAX
-from tests.server.process import broker_process
+from tests.support.process import broker_process
 
 
 def connected(api, stack):

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.api.test_links import metrics
-from tests.server.process import wait_until
+from tests.support.admin.metrics import metrics
+from tests.support.process import wait_until
 
 LOG = "queues/%2F/log"
 ARGUMENTS = {"x-queue-type": "stream", "x-max-age": "1D"}

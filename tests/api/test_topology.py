@@ -2,7 +2,7 @@
 
 from urllib.parse import unquote, urljoin
 
-from tests.api.client import path
+from tests.support.admin.api import path
 
 
 def test_exchanges_and_bindings(api):

@@ -2,13 +2,12 @@
 
 import http.client
 import json
-import time
 from contextlib import closing
 
 import pytest
 
 from amqbroker.api.server import LONG_POLLS_MAX
-from tests.api.test_messages import publish
+from tests.api.queue_requests import publish, wait_for_queue
 
 ASKED = {"count": 5, "encoding": "auto"}
 MANUAL = {**ASKED, "ackmode": "manual", "return_after_s": 60}
@@ -35,23 +34,13 @@ class Waiting:
             return response.status, json.loads(response.read())
 
 
-def wait_until(api, path, **wanted):
-    """Ask until a queue has these figures."""
-    end = time.monotonic() + 10
-    while time.monotonic() < end:
-        found = api.get(path)
-        if all(found[name] == value for name, value in wanted.items()):
-            return
-    raise AssertionError((wanted, {name: found[name] for name in wanted}))
-
-
 def test_a_worker_waits_and_acknowledges(api, queue):
     waiting = Waiting(api, queue, {**MANUAL, "wait_s": 9})
-    wait_until(api, queue, consumers=1)
+    wait_for_queue(api, queue, consumers=1)
     publish(api)
     status, (message,) = waiting.answer()
     assert (status, message["payload"], message["message_count"]) == (200, "hello", 0)
-    wait_until(api, queue, consumers=0, messages_unacknowledged=1)
+    wait_for_queue(api, queue, consumers=0, messages_unacknowledged=1)
     asked = {"tokens": [message["token"]], "outcome": "ack"}
     assert api.ask("POST", f"{queue}/settle", asked) == (200, {"settled": 1, "unknown": []})
     status, refusal = api.ask("POST", f"{queue}/settle", asked)
@@ -84,11 +73,11 @@ def test_who_waits_in_vain_gets_an_empty_list(api, queue):
 )
 def test_other_ack_modes_wait_too(api, queue, ack_mode, left):
     waiting = Waiting(api, queue, {**ASKED, "ackmode": ack_mode, "wait_s": 9})
-    wait_until(api, queue, consumers=1)
+    wait_for_queue(api, queue, consumers=1)
     publish(api)
     status, (message,) = waiting.answer()
     assert (status, "token" in message) == (200, False)
-    wait_until(api, queue, messages=left, messages_ready=left)
+    wait_for_queue(api, queue, messages=left, messages_ready=left)
 
 
 def test_who_looks_waits_too(api, queue):
@@ -103,9 +92,9 @@ def test_who_looks_waits_too(api, queue):
 
 def test_a_client_that_left_takes_nothing(api, queue):
     waiting = Waiting(api, queue, {**ASKED, "ackmode": "ack_requeue_false", "wait_s": 60})
-    wait_until(api, queue, consumers=1)
+    wait_for_queue(api, queue, consumers=1)
     waiting.connection.close()
-    wait_until(api, queue, consumers=0)
+    wait_for_queue(api, queue, consumers=0)
     publish(api)
     assert api.get(queue)["messages_ready"] == 1
 
@@ -115,7 +104,7 @@ def test_many_may_wait_while_others_work(api, queue):
         Waiting(api, queue, {**MANUAL, "count": 1, "wait_s": 60}) for _ in range(LONG_POLLS_MAX)
     ]
     try:
-        wait_until(api, queue, consumers=LONG_POLLS_MAX)
+        wait_for_queue(api, queue, consumers=LONG_POLLS_MAX)
         assert api.ask("POST", f"{queue}/get", {**MANUAL, "wait_s": 1})[0] == 503
         with api.connect() as connection:
             channel = connection.channel()
@@ -125,7 +114,7 @@ def test_many_may_wait_while_others_work(api, queue):
     finally:
         for each in waiting:
             each.connection.close()
-    wait_until(api, queue, consumers=0)
+    wait_for_queue(api, queue, consumers=0)
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,10 @@ from amqbroker.auth.users import INTERNAL, User, UserStore
 from amqbroker.management import users
 from amqbroker.management.errors import ManagementError
 from amqbroker.sessions.proxies import open_proxy
-from tests.auth.directory import Directory
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
-from tests.core.house import core
-from tests.semantics.peer import Peer
+from tests.support.auth.directory import Directory
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
 
 
 @pytest.fixture
@@ -68,12 +67,12 @@ def test_a_malformed_qualified_name_finds_nobody(authenticators, description):
     assert authenticators.find_user("directory\0" + description) is None
 
 
-def test_an_external_user_cannot_be_administered(house):
-    core(house.node).authenticators.add("directory", Directory("bob", cached=True))
-    bob = core(house.node).authenticators.cached_user(Credentials("bob", b"bob"))
-    assert users.find_user(core(house.node), bob.qualified_name()).name == "bob"
+def test_an_external_user_cannot_be_administered(node):
+    node.broker.authenticators.add("directory", Directory("bob", cached=True))
+    bob = node.broker.authenticators.cached_user(Credentials("bob", b"bob"))
+    assert users.find_user(node.broker, bob.qualified_name()).name == "bob"
     with pytest.raises(ManagementError, match="does not exist"):
-        users.clear_password(core(house.node), bob.qualified_name())
+        users.clear_password(node.broker, bob.qualified_name())
 
 
 def test_an_external_user_reaches_a_queue_on_another_node():

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.auth.directory import Directory
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker
-from tests.semantics.peer import Peer
+from tests.support.auth.directory import Directory
+from tests.support.cluster.access import broker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
 
 
 @pytest.fixture

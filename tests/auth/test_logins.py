@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.auth.logins import LoginQueue, PasswordCheck, address_group
-from tests.core.house import House
-from tests.semantics.peer import Peer
+from tests.support.node import MemoryNode
+from tests.support.peer import Peer
 
 ATTACKER, CLIENT = "192.0.2.1", "192.0.2.2"
 
@@ -73,23 +73,23 @@ def test_whom_an_address_belongs_to(one: str, other: str, same: bool) -> None:
     assert (address_group(one) == address_group(other)) is same
 
 
-def test_a_login_whose_client_gave_up_costs_nothing(house: House) -> None:
+def test_a_login_whose_client_gave_up_costs_nothing(node: MemoryNode) -> None:
     """Those that waited too long are dropped by the limit of the handshake."""
-    house.paused = True
-    peers = [Peer(house.transport()) for _ in range(3)]
-    house.paused = False
+    node.paused = True
+    peers = [Peer(node.transport()) for _ in range(3)]
+    node.paused = False
     for peer in peers:
         peer.greet()
-    house.paused = True
+    node.paused = True
     for peer in peers:
         peer.log_in("guest", "wrong")
-    house.hand_over()
-    (first,) = house.node.take_password_checks(1)
-    house.now += 11.0
-    house.node.fire_timers(house.now)
-    late = Peer(house.transport())
-    assert house.node.take_password_checks(5) == []
-    house.node.password_checked(first, False, house.now)
-    house.paused = False
+    node.hand_over()
+    (first,) = node.node.take_password_checks(1)
+    node.now += 11.0
+    node.node.fire_timers(node.now)
+    late = Peer(node.transport())
+    assert node.node.take_password_checks(5) == []
+    node.node.password_checked(first, False, node.now)
+    node.paused = False
     late.handshake()
     assert late.is_alive()

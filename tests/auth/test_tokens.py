@@ -5,7 +5,7 @@ import pytest
 from amqbroker.auth.scopes import ScopeGrants
 from amqbroker.auth.tokens import TokenError, is_token, user_from_claims
 from amqbroker.config.model import OAuth
-from tests.auth.provider import Issuer
+from tests.support.auth.provider import Issuer
 
 NOW = 1_800_000_000
 ISSUER = Issuer(lambda: NOW)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
 

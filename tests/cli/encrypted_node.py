@@ -11,9 +11,9 @@ from amqbroker.config.encryption import parse_keys
 from amqbroker.server.aes import AesPrimitives
 from amqbroker.store.files import RealDisk, open_data_directory
 from amqbroker.store.keyring import Keyring, key_id
-from tests.server.process import broker_process
-from tests.store.filled import filled_disk, stored_bodies
-from tests.store.keys import make_key
+from tests.support.process import broker_process
+from tests.support.store.filled import filled_disk, stored_bodies
+from tests.support.store.keys import make_key
 
 
 class NodeFiles:

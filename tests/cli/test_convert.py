@@ -15,10 +15,10 @@ from amqbroker.core import definitions
 from amqbroker.store.files import DirectoryLock
 from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.keys import make_key, tampered
-from tests.store.test_backlog import SegmentStore
-from tests.store.test_keyring import SEGMENT, contents
+from tests.support.store.fake_disk import FakeDisk, contents
+from tests.support.store.filled import SEGMENT
+from tests.support.store.keys import make_key, tampered
+from tests.support.store.segments import SegmentStore
 
 
 def journal(*args: object, keys: tuple[int, ...] = ()) -> Result:

@@ -17,9 +17,9 @@ from amqbroker.store.files import RealDisk
 from amqbroker.store.key_usage import stored_features
 from tests.cli.encrypted_node import NodeFiles
 from tests.cli.interruptions import FULL_DISK, KILL, interrupter
-from tests.core.house import PERSISTENT
-from tests.server.process import wait_until
-from tests.store.keys import make_key
+from tests.support.messages import PERSISTENT
+from tests.support.process import wait_until
+from tests.support.store.keys import make_key
 
 every_fault = pytest.mark.parametrize("fault", [KILL, FULL_DISK])
 

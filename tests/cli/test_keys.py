@@ -13,10 +13,10 @@ from amqbroker import cli
 from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
 from tests.cli.encrypted_node import NodeFiles
-from tests.core.house import PERSISTENT
-from tests.server.process import broker_process, wait_until
-from tests.store.filled import SEGMENT
-from tests.store.keys import flipped, make_key
+from tests.support.messages import PERSISTENT
+from tests.support.process import broker_process, wait_until
+from tests.support.store.filled import SEGMENT
+from tests.support.store.keys import flipped, make_key
 
 ONE, TWO, THREE = (key_id(make_key(number)) for number in (1, 2, 3))
 

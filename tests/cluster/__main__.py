@@ -14,8 +14,8 @@ import tempfile
 import threading
 from pathlib import Path
 
-from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
-from tests.ports import free_port
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+from tests.support.ports import free_port
 
 CONFIG = Path(__file__).parents[2] / "config" / "cluster.yaml"
 STOP_S = 10.0

@@ -1,17 +1,11 @@
 """How a memory or disk alarm on one node appears to the clients and logs of the others."""
 
-import pytest
 from pamqp.commands import Basic, Connection, Tx
 
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.peer import Peer
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
-
-
-@pytest.fixture
-def cluster():
-    return MemoryCluster()
 
 
 def channel(cluster, node):

@@ -5,14 +5,8 @@ from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.core.apply_definitions import is_shared
 from amqbroker.management import policies, users, vhosts
-from tests.cluster.nodes import MemoryCluster
-from tests.management.conftest import hash_of
-from tests.semantics.peer import Peer
-
-
-@pytest.fixture
-def cluster():
-    return MemoryCluster()
+from tests.support.default_node import hash_of
+from tests.support.peer import Peer
 
 
 def brokers(cluster):

@@ -8,11 +8,11 @@ import pytest
 from pamqp.commands import Basic, Confirm
 
 from amqbroker.management.policies import set_policy
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import small_memory
-from tests.cluster.test_sessions import broker, channel, queue
 from tests.sessions.elsewhere import RandomClient
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
 
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 KINDS = [

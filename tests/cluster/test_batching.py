@@ -8,10 +8,10 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import PacketReader
 from amqbroker.management import actions
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import bodies
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.test_older_nodes import run_version
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import bodies
+from tests.support.cluster.versions import run_version
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 

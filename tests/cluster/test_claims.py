@@ -6,10 +6,12 @@ from pamqp.commands import Basic, Exchange
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.remote_clients import consuming
+from tests.support.cluster.replicas import declared
+from tests.support.messages import PERSISTENT
 
 
 def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
@@ -74,19 +76,6 @@ def test_an_ack_counts_more_than_what_was_said_before(node):
     cluster.slow_disks, cluster.late = set(), set()
     cluster.advance(5.0)
     assert b"m" not in first.get_bodies("q")
-
-
-def consuming():
-    """A cluster whose nodes `a` and `b` have a queue, a channel of `c`, and the delivery tag of the
-    message that it has from `b`."""
-    cluster = MemoryCluster()
-    definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
-    set_policy(cluster.administered, "/", "ha", "^q", definition)
-    channel(cluster, "b").declare_queue("q", durable=True)
-    cluster.advance(1.0)
-    ch = channel(cluster, "c")
-    ch.fill("q", b"m")
-    return cluster, ch, ch.must_get("q").tag
 
 
 def test_a_node_keeps_no_acks_of_a_queue_that_it_leads_no_more():

@@ -4,12 +4,12 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-
-TO_DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
+from tests.support.messages import PERSISTENT
+from tests.support.queues.dead_letters import TO_DEAD
 
 
 def leave_alone(cluster):

@@ -4,8 +4,9 @@ from collections import Counter
 
 import pytest
 
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, channel
+from tests.support.cluster.access import channel
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.messages import PERSISTENT
 
 QUORUM = {"x-queue-type": "quorum"}
 

@@ -12,43 +12,13 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replica import attach
 from amqbroker.store.journal import RELIEF_POSITION
-from tests.admin.test_confirms import Command
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.interpreted import needs_interpreted
-
-ONCE = {"x-queue-type": "quorum", "x-message-deduplication": True}
-
-
-@pytest.fixture
-def cluster():
-    """Three nodes; `a` is the controller."""
-    return MemoryCluster()
-
-
-def publish(ch, *values):
-    """Publish messages until they are confirmed."""
-    ch.confirm()
-    for value in values:
-        properties = Basic.Properties(headers={"x-deduplication-header": value}, delivery_mode=2)
-        ch.publish(b"%d" % value, key="q", properties=properties)
-    ch.peer.send_raw(b"")
-
-
-def confirmed(cluster, node, *values):
-    """Publish these on a channel of their own."""
-    ch = channel(cluster, node)
-    publish(ch, *values)
-    cluster.advance(1.0)
-    ch.expect_confirms(len(values))
-    return ch
-
-
-def kill_leader(cluster):
-    name = queue(cluster, cluster.up()[0].name).leader
-    cluster.nodes[name].stop()
-    cluster.advance(8.0)
-    return name
+from tests.support.admin.memory_command import Command
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.deduplication import ONCE, confirmed, publish
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import kill_leader
+from tests.support.interpreted import needs_interpreted
+from tests.support.messages import PERSISTENT
 
 
 def lost_with_a_publish(cluster):

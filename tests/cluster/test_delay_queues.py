@@ -1,28 +1,16 @@
 """Delayed messages are replicated and survive node failures."""
 
-import pytest
-from pamqp.commands import Basic, Exchange
+from pamqp.commands import Exchange
 
 from amqbroker.exchanges.registry import make_exchange
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker, channel
-
-
-@pytest.fixture
-def cluster():
-    return MemoryCluster()
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.replicas import declared
+from tests.support.queues.delays import delayed
 
 
 def waiting(cluster, node):
     """The queues in which delayed messages wait, as this node knows them."""
     return {each.name for each in broker(cluster, node).vhosts["/"].delay_queues.values()}
-
-
-def delayed(ch, body, delay_ms):
-    headers = {"x-delay": delay_ms}
-    properties = Basic.Properties(delivery_mode=2, headers=headers)
-    ch.publish(body, exchange="later", key="q", properties=properties)
 
 
 def test_delayed_messages_outlive_every_node_but_one(cluster):

@@ -7,9 +7,11 @@ import pytest
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import pause_queue
 from amqbroker.queues.queue import Queue
-from tests.cluster.at_rest import reachable
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.at_rest import reachable
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import without_memory
+from tests.support.messages import PERSISTENT
 
 QUORUM = {"x-queue-type": "quorum"}
 KINDS = {"mirrored": (True, QUORUM), "durable": (True, {}), "transient": (False, {})}
@@ -26,14 +28,6 @@ def left_of(node, queue_id):
         ):
             found.append(f"{path}, by its id")
     return found
-
-
-def without_memory(cluster):
-    """All messages go to disk, on leaders and mirrors."""
-    for node in cluster.nodes.values():
-        memory = node.node.broker.memory
-        memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_spill_bytes = 0
-        memory.head_eviction_min_bytes, memory.segment_messages_min = 1, 2
 
 
 def use(cluster, name, random):

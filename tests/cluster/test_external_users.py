@@ -6,15 +6,15 @@ from pamqp.commands import Basic, Connection, Queue
 from amqbroker.auth.sasl import Credentials
 from amqbroker.management.parameters import link_author
 from amqbroker.management.users import add_user, set_permissions
-from tests.auth.provider import Issuer
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.test_older_nodes import run_version
-from tests.semantics.peer import Peer
-from tests.semantics.transports import WALL_AT_ZERO
-from tests.sessions.test_renewal import log_in, renew
-from tests.transfer.relay.network import Network
-from tests.transfer.relay.sites import LOCAL, shovel_value
+from tests.support.auth.provider import Issuer
+from tests.support.auth.token_node import log_in, renew
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.links.network import Network
+from tests.support.links.sites import LOCAL, shovel_value
+from tests.support.peer import Peer
+from tests.support.transports import WALL_AT_ZERO
 
 QUORUM = {"x-queue-type": "quorum"}
 

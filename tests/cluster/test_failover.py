@@ -1,9 +1,10 @@
 """Each node's role in a replicated queue, starting when it gets its first mirrors."""
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import small_memory
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
+from tests.support.messages import PERSISTENT
 
 
 def test_the_first_mirrors_get_all_messages_wherever_they_are():

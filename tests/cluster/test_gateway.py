@@ -2,9 +2,9 @@
 
 from amqbroker.cluster.transport import protocol
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker, channel
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 
 
 def test_the_edge_hears_that_a_node_cannot_be_reached():

@@ -4,9 +4,10 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.cluster.replicas import declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 def exactly(count):

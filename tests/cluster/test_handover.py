@@ -5,9 +5,9 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 
 
 def test_another_node_leads_if_the_chosen_one_dies_meanwhile():

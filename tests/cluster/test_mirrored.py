@@ -6,35 +6,11 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_deleted_queues import without_memory
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-
-QUORUM = {"x-queue-type": "quorum"}
-
-
-@pytest.fixture
-def cluster():
-    """Three nodes; `a` is the controller."""
-    return MemoryCluster()
-
-
-def declared(cluster, node, name="q", **arguments):
-    """A mirrored queue that this node leads, and a channel of that node."""
-    ch = channel(cluster, node)
-    ch.declare_queue(name, durable=True, arguments=QUORUM | arguments)
-    cluster.advance(1.0)
-    return ch
-
-
-def in_sync(cluster, node="a", name="q"):
-    return "".join(sorted(queue(cluster, node, name).placement.in_sync))
-
-
-def bodies(cluster, node, name="q"):
-    """The messages that a node has on disk of a queue, in order."""
-    found = queue(cluster, node, name).line.log.observer.entries
-    return [found[index].message.body for index in sorted(found)]
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory, without_memory
+from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 def test_all_nodes_have_what_is_published_and_let_go_of_what_is_done(cluster):
@@ -354,16 +330,6 @@ def test_a_queue_is_deleted_on_all_nodes(cluster):
     ch.call(commands.Queue.Delete(queue="q"), commands.Queue.DeleteOk)
     assert not channel(cluster, "a").queue_exists("q")
     assert all(not broker(cluster, node).journal.logs for node in "abc")
-
-
-def small_memory(cluster):
-    """Queues go to disk soon, on leaders and mirrors."""
-    for node in cluster.nodes.values():
-        memory = node.node.broker.memory
-        memory.replica_journal_bytes_max = 20_000
-        memory.bytes_max = 100_000
-        memory.segment_messages_min = 2
-        memory.eager_spill_bytes = 5_000
 
 
 def test_a_queue_that_is_larger_than_memory_has_mirrors_too(cluster):

@@ -6,10 +6,10 @@ from pamqp.commands import Basic, Queue
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import LEADER
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 
 
 @pytest.mark.parametrize("is_forced", [False, True])

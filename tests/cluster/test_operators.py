@@ -5,11 +5,12 @@ import copy
 import pytest
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.at_rest import check_placements
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
 from tests.sim import scripted
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.at_rest import check_placements
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 def restore(cluster, lost="abc", backed_up="abc", renewing="d"):

@@ -13,17 +13,11 @@ from amqbroker.cluster.definitions.log import (
     pack_changes,
 )
 from amqbroker.queues import reasons
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.messages import PERSISTENT
 
 KINDS = ({"exclusive": True}, {"auto_delete": True}, {})
 QUORUM = {"x-queue-type": "quorum"}
-
-
-@pytest.fixture
-def cluster():
-    """Three nodes; `a` is the controller."""
-    return MemoryCluster()
 
 
 def mirrored(cluster, leader):

@@ -8,31 +8,8 @@ from pamqp.commands import Basic
 
 from amqbroker.management.actions import close_connections
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.peer import Peer
-
-PERSISTENT = Basic.Properties(delivery_mode=2)
-
-
-@pytest.fixture
-def cluster():
-    """Three nodes; `a` is the controller, `c` leads nothing that lasts."""
-    return MemoryCluster()
-
-
-def channel(cluster, name):
-    peer = Peer(cluster.nodes[name].transport())
-    peer.handshake()
-    return peer.open_channel()
-
-
-def broker(cluster, node):
-    return cluster.nodes[node].node.broker
-
-
-def queue(cluster, node, name="q"):
-    """One node's view of a queue."""
-    return broker(cluster, node).vhosts["/"].queues[name]
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.messages import PERSISTENT
 
 
 def test_a_queue_that_one_node_declares_is_there_on_all_others(cluster):

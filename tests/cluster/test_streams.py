@@ -8,12 +8,12 @@ from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
 from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.features import STREAMS
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.at_end import check_accounts
-from tests.core.house import items
-from tests.core.test_older_nodes import run_version
-from tests.queues.streams.clients import BILLING, Reader, declare, publish
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.end_checks import check_accounts
+from tests.support.node import items
+from tests.support.queues.streams import BILLING, Reader, declare, publish
 
 FAILOVER_S = 4.0
 

@@ -5,10 +5,11 @@ input or the output survives.
 import pytest
 from pamqp.commands import Basic, Channel, Tx
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
-from tests.core.house import items
 from tests.sim.parts import log_in
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
+from tests.support.node import items
 
 QUORUM = {"x-queue-type": "quorum"}
 KINDS = pytest.mark.parametrize("arguments", [None, QUORUM], ids=["one copy", "quorum"])

@@ -5,41 +5,18 @@ continue.
 import pytest
 from pamqp import commands
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.semantics.peer import Message
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.remote_clients import answers, cluster_with_queues, confirming, publish
+from tests.support.messages import PERSISTENT
+from tests.support.peer import Message
 
 QUORUM = {"x-queue-type": "quorum"}
 
 
 @pytest.fixture
 def cluster():
-    """`a` has the queue "in", `b` the queue "out"; clients are on `c`."""
-    cluster = MemoryCluster()
-    channel(cluster, "a").declare_queue("in", durable=True)
-    channel(cluster, "b").declare_queue("out", durable=True)
-    cluster.advance(3.0)
-    return cluster
-
-
-def confirming(cluster, node="c"):
-    ch = channel(cluster, node)
-    ch.confirm()
-    return ch
-
-
-def publish(ch, key, body=b"m"):
-    ch.publish(body, key=key, properties=PERSISTENT)
-
-
-def answers(ch):
-    """What came since the last call: ("Ack", 1), or ("Ack", 3, "multiple")."""
-    items = [item for _, item in ch.peer.waiting()]
-    ch.peer._inbox.clear()
-    return [
-        (type(item).__name__, item.delivery_tag, *["multiple"] * bool(item.multiple))
-        for item in items
-    ]
+    return cluster_with_queues()
 
 
 def test_confirms_of_others_do_not_wait_for_a_silent_node(cluster):

@@ -7,19 +7,14 @@ from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.rules import Rules
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.semantics.peer import Peer
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.messages import PERSISTENT
+from tests.support.peer import Peer
+from tests.support.transports import NodeBroker
 
 QUORUM = {"x-queue-type": "quorum"}
 DEDUPLICATING = {"x-message-deduplication": True}
 WITH_ID = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "17"})
-
-
-@pytest.fixture
-def cluster():
-    return MemoryCluster()
 
 
 def declared(cluster, arguments):

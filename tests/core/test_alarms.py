@@ -6,8 +6,7 @@ import pytest
 from pamqp.commands import Connection, Queue
 
 from amqbroker.core.alarms import DISK_RECHECK_BYTES_MIN, Alarms
-
-from .house import House
+from tests.support.node import MemoryNode
 
 GIB = 1 << 30
 
@@ -158,15 +157,15 @@ def test_a_watermark_of_nothing_blocks_at_once() -> None:
 # In a node.
 
 
-def test_the_log_says_once_what_is_low_and_that_it_is_over(house: House) -> None:
-    house.node.limit_memory(1000 * 10**6, GIB)
-    house.node.start_serving(600 * 10**6)
-    house.node.limit_disk(50 * 10**6)
+def test_the_log_says_once_what_is_low_and_that_it_is_over(node: MemoryNode) -> None:
+    node.node.limit_memory(1000 * 10**6, GIB)
+    node.node.start_serving(600 * 10**6)
+    node.node.limit_disk(50 * 10**6)
     for used in (900, 1100, 1200, 980, 100, 200):
-        house.node.memory_measured(used * 10**6, house.now)
-        house.node.disk_measured(10**9, house.now)
-        house.run()
-    assert house.log_lines == [
+        node.node.memory_measured(used * 10**6, node.now)
+        node.node.disk_measured(10**9, node.now)
+        node.run()
+    assert node.log_lines == [
         "the broker is low on memory: publishers are blocked (memory in use: 1,100.0 MB of "
         "1,000.0 MB; disk free: 1,000.0 MB, limit 50.0 MB). To end this, consume messages or raise "
         "memory.high_watermark",
@@ -175,55 +174,55 @@ def test_the_log_says_once_what_is_low_and_that_it_is_over(house: House) -> None
     ]
 
 
-def test_a_blocked_publisher_goes_on_where_it_stopped(house: House) -> None:
-    peer = house.connect()
+def test_a_blocked_publisher_goes_on_where_it_stopped(node: MemoryNode) -> None:
+    peer = node.connect()
     ch = peer.open_channel()
     ch.declare_queue("q")
     ch.confirm()
-    house.node.limit_disk(100)
-    house.node.disk_measured(99, house.now)
+    node.node.limit_disk(100)
+    node.node.disk_measured(99, node.now)
     for number in range(3):
         ch.publish(b"%d" % number, key="q")
     peer.expect(Connection.Blocked)
     assert not peer.waiting()
-    house.node.disk_measured(110, house.now)
-    house.run()
+    node.node.disk_measured(110, node.now)
+    node.run()
     peer.expect(Connection.Unblocked)
     ch.expect_confirms(3)
 
 
-def test_what_came_before_the_first_publish_is_carried_out(house: House) -> None:
+def test_what_came_before_the_first_publish_is_carried_out(node: MemoryNode) -> None:
     """One read has them all; a close that comes behind waits as the publish does."""
-    peer = house.connect()
+    peer = node.connect()
     ch = peer.open_channel()
     ch.declare_queue("q")
     ch.fill("q", b"m")
     tag = ch.must_get("q").tag
-    house.node.limit_disk(100)
-    house.node.disk_measured(99, house.now)
-    house.paused = True
+    node.node.limit_disk(100)
+    node.node.disk_measured(99, node.now)
+    node.paused = True
     ch.ack(tag)
     for _ in range(100):
         ch.publish(key="q")
     ch.send(Queue.Delete(queue="q"))
-    house.paused = False
-    house.run()
-    queue = house.queue("q")
+    node.paused = False
+    node.run()
+    queue = node.queue("q")
     assert (queue.unacked_count, queue.ready_count()) == (0, 0)
-    house.node.disk_measured(110, house.now)
-    house.run()
+    node.node.disk_measured(110, node.now)
+    node.run()
     assert ch.expect(Queue.DeleteOk).message_count == 100
 
 
-def test_a_connection_that_is_being_closed_hears_nothing(house: House) -> None:
-    peer = house.connect()
+def test_a_connection_that_is_being_closed_hears_nothing(node: MemoryNode) -> None:
+    peer = node.connect()
     ch = peer.open_channel()
-    house.node.limit_disk(100)
-    house.node.disk_measured(99, house.now)
+    node.node.limit_disk(100)
+    node.node.disk_measured(99, node.now)
     ch.publish(exchange="amq.fanout")
     peer.expect(Connection.Blocked)
-    house.node.shut_down("shutdown", house.now)
-    house.node.disk_measured(110, house.now)
-    house.run()
+    node.node.shut_down("shutdown", node.now)
+    node.node.disk_measured(110, node.now)
+    node.run()
     peer.expect(Connection.Close)
     assert not peer.waiting()

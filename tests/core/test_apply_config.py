@@ -31,7 +31,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.recovery import restore
 from amqbroker.store.journal import Journal
 from amqbroker.wire.handshake import Offer
-from tests.semantics.transports import MemoryDisk
+from tests.support.transports import MemoryDisk
 
 FIXED_HASH = rabbit_hash(b"fixed", b"salt")
 

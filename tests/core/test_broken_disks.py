@@ -10,9 +10,10 @@ from random import Random
 
 import pytest
 
-from tests.core.house import PERSISTENT, core
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.peer import Channel
+from tests.support.messages import PERSISTENT
+from tests.support.node import core
+from tests.support.peer import Channel
+from tests.support.queues.paging import PagingNode
 
 # The night's run: AMQBROKER_BROKEN_DISKS=100000.
 RUNS = int(os.environ.get("AMQBROKER_BROKEN_DISKS", "60"))
@@ -23,15 +24,15 @@ class BrokenLife:
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
-        self.house = SmallHouse()
-        memory = core(self.house.node).memory
+        self.node = PagingNode()
+        memory = core(self.node.node).memory
         memory.bytes_max = random.choice([0, 3_000, 20_000])
         memory.eager_spill_bytes = random.choice([0, 1_000])
         memory.segment_messages_min = random.choice([1, 2, 4])
         memory.outbox.messages_max = random.choice([2, 5, 40])
         memory.read_bytes = random.choice([1, 300])
-        self.publishers = [self.house.channel() for _ in range(3)]
-        self.ch = self.house.channel()
+        self.publishers = [self.node.channel() for _ in range(3)]
+        self.ch = self.node.channel()
         self.ch.declare_queue("q", durable=random.random() < 0.7)
         self.number = 0
         self.ready: list[int] = []
@@ -39,7 +40,7 @@ class BrokenLife:
 
     def step(self) -> None:
         """Nobody can get anything from a disk that is slow."""
-        house, random = self.house, self.random
+        node, random = self.node, self.random
         action = random.choice(["publish"] * 12 + ["get"] * 3 + ["settle"] * 3 + ["disk"] * 2)
         if action == "publish":
             for _ in range(random.randint(1, 5)):
@@ -47,14 +48,14 @@ class BrokenLife:
         elif action == "settle":
             self.settle()
         elif action == "disk":
-            house.disk_is_slow = not house.disk_is_slow
-            house.run()
-        elif not house.disk_is_slow:
+            node.disk_is_slow = not node.disk_is_slow
+            node.run()
+        elif not node.disk_is_slow:
             self.get()
 
     def publish(self, ch: Channel) -> None:
         """Unless the node holds it back."""
-        if self.house.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
+        if self.node.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
             return
         self.number += 1
         self.ready.append(self.number)
@@ -86,12 +87,12 @@ def test_a_disk_that_breaks_takes_nothing_along(seed: int) -> None:
     life = BrokenLife(seed)
     for _ in range(life.random.randint(5, 60)):
         life.step()
-    life.house.break_disk()
-    life.house.disk_is_slow = False
-    life.house.run()
+    life.node.break_disk()
+    life.node.disk_is_slow = False
+    life.node.run()
     for _ in range(life.random.randint(0, 10)):
         life.random.choice([life.get, life.settle])()
-    other = life.house.channel()
+    other = life.node.channel()
     assert numbers(other) == life.ready
     life.ch.close()
     assert numbers(other) == sorted(life.held)

@@ -8,18 +8,18 @@ from pamqp.common import FieldTable
 
 from amqbroker.core.compaction import compact_file
 from amqbroker.store.compaction_policy import FILES_MAX
-from tests.cluster import test_mirrored as mirrored
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker
-from tests.core.house import PERSISTENT, House, core
-from tests.core.test_page_out import press
-from tests.queues.test_paging import fill
-from tests.semantics.peer import Channel
+from tests.support.cluster import replicas
+from tests.support.cluster.access import broker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.paging import fill, press
 
 
-def test_what_keeps_the_oldest_journal_file_is_moved(house: House, ch: Channel) -> None:
+def test_what_keeps_the_oldest_journal_file_is_moved(node: MemoryNode, ch: Channel) -> None:
     """A message that waits, one that is out, and one that came back; in order afterwards."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, b"out", b"back", b"waits")
     ch.declare_queue("busy", durable=True)
@@ -28,18 +28,18 @@ def test_what_keeps_the_oldest_journal_file_is_moved(house: House, ch: Channel) 
     for _ in range(100):
         ch.publish(bytes(500), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
-        house.advance(0.1)
-    assert len(house._disk.files) <= FILES_MAX + 2
-    assert min(house._disk.files) > 1
-    house.restart(clean=False)
-    ch = house.channel()
+        node.advance(0.1)
+    assert len(node._disk.files) <= FILES_MAX + 2
+    assert min(node._disk.files) > 1
+    node.restart(clean=False)
+    ch = node.channel()
     assert ch.get_bodies("q") == [b"out", b"back", b"waits"]
     assert out.body == b"out"
 
 
-def test_a_file_that_hardly_anything_lives_in_goes_at_once(house: House, ch: Channel) -> None:
+def test_a_file_that_hardly_anything_lives_in_goes_at_once(node: MemoryNode, ch: Channel) -> None:
     """A start reads all files: one queue that nobody takes from must not keep those of others."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, b"out", b"waits")
     ch.declare_queue("busy", durable=True)
@@ -47,18 +47,18 @@ def test_a_file_that_hardly_anything_lives_in_goes_at_once(house: House, ch: Cha
     for _ in range(150):
         ch.publish(bytes(500), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
-        house.advance(0.1)
-        assert len(house._disk.files) <= 2
-    assert min(house._disk.files) > 3
-    house.restart(clean=False)
-    assert house.channel().get_bodies("q") == [b"out", b"waits"]
+        node.advance(0.1)
+        assert len(node._disk.files) <= 2
+    assert min(node._disk.files) > 3
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q") == [b"out", b"waits"]
 
 
 def test_a_long_queue_that_rests_is_written_once_more_and_never_again(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     """Dead letters that wait for somebody must not go from file to file."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     journal.file_bytes_max = 2_000_000
     bodies = [b"%d" % number for number in range(300)]
     fill(ch, *bodies)
@@ -66,27 +66,29 @@ def test_a_long_queue_that_rests_is_written_once_more_and_never_again(
     for _ in range(30):
         ch.publish(bytes(100_000), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
-        house.advance(0.1)
-    assert min(house._disk.files) > 1
-    assert house.queue("q").line.ready.on_disk_count == 300
+        node.advance(0.1)
+    assert min(node._disk.files) > 1
+    assert node.queue("q").line.ready.on_disk_count == 300
     assert ch.get_bodies("q") == bodies
 
 
-def test_a_file_that_large_messages_live_in_stays_for_a_while(house: House, ch: Channel) -> None:
+def test_a_file_that_large_messages_live_in_stays_for_a_while(
+    node: MemoryNode, ch: Channel
+) -> None:
     """To write them with each file once more would be as much again."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, bytes(5000))
     ch.declare_queue("busy", durable=True)
     for _ in range(60):
         ch.publish(bytes(500), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
-        house.advance(0.1)
-    assert min(house._disk.files) == 1
+        node.advance(0.1)
+    assert min(node._disk.files) == 1
 
 
-def test_what_was_settled_meanwhile_is_not_moved(house: House, ch: Channel) -> None:
-    journal = core(house.node).journal
+def test_what_was_settled_meanwhile_is_not_moved(node: MemoryNode, ch: Channel) -> None:
+    journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, b"1", b"2")
     ch.declare_queue("busy", durable=True)
@@ -96,63 +98,63 @@ def test_what_was_settled_meanwhile_is_not_moved(house: House, ch: Channel) -> N
         ch.must_get("busy", no_ack=True)
         if number == 50:
             ch.ack(message.tag)
-        house.advance(0.1)
-    house.restart(clean=False)
-    assert house.channel().get_bodies("q") == [b"2"]
+        node.advance(0.1)
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q") == [b"2"]
 
 
-def test_the_disk_rests_however_much_is_out_for_delivery(house: House, ch: Channel) -> None:
+def test_the_disk_rests_however_much_is_out_for_delivery(node: MemoryNode, ch: Channel) -> None:
     """More than the files that are kept anyway: writing it once more would gain nothing."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, *[b"%500d" % number for number in range(100)])
     ch.consume("q")
     for number in range(100):
         ch.expect_delivery(b"%500d" % number)
-    house.advance(1.0)
+    node.advance(1.0)
     position = journal.position
     for _ in range(20):
-        house.advance(1.0)
+        node.advance(1.0)
     assert journal.position <= position + 1
-    house.restart(clean=False)
-    assert len(house.channel().get_bodies("q")) == 100
+    node.restart(clean=False)
+    assert len(node.channel().get_bodies("q")) == 100
 
 
-def test_a_long_queue_that_is_in_newer_files_stays_in_memory(house: House, ch: Channel) -> None:
+def test_a_long_queue_that_is_in_newer_files_stays_in_memory(node: MemoryNode, ch: Channel) -> None:
     """Only what keeps an old file is moved."""
-    journal = core(house.node).journal
+    journal = node.broker.journal
     fill(ch, b"old")
     old = journal._file.number
     journal.file_bytes_max = 1
     ch.declare_queue("long", durable=True)
     journal.file_bytes_max = 1 << 30
     ch.fill("long", *[b"%d" % number for number in range(300)], properties=PERSISTENT)
-    house.run()
-    compact_file(core(house.node), old)
-    house.advance(1.0)
-    assert house.queue("long").line.ready.on_disk_count == 0
+    node.run()
+    compact_file(node.broker, old)
+    node.advance(1.0)
+    assert node.queue("long").line.ready.on_disk_count == 0
     assert old not in journal.files_by_number or journal.files_by_number[old].live_count == 0
 
 
-def test_a_long_tail_in_the_oldest_file_becomes_a_segment(house: House, ch: Channel) -> None:
-    journal = core(house.node).journal
+def test_a_long_tail_in_the_oldest_file_becomes_a_segment(node: MemoryNode, ch: Channel) -> None:
+    journal = node.broker.journal
     journal.file_bytes_max = 20_000
     bodies = [b"%d" % number for number in range(300)]
     fill(ch, *bodies)
     ch.declare_queue("busy", durable=True)
-    assert house._disk.segments == {}
+    assert node._disk.segments == {}
     for _ in range(300):
         ch.publish(bytes(5000), key="busy", properties=PERSISTENT)
         ch.must_get("busy", no_ack=True)
-    assert len(house._disk.segments) == 1
-    assert house.queue("q").line.ready.on_disk_count == 300
-    assert len(house._disk.files) <= FILES_MAX + 1
+    assert len(node._disk.segments) == 1
+    assert node.queue("q").line.ready.on_disk_count == 300
+    assert len(node._disk.files) <= FILES_MAX + 1
     assert ch.get_bodies("q") == bodies
 
 
-def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(house: House, ch: Channel) -> None:
+def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(node: MemoryNode, ch: Channel) -> None:
     """It waits for a full queue, and is still its old queue's."""
-    house.is_unfinished = True
+    node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("dead", durable=True, arguments=full)
@@ -160,26 +162,26 @@ def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(house: House, ch: Ch
     for _ in range(600):
         ch.publish(bytes(1000), key="q", properties=PERSISTENT)
     tags = [ch.must_get("q").tag for _ in range(600)]
-    press(house)
-    broker = core(house.node)
+    press(node)
+    broker = node.broker
     broker.memory.bytes_max = 1 << 30
     broker.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     tags.append(ch.must_get("q").tag)
-    house.paused = True
+    node.paused = True
     for tag in (*tags[:100], tags[-1]):
         ch.reject(tag, requeue=False)
-    house.paused = False
-    house.run()
-    assert house.queue("q").loading_dead_letters()
+    node.paused = False
+    node.run()
+    assert node.queue("q").loading_dead_letters()
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):
         for _ in range(20):
             ch.publish(bytes(1000), key="other", properties=PERSISTENT)
         ch.get_bodies("other")
-        house.advance(1)
-    assert len(house._disk.files) < 10
+        node.advance(1)
+    assert len(node._disk.files) < 10
 
 
 @pytest.mark.parametrize("file_bytes_max", [2000, 20_000], ids=["crowded", "sparse"])
@@ -188,8 +190,8 @@ def test_an_idle_message_keeps_no_journal_files_of_mirrors(
     file_bytes_max: int, arguments: FieldTable
 ) -> None:
     cluster = MemoryCluster()
-    ch = mirrored.declared(cluster, "a", "idle", **arguments)
-    mirrored.declared(cluster, "a", "busy")
+    ch = replicas.declared(cluster, "a", "idle", **arguments)
+    replicas.declared(cluster, "a", "busy")
     for node in "abc":
         broker(cluster, node).journal.file_bytes_max = file_bytes_max
     properties = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "id"})
@@ -201,4 +203,4 @@ def test_an_idle_message_keeps_no_journal_files_of_mirrors(
     for node in cluster.nodes.values():
         assert len(node._disk.files) <= FILES_MAX + 2
     cluster.restart(clean=False)
-    assert [mirrored.bodies(cluster, node, "idle") for node in "abc"] == [[b"waits"]] * 3
+    assert [replicas.bodies(cluster, node, "idle") for node in "abc"] == [[b"waits"]] * 3

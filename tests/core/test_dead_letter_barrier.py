@@ -3,15 +3,9 @@
 import pytest
 from pamqp.commands import Basic
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_delay_queues import delayed
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import channel
-
-
-@pytest.fixture
-def cluster():
-    return MemoryCluster()
+from tests.support.cluster.access import channel
+from tests.support.cluster.replicas import declared
+from tests.support.queues.delays import delayed
 
 
 def ladder(cluster, kind):

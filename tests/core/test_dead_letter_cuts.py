@@ -16,9 +16,10 @@ from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
 from amqbroker.errors import DiskError
-from tests.core.house import PERSISTENT, core, items
-from tests.core.test_power_cuts import CutHouse
-from tests.semantics.peer import Channel
+from tests.support.disk_nodes import PowerCutNode
+from tests.support.messages import PERSISTENT
+from tests.support.node import core, items
+from tests.support.peer import Channel
 
 # The night's run: AMQBROKER_POWER_CUTS=100000.
 RUNS = int(os.environ.get("AMQBROKER_POWER_CUTS", "60"))
@@ -50,7 +51,7 @@ class Life:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         # What is out for delivery must fit into the files that are kept.
-        self.house = CutHouse(self.random, (600, 2_000))
+        self.node = PowerCutNode(self.random, (600, 2_000))
         self.number = 0
         # How often each message is there; those that are not confirmed are in `maybe` as well.
         self.copies: dict[int, int] = {}
@@ -63,13 +64,13 @@ class Life:
 
     def run(self) -> None:
         """Some lives, each with a look at its begin."""
-        setup = self.house.channel()
+        setup = self.node.channel()
         for name, arguments in QUEUES.items():
             setup.declare_queue(name, durable=True, arguments=arguments)
         clean = True
         for life in range(LIVES):
             self.begin(clean)
-            disk = self.house.folder.disk
+            disk = self.node.folder.disk
             clean = life == LIVES - 1 or self.random.random() < 0.15
             if not clean:
                 disk.fail_at_call = disk.calls + self.random.randint(1, 60)
@@ -78,19 +79,19 @@ class Life:
                     self.step()
             except DiskError:
                 assert not clean
-                self.house.cut_power()
+                self.node.cut_power()
                 continue
             disk.fail_at_call = 0
             if clean:
                 self.hear()
-                self.house.restart(clean=True)
+                self.node.restart(clean=True)
             else:
-                self.house.cut_power()
+                self.node.cut_power()
         self.begin(clean)
 
     def begin(self, clean: bool) -> None:
         """Connect, and compare."""
-        house = self.house
+        node = self.node
         self.held = []
         found = self.look()
         confirmed = {number for number in self.copies if number not in self.maybe}
@@ -100,8 +101,8 @@ class Life:
             assert found == self.copies
         self.copies = found
         self.maybe = set()
-        self.ch = house.channel()
-        self.publisher = house.channel()
+        self.ch = node.channel()
+        self.publisher = node.channel()
         self.publisher.confirm()
         self.confirmed = 0
         self.unconfirmed = []
@@ -109,7 +110,7 @@ class Life:
     def look(self) -> dict[int, int]:
         """How often each message is there. They stay, but may die of being looked at."""
         found: dict[int, int] = {}
-        peek = self.house.channel()
+        peek = self.node.channel()
         seen = -1
         while seen != sum(found.values()):
             seen = sum(found.values())
@@ -118,10 +119,10 @@ class Life:
                     number = int(message.body.split(b" ")[0])
                     found[number] = found.get(number, 0) + 1
             # The narrow queue has room now for what waits for it.
-            self.house.advance(1.1)
-        assert core(self.house.node).dead_letters.entries() == []
+            self.node.advance(1.1)
+        assert core(self.node.node).dead_letters.entries() == []
         peek.peer.drop()
-        self.house.run()
+        self.node.run()
         return found
 
     def step(self) -> None:
@@ -140,7 +141,7 @@ class Life:
         elif action == "settle" and self.held:
             self.settle()
         elif action == "wait":
-            self.house.advance(self.random.choice([0.1, 0.3, 1.2]))
+            self.node.advance(self.random.choice([0.1, 0.3, 1.2]))
 
     def publish(self, count: int) -> None:
         """Persistent messages, some with an expiration of their own."""

@@ -13,12 +13,11 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.errors import DiskError
-from tests.core.house import PERSISTENT, items
-from tests.core.test_full_disk import PLENTY, SmallHouse, leave_room
-from tests.core.test_power_cuts import CutHouse
-from tests.semantics.messages import Message
-from tests.semantics.peer import Channel
-from tests.store.fake_disk import FakeDisk
+from tests.support.disk_nodes import PowerCutNode, SmallDiskNode, leave_room
+from tests.support.messages import PERSISTENT, Message
+from tests.support.node import items
+from tests.support.peer import Channel
+from tests.support.store.fake_disk import PLENTY, FakeDisk
 
 # The night's run: AMQBROKER_HAND_OVERS=100000.
 RUNS = int(os.environ.get("AMQBROKER_HAND_OVERS", "60"))
@@ -28,9 +27,9 @@ TOKENS = 12
 PLACES = ("in", "out")
 
 
-def begin(house: SmallHouse, count: int = 1, *, size: int = 0) -> Channel:
+def begin(node: SmallDiskNode, count: int = 1, *, size: int = 0) -> Channel:
     """A worker has the inputs, which are on disk, and has said what is to become of them."""
-    publisher = house.channel()
+    publisher = node.channel()
     for name in ("in", "out", "other"):
         publisher.declare_queue(name, durable=True)
         publisher.bind(name, "amq.fanout")
@@ -39,8 +38,8 @@ def begin(house: SmallHouse, count: int = 1, *, size: int = 0) -> Channel:
     for number in range(count):
         publisher.publish(b"in %d" % number, key="in", properties=PERSISTENT)
     publisher.expect_confirms(count)
-    house.advance(1)
-    ch = house.channel()
+    node.advance(1)
+    ch = node.channel()
     ch.call(Tx.Select(), Tx.SelectOk)
     for number in range(count):
         tag = ch.must_get("in").tag
@@ -50,11 +49,11 @@ def begin(house: SmallHouse, count: int = 1, *, size: int = 0) -> Channel:
     return ch
 
 
-def left(house: SmallHouse, disk: FakeDisk) -> list[bytes]:
+def left(node: SmallDiskNode, disk: FakeDisk) -> list[bytes]:
     """What a start on this disk finds, without padding."""
-    house.folder.disk = disk
-    house.restart(clean=False)
-    ch = house.channel()
+    node.folder.disk = disk
+    node.restart(clean=False)
+    ch = node.channel()
     found = [body for name in ("in", "out", "other") for body in ch.get_bodies(name)]
     return [body.rstrip(b"\0") for body in found]
 
@@ -65,11 +64,11 @@ def left(house: SmallHouse, disk: FakeDisk) -> list[bytes]:
 )
 def test_a_batch_that_is_cut_at_any_byte(count: int, size: int, calls: int, cuts: range) -> None:
     """The second one is larger than a block of the journal usually is."""
-    house = SmallHouse()
-    house.folder = type(house.folder)(64 * 1024 * 1024)
-    house._start()
-    ch = begin(house, count, size=size)
-    disk = house.folder.disk
+    node = SmallDiskNode()
+    node.folder = type(node.folder)(64 * 1024 * 1024)
+    node._start()
+    ch = begin(node, count, size=size)
+    disk = node.folder.disk
     disk.fail_at_call = disk.calls + calls  # its sync: all of it was written
     with pytest.raises(DiskError, match="cannot sync"):
         ch.send(Tx.Commit())
@@ -80,38 +79,38 @@ def test_a_batch_that_is_cut_at_any_byte(count: int, size: int, calls: int, cuts
     for kept in cuts:
         cut = copy.deepcopy(disk)
         cut.crash(kept_bytes=kept)
-        found.append(left(house, cut))
+        found.append(left(node, cut))
     whole_from = found.index(outputs * 2)
     assert whole_from > 0
     assert found == [inputs] * whole_from + [outputs * 2] * (len(found) - whole_from)
 
 
-def test_what_a_commit_settles_is_on_disk_with_the_answer(house: SmallHouse) -> None:
+def test_what_a_commit_settles_is_on_disk_with_the_answer(node: SmallDiskNode) -> None:
     """Also if somebody has taken the output already, so that it is never written."""
-    ch = begin(house)
-    consumers = [house.channel() for _ in range(2)]
+    ch = begin(node)
+    consumers = [node.channel() for _ in range(2)]
     for consumer, name in zip(consumers, ("out", "other"), strict=True):
         consumer.consume(name, "t", no_ack=True)
     ch.call(Tx.Commit(), Tx.CommitOk)
-    disk = house.folder.disk
+    disk = node.folder.disk
     disk.crash()
-    assert left(house, disk) == []
+    assert left(node, disk) == []
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 30])
-def test_a_full_disk_and_a_crash(house: SmallHouse, seconds: int) -> None:
-    ch = begin(house, size=1_000)
-    house.leave_room(300)
+def test_a_full_disk_and_a_crash(node: SmallDiskNode, seconds: int) -> None:
+    ch = begin(node, size=1_000)
+    node.leave_room(300)
     ch.send(Tx.Commit())
-    house.advance(seconds)
+    node.advance(seconds)
     assert items(ch) == []
-    leave_room(house.folder, PLENTY)
-    house.folder.disk.crash()
-    assert left(house, house.folder.disk) == [b"in 0"]
+    leave_room(node.folder, PLENTY)
+    node.folder.disk.crash()
+    assert left(node, node.folder.disk) == [b"in 0"]
 
 
-def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(house: SmallHouse) -> None:
-    producer, worker = house.channel(), house.channel()
+def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(node: SmallDiskNode) -> None:
+    producer, worker = node.channel(), node.channel()
     for name in ("in", "out"):
         producer.declare_queue(name, durable=True)
     producer.declare_queue("other", durable=True, arguments={"x-max-length": 1})
@@ -120,52 +119,52 @@ def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(house: SmallHo
     worker.call(Tx.Select(), Tx.SelectOk)
     status, job = worker.must_get("other"), worker.must_get("in")
     producer.publish(b"new", key="other", properties=PERSISTENT)
-    house.advance(1)
-    house.leave_room(300)
+    node.advance(1)
+    node.leave_room(300)
     worker.publish(b"result" + bytes(100_000), key="out", properties=PERSISTENT)
     worker.send(Basic.Nack(status.tag, requeue=True))
     worker.ack(job.tag)
     worker.send(Tx.Commit())
-    house.advance(3)
+    node.advance(3)
     assert items(worker) == []
-    leave_room(house.folder, PLENTY)
-    house.folder.disk.crash()
-    assert b"job" in left(house, house.folder.disk)
+    leave_room(node.folder, PLENTY)
+    node.folder.disk.crash()
+    assert b"job" in left(node, node.folder.disk)
 
 
-def test_a_full_disk_has_room_again(house: SmallHouse) -> None:
-    ch = begin(house, size=1_000)
-    house.leave_room(300)
+def test_a_full_disk_has_room_again(node: SmallDiskNode) -> None:
+    ch = begin(node, size=1_000)
+    node.leave_room(300)
     ch.send(Tx.Commit())
-    house.advance(3)
-    house.leave_room(PLENTY)
-    house.advance(10)
+    node.advance(3)
+    node.leave_room(PLENTY)
+    node.advance(10)
     ch.expect(Tx.CommitOk)
-    house.folder.disk.crash()
-    assert left(house, house.folder.disk) == [b"out 0"] * 2
+    node.folder.disk.crash()
+    assert left(node, node.folder.disk) == [b"out 0"] * 2
 
 
-def test_consumers_make_room_though_a_commit_waits(house: SmallHouse) -> None:
+def test_consumers_make_room_though_a_commit_waits(node: SmallDiskNode) -> None:
     """Its input is in the oldest journal file, and does not keep those behind it."""
-    ch = begin(house, size=30_000)
-    publisher, consumer = house.channel(), house.channel()
+    ch = begin(node, size=30_000)
+    publisher, consumer = node.channel(), node.channel()
     publisher.declare_queue("q", durable=True)
     publisher.confirm()
     for _ in range(30):
         publisher.publish(bytes(10_000), key="q", properties=PERSISTENT)
     publisher.expect_confirms(30)
-    house.leave_room(20_000)
+    node.leave_room(20_000)
     ch.send(Tx.Commit())
-    house.advance(1)
+    node.advance(1)
     assert items(ch) == []
     assert len(consumer.get_bodies("q")) == 30
-    house.advance(10)
+    node.advance(10)
     assert isinstance(items(ch)[-1], Tx.CommitOk)
 
 
 @pytest.fixture
-def house() -> SmallHouse:
-    return SmallHouse()
+def node() -> SmallDiskNode:
+    return SmallDiskNode()
 
 
 # At random.
@@ -174,8 +173,8 @@ def house() -> SmallHouse:
 class Worker:
     """One that hands tokens over, and those that it has."""
 
-    def __init__(self, house: CutHouse) -> None:
-        self.ch = house.channel()
+    def __init__(self, node: PowerCutNode) -> None:
+        self.ch = node.channel()
         self.ch.call(Tx.Select(), Tx.SelectOk)
         self.taken: list[tuple[str, Message]] = []
         self.numbers: list[Message] = []  # taken from "last", to be requeued
@@ -186,7 +185,7 @@ class HandOvers:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.house = CutHouse(self.random)
+        self.node = PowerCutNode(self.random)
         self.workers: list[Worker] = []
         self.publisher: Channel
         self.sent: list[int] = []
@@ -196,7 +195,7 @@ class HandOvers:
 
     def run(self) -> None:
         """Some lives, each of which ends with a power cut."""
-        ch = self.house.channel()
+        ch = self.node.channel()
         for name in PLACES:
             ch.declare_queue(name, durable=True)
         ch.declare_queue("last", durable=True, arguments={"x-max-length": 1})
@@ -211,12 +210,12 @@ class HandOvers:
 
     def live(self) -> None:
         """Until the power fails."""
-        house, random = self.house, self.random
-        self.workers = [Worker(house) for _ in range(2)]
-        self.publisher = house.channel()
+        node, random = self.node, self.random
+        self.workers = [Worker(node) for _ in range(2)]
+        self.publisher = node.channel()
         self.publisher.confirm()
         self.sent = []
-        disk = house.folder.disk
+        disk = node.folder.disk
         if random.random() < 0.7:
             disk.fail_at_call = disk.calls + random.randint(1, 60)
         steps = [self.fetch, self.hand_over, self.publish, self.take, self.change_disk]
@@ -230,20 +229,20 @@ class HandOvers:
         except DiskError:
             pass
         disk.fail_at_call = 0
-        house.disk_is_slow = False
-        leave_room(house.folder, PLENTY)
-        house.cut_power()
+        node.disk_is_slow = False
+        leave_room(node.folder, PLENTY)
+        node.cut_power()
 
     def is_held_back(self, ch: Channel) -> bool:
         """Whether the node reads nothing from it now, or would take any command for a mistake."""
         transport = ch.peer.transport
-        is_committing = self.house.core_channel(ch).waiting_position != 0
-        return is_committing or self.house.is_held_back(transport)  # type: ignore[arg-type]
+        is_committing = self.node.core_channel(ch).waiting_position != 0
+        return is_committing or self.node.is_held_back(transport)  # type: ignore[arg-type]
 
     def fetch(self, worker: Worker | None = None) -> None:
         """Nobody can get anything from a disk that is slow."""
         worker = worker or self.random.choice(self.workers)
-        if self.house.disk_is_slow or self.is_held_back(worker.ch):
+        if self.node.disk_is_slow or self.is_held_back(worker.ch):
             return
         items(worker.ch)
         worker.ch.peer._inbox[0].clear()  # it was blocked for a while
@@ -286,27 +285,27 @@ class HandOvers:
         self.publish()
         self.fetch(worker)
         self.publish()
-        leave_room(self.house.folder, self.random.choice([100, 200, 400]))
+        leave_room(self.node.folder, self.random.choice([100, 200, 400]))
         self.hand_over(worker)
-        self.house.advance(0.1)
+        self.node.advance(0.1)
 
     def take(self) -> None:
         """One token for good."""
-        if not self.house.disk_is_slow:
-            message = self.house.channel().get("out", no_ack=True)
+        if not self.node.disk_is_slow:
+            message = self.node.channel().get("out", no_ack=True)
             if message is not None:
                 self.gone.add(number_of(message))
 
     def change_disk(self) -> None:
         """It is slow, or full, or neither any more; time passes."""
-        house, random = self.house, self.random
-        house.disk_is_slow = random.random() < 0.3
-        leave_room(house.folder, random.choice([0, 100, 500, 2_000, PLENTY, PLENTY]))
-        house.advance(random.choice([0.1, 3, 7]))
+        node, random = self.node, self.random
+        node.disk_is_slow = random.random() < 0.3
+        leave_room(node.folder, random.choice([0, 100, 500, 2_000, PLENTY, PLENTY]))
+        node.advance(random.choice([0.1, 3, 7]))
 
     def check(self) -> None:
         """Each token is in one place."""
-        ch = self.house.channel()
+        ch = self.node.channel()
         found: list[int] = []
         last: list[int] = []
         for name, numbers in (("in", found), ("out", found), ("last", last)):
@@ -318,7 +317,7 @@ class HandOvers:
         assert max(last, default=0) >= self.newest
         assert len(last) <= 1
         ch.peer.drop()
-        self.house.run()
+        self.node.run()
 
 
 def number_of(message: Message) -> int:

@@ -6,9 +6,8 @@ from pamqp.commands import Basic
 from amqbroker.core.homes import home_of
 from amqbroker.management.parameters import set_global_parameter
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import channel
-from tests.core.house import core
+from tests.support.cluster.access import channel
+from tests.support.cluster.memory import MemoryCluster
 
 REFUSED = "ACCESS_REFUSED - queue 'q' in vhost '/' "
 
@@ -19,18 +18,18 @@ def set_homes(broker, homes):
     set_policy(broker, "/", "homes", "", {"partition-homes": homes})
 
 
-def test_partitions_take_turns_and_other_queues_belong_to_the_first_cluster(house, ch):
+def test_partitions_take_turns_and_other_queues_belong_to_the_first_cluster(node, ch):
     ch.declare_exchange("p", "x-consistent-hash", arguments={"x-partitions": 3})
     ch.declare_queue("q-1")
-    set_homes(core(house.node), ["east", "west"])
-    homes = {name: home_of(queue) for name, queue in house.vhost().queues.items()}
+    set_homes(node.broker, ["east", "west"])
+    homes = {name: home_of(queue) for name, queue in node.vhost().queues.items()}
     assert homes == {"p-0": "east", "p-1": "west", "p-2": "east", "q-1": "east"}
 
 
 @pytest.mark.parametrize("method", [Basic.Consume(queue="q"), Basic.Get(queue="q")])
-def test_an_outbox_refuses_clients_and_names_the_home(house, ch, method):
+def test_an_outbox_refuses_clients_and_names_the_home(node, ch, method):
     ch.declare_queue("q")
-    set_homes(core(house.node), "west")
+    set_homes(node.broker, "west")
     ch.fails(method, 403, REFUSED + "is an outbox: consume in its home cluster 'west'")
 
 
@@ -43,11 +42,11 @@ def test_an_outbox_refuses_clients_and_names_the_home(house, ch, method):
         (None, "west", "it has no partition-homes policy"),
     ],
 )
-def test_only_an_outbox_admits_a_link_and_only_that_of_its_home(house, ch, homes, claimed, actual):
+def test_only_an_outbox_admits_a_link_and_only_that_of_its_home(node, ch, homes, claimed, actual):
     ch.declare_queue("q")
-    set_global_parameter(core(house.node), "cluster_name", "east")
+    set_global_parameter(node.broker, "cluster_name", "east")
     if homes:
-        set_homes(core(house.node), homes)
+        set_homes(node.broker, homes)
     ch.fails(
         Basic.Consume(queue="q", arguments={"x-home-cluster": claimed}),
         403,
@@ -55,18 +54,18 @@ def test_only_an_outbox_admits_a_link_and_only_that_of_its_home(house, ch, homes
     )
 
 
-def test_a_new_home_cancels_consumers_but_accepts_their_acks(house, ch):
+def test_a_new_home_cancels_consumers_but_accepts_their_acks(node, ch):
     ch.declare_queue("q")
     for tag in ("first", "second"):
         ch.consume("q", tag)
     ch.publish(key="q")
     delivery = ch.expect_delivery()
-    set_homes(core(house.node), "west")
+    set_homes(node.broker, "west")
     assert [ch.expect(Basic.Cancel).consumer_tag for _ in range(2)] == ["first", "second"]
     ch.ack(delivery.method.delivery_tag)
     ch.consume("q", "link", arguments={"x-home-cluster": "west"})
-    assert house.queue("q").unacked_count == 0
-    set_homes(core(house.node), "north")
+    assert node.queue("q").unacked_count == 0
+    set_homes(node.broker, "north")
     assert ch.expect(Basic.Cancel).consumer_tag == "link"
 
 

@@ -15,21 +15,20 @@ from amqbroker.core.memory_usage import (
     UNACKED_BYTES,
     measure_usage,
 )
+from tests.support.node import MemoryNode
 
-from .house import House, core
 
-
-def test_everything_is_in_the_account(house: House) -> None:
-    before = measure_usage(core(house.node), 7)
+def test_everything_is_in_the_account(node: MemoryNode) -> None:
+    before = measure_usage(node.broker, 7)
     assert before.base == 7
-    ch = house.channel()
+    ch = node.channel()
     ch.declare_queue("q")
     ch.declare_queue("d", durable=True)
     ch.bind("q", "amq.direct", "key")
     ch.fill("q", b"1", b"2", b"3")
     ch.consume("q", "c")
     ch.expect_delivery()
-    found = measure_usage(core(house.node), 7)
+    found = measure_usage(node.broker, 7)
     assert found.connections == CONNECTION_BYTES
     assert found.channels == CHANNEL_BYTES
     assert found.consumers == CONSUMER_BYTES
@@ -37,51 +36,51 @@ def test_everything_is_in_the_account(house: House) -> None:
     assert found.bindings >= before.bindings + BINDING_BYTES
     assert found.routes >= ROUTE_BYTES
     assert found.unacked == 3 * UNACKED_BYTES
-    assert found.messages == core(house.node).memory.bytes
+    assert found.messages == node.broker.memory.bytes
     assert found.total() == sum(found.by_category().values())
 
 
-def test_what_is_gone_is_not_in_the_account(house: House) -> None:
-    before = measure_usage(core(house.node), 0).by_category()
-    ch = house.channel()
+def test_what_is_gone_is_not_in_the_account(node: MemoryNode) -> None:
+    before = measure_usage(node.broker, 0).by_category()
+    ch = node.channel()
     ch.declare_queue("q")
     ch.fill("q", b"1")
     ch.delete_queue("q")
     ch.peer.close()
-    after = measure_usage(core(house.node), 0).by_category()
+    after = measure_usage(node.broker, 0).by_category()
     assert after | {"routes": 0} == before | {"routes": 0}
 
 
-def test_what_went_and_is_still_resident_is_unused(house: House) -> None:
-    house.node.start_serving(0)
-    house.node.memory_measured(50_000_000, 0.0)
-    assert house.node.memory_usage().retained_by_allocator == 0
-    core(house.node).memory.bytes += 1_000_000
-    house.node.memory_measured(51_000_000, 1.0)
-    core(house.node).memory.bytes -= 1_000_000
-    account = house.node.memory_usage()
+def test_what_went_and_is_still_resident_is_unused(node: MemoryNode) -> None:
+    node.node.start_serving(0)
+    node.node.memory_measured(50_000_000, 0.0)
+    assert node.node.memory_usage().retained_by_allocator == 0
+    node.broker.memory.bytes += 1_000_000
+    node.node.memory_measured(51_000_000, 1.0)
+    node.broker.memory.bytes -= 1_000_000
+    account = node.node.memory_usage()
     assert account.retained_by_allocator == 1_000_000
     assert account.total() - account.used_bytes() == 1_000_000
     # Most of it was given back, and new messages take the rest.
-    house.node.memory_measured(account.used_bytes() + 300_000, 2.0)
-    assert house.node.memory_usage().retained_by_allocator == 300_000
-    core(house.node).memory.bytes += 200_000
-    assert house.node.memory_usage().retained_by_allocator == 100_000
-    core(house.node).memory.bytes -= 200_000
+    node.node.memory_measured(account.used_bytes() + 300_000, 2.0)
+    assert node.node.memory_usage().retained_by_allocator == 300_000
+    node.broker.memory.bytes += 200_000
+    assert node.node.memory_usage().retained_by_allocator == 100_000
+    node.broker.memory.bytes -= 200_000
 
 
-def test_what_waits_is_in_the_account(house: House) -> None:
-    ch = house.channel()
+def test_what_waits_is_in_the_account(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q")
-    buffers = measure_usage(core(house.node), 0).buffers
+    buffers = measure_usage(node.broker, 0).buffers
     data = bytes(1000)
     ch.send(Basic.Publish(routing_key="q"))
     ch.peer.send_raw(b"\x03\x00\x01\x00\x00\x10\x00" + data)
-    assert measure_usage(core(house.node), 0).buffers >= buffers + 1000
+    assert measure_usage(node.broker, 0).buffers >= buffers + 1000
 
 
-def test_the_base_is_what_was_there_before(house: House) -> None:
-    house.node.start_serving(1_000_000)
-    assert house.node.memory_usage().total() == 1_000_000
-    house.channel()
-    assert house.node.memory_usage().total() > 1_000_000
+def test_the_base_is_what_was_there_before(node: MemoryNode) -> None:
+    node.node.start_serving(1_000_000)
+    assert node.node.memory_usage().total() == 1_000_000
+    node.channel()
+    assert node.node.memory_usage().total() > 1_000_000

@@ -7,8 +7,9 @@ import pytest
 from amqbroker.core.new_queues import check_queue_limit
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import ChannelException
-from tests.core.house import House, make_queue
-from tests.semantics.peer import Channel
+from tests.support.factories import make_queue
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_a_limit_counts_what_is_there_and_what_comes() -> None:
@@ -23,9 +24,9 @@ def test_a_limit_counts_what_is_there_and_what_comes() -> None:
     check_queue_limit(vhost, "d", 100)
 
 
-def test_what_is_refused_is_not_made(house: House, ch: Channel) -> None:
+def test_what_is_refused_is_not_made(node: MemoryNode, ch: Channel) -> None:
     for arguments in ({"x-queue-type": "quorum"}, {"x-max-priority": 256}):
         with pytest.raises(AssertionError):
             ch.declare_queue("q", arguments=dict(arguments))
-        ch = house.channel()
-    assert not house.vhost().queues
+        ch = node.channel()
+    assert not node.vhost().queues

@@ -6,8 +6,9 @@ from pamqp import commands
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.releases import FIRST_RELEASE_BY_FEATURE
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import channel, queue
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
 
 ARGUMENTS = {"x-max-length": 3}
 OLD = "node 'node-b' runs the older version 0.2.0"
@@ -17,15 +18,6 @@ OLD = "node 'node-b' runs the older version 0.2.0"
 def new_argument(monkeypatch):
     """As if release 0.3 were the first to know this argument, and this setting of policies."""
     monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "max-length", 3)
-
-
-def run_version(cluster, node, version, away_s=1.0):
-    """Another version of the broker is installed on this node."""
-    cluster.nodes[node].stop()
-    cluster.advance(away_s)
-    cluster.nodes[node].start()
-    cluster.nodes[node].node.cluster.version = version
-    cluster.advance(5.0)
 
 
 @pytest.mark.parametrize("node", "ab")

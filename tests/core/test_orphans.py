@@ -7,10 +7,11 @@ from amqbroker.core.definitions import queue_key
 from amqbroker.core.orphans import LOST_VHOST, has_orphans
 from amqbroker.management.policies import set_policy
 from amqbroker.store.records import SNAPSHOT_NAMES, journal_number
-from tests.cluster.test_deduplication import ONCE, confirmed
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.queues.streams.clients import Reader, publish
 from tests.sim.bad_disks.network import Cluster
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.deduplication import ONCE, confirmed
+from tests.support.messages import PERSISTENT
+from tests.support.queues.streams import Reader, publish
 
 
 def make_cluster(names="abc"):

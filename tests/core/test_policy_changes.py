@@ -11,8 +11,9 @@ from amqbroker.exchanges.registry import make_exchange
 from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT
-from tests.core.house import House, Restartable, core
-from tests.semantics.peer import Channel
+from tests.support.factories import Restartable
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def _policy(name: str, pattern: str, priority: int = 0, **definition: object) -> Policy:
@@ -50,9 +51,9 @@ def test_the_next_best_policy_takes_over() -> None:
     assert queue.rules.max_length == 2
 
 
-def test_many_queues_have_their_policies_in_the_order_of_the_changes(house: House) -> None:
+def test_many_queues_have_their_policies_in_the_order_of_the_changes(node: MemoryNode) -> None:
     """Some turns later; one that is deleted meanwhile stays as it was."""
-    broker, vhost = core(house.node), house.vhost()
+    broker, vhost = node.broker, node.vhost()
     for number in range(3 * QUEUES_PER_TURN):
         broker.create_queue(vhost, f"q{number}", False, False, 0, {})
     queues = list(vhost.queues.values())
@@ -62,11 +63,11 @@ def test_many_queues_have_their_policies_in_the_order_of_the_changes(house: Hous
     clear_policy(broker, vhost, "low", False)
     assert (queues[0].rules.max_length, queues[-1].rules.max_length) == (1, NO_LIMIT)
     broker.delete_queue(vhost, queues[-1])
-    house.run()
+    node.run()
     assert {queue.rules.max_length for queue in queues[:-1]} == {3}
     assert queues[-1].rules.max_length == NO_LIMIT
     clear_policy(broker, vhost, "high", False)
-    house.run()
+    node.run()
     assert {queue.rules.max_length for queue in queues} == {NO_LIMIT}
 
 
@@ -103,40 +104,42 @@ def test_a_restart_finds_policies_and_gives_them_to_queues() -> None:
     assert home.vhost.exchanges["amq.fanout"].alternate == "x"
 
 
-def test_a_queue_expires_by_a_policy_that_came_later(house: House, ch: Channel) -> None:
+def test_a_queue_expires_by_a_policy_that_came_later(node: MemoryNode, ch: Channel) -> None:
     """The time begins when the policy is set; another policy of the same time does not restart
     it."""
-    broker, vhost = core(house.node), house.vhost()
+    broker, vhost = node.broker, node.vhost()
     ch.declare_queue("q")
-    house.advance(60.0)
+    node.advance(60.0)
     set_policy(broker, vhost, _policy("p", "q", expires=10_000), False)
-    house.advance(6.0)
+    node.advance(6.0)
     set_policy(broker, vhost, _policy("p", "q", expires=10_000, max_length=1), False)
-    house.advance(3.0)
+    node.advance(3.0)
     assert ch.queue_exists("q")
-    house.advance(10.5)
+    node.advance(10.5)
     assert not ch.queue_exists("q")
 
 
-def test_a_queue_without_the_policy_does_not_expire_any_more(house: House, ch: Channel) -> None:
-    broker, vhost = core(house.node), house.vhost()
+def test_a_queue_without_the_policy_does_not_expire_any_more(node: MemoryNode, ch: Channel) -> None:
+    broker, vhost = node.broker, node.vhost()
     ch.declare_queue("q")
     set_policy(broker, vhost, _policy("p", "q", expires=10_000), False)
     clear_policy(broker, vhost, "p", False)
-    house.advance(60.0)
+    node.advance(60.0)
     assert ch.queue_exists("q")
 
 
-def test_a_shorter_expiry_begins_at_once(house: House, ch: Channel) -> None:
+def test_a_shorter_expiry_begins_at_once(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-expires": 50_000})
-    set_policy(core(house.node), house.vhost(), _policy("p", "q", expires=5_000), False)
-    house.advance(6.0)
+    set_policy(node.broker, node.vhost(), _policy("p", "q", expires=5_000), False)
+    node.advance(6.0)
     assert not ch.queue_exists("q")
 
 
-def test_an_alternate_exchange_by_policy_changes_routes_at_once(house: House, ch: Channel) -> None:
+def test_an_alternate_exchange_by_policy_changes_routes_at_once(
+    node: MemoryNode, ch: Channel
+) -> None:
     """Routes that are cached included, and back again."""
-    broker, vhost = core(house.node), house.vhost()
+    broker, vhost = node.broker, node.vhost()
     ch.declare_exchange("e")
     ch.declare_exchange("lost", "fanout")
     ch.declare_queue("q")

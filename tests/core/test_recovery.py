@@ -17,8 +17,10 @@ from amqbroker.queues.types import CLASSIC_TYPE
 from amqbroker.store.journal import Journal
 from amqbroker.store.recovery import Problem, Recovered, RecoveredFile, recover_from_bytes
 from amqbroker.wire.tables import decode_table, encode_table
-from tests.core.house import PERSISTENT, House, Restartable, core, make_broker, make_message
-from tests.semantics.peer import Channel
+from tests.support.factories import Restartable, make_broker, make_message
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 clean_or_not = pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 
@@ -34,21 +36,23 @@ def test_a_queue_that_never_held_a_message_keeps_its_id() -> None:
 
 @clean_or_not
 def test_messages_of_a_deleted_queue_are_not_those_of_the_next(
-    house: House, ch: Channel, clean: bool
+    node: MemoryNode, ch: Channel, clean: bool
 ) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"old", properties=PERSISTENT)
     ch.delete_queue("q")
-    house.restart(clean=clean)
-    ch = house.channel()
+    node.restart(clean=clean)
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"new", properties=PERSISTENT)
-    house.restart(clean=clean)
-    assert house.channel().get_bodies("q") == [b"new"]
+    node.restart(clean=clean)
+    assert node.channel().get_bodies("q") == [b"new"]
 
 
 @clean_or_not
-def test_new_messages_come_after_those_of_before(house: House, ch: Channel, clean: bool) -> None:
+def test_new_messages_come_after_those_of_before(
+    node: MemoryNode, ch: Channel, clean: bool
+) -> None:
     """The indexes go on, also when all messages of a queue are gone, and over several restarts."""
     ch.declare_queue("q", durable=True)
     for number in range(4):
@@ -56,21 +60,21 @@ def test_new_messages_come_after_those_of_before(house: House, ch: Channel, clea
         if number == 1:
             for _ in range(2):
                 ch.ack(ch.must_get("q").tag)
-            house.advance(1.0)
-        house.restart(clean=clean)
-        ch = house.channel()
+            node.advance(1.0)
+        node.restart(clean=clean)
+        ch = node.channel()
     assert ch.get_bodies("q") == [b"2", b"3"]
 
 
-def test_one_message_in_several_queues_is_settled_in_each(house: House, ch: Channel) -> None:
+def test_one_message_in_several_queues_is_settled_in_each(node: MemoryNode, ch: Channel) -> None:
     for queue in ("a", "b"):
         ch.declare_queue(queue, durable=True)
         ch.bind(queue, "amq.fanout")
     ch.publish(b"m", exchange="amq.fanout", properties=PERSISTENT)
     ch.ack(ch.must_get("a").tag)
-    house.advance(1.0)
-    house.restart(clean=False)
-    ch = house.channel()
+    node.advance(1.0)
+    node.restart(clean=False)
+    ch = node.channel()
     assert (ch.get_bodies("a"), ch.get_bodies("b")) == ([], [b"m"])
 
 
@@ -101,13 +105,15 @@ def test_a_definition_that_makes_no_sense_stops_the_start(key: bytes, value: byt
         restore(make_broker(Journal(recovered)), recovered)
 
 
-def test_messages_that_no_queue_claims_are_counted_in_the_log(house: House, ch: Channel) -> None:
+def test_messages_that_no_queue_claims_are_counted_in_the_log(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
     ch.delete_queue("q")
-    house.restart(clean=False)
-    house.run()
-    assert "2 messages of deleted queues were still on disk and are removed" in house.log_lines
+    node.restart(clean=False)
+    node.run()
+    assert "2 messages of deleted queues were still on disk and are removed" in node.log_lines
 
 
 def damaged(*queue_ids: int) -> Recovered:
@@ -152,13 +158,13 @@ def test_messages_of_queues_that_were_deleted_are_not() -> None:
 
 
 @pytest.mark.parametrize("block", [0, 1, 2])
-def test_no_damaged_block_costs_a_queue(house: House, ch: Channel, block: int) -> None:
-    house.run()
-    data = house._disk.files[1]
+def test_no_damaged_block_costs_a_queue(node: MemoryNode, ch: Channel, block: int) -> None:
+    node.run()
+    data = node._disk.files[1]
     before = len(data)
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"m", properties=PERSISTENT)
-    data = house._disk.files[1]
+    data = node._disk.files[1]
     starts = [at for at in range(before, len(data)) if data[at : at + 4] == b"blok"]
     assert len(starts) == 3
     flipped = bytearray(data)
@@ -171,26 +177,26 @@ def test_no_damaged_block_costs_a_queue(house: House, ch: Channel, block: int) -
     assert queue.line.ready.count == (0 if block == 2 else 1)
 
 
-def test_expiry_runs_again_from_the_start(house: House, ch: Channel) -> None:
+def test_expiry_runs_again_from_the_start(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-expires": 10_000})
-    house.advance(8.0)
-    house.restart(clean=True)
-    house.advance(8.0)
-    ch = house.channel()
-    assert "q" in house.vhost().queues
-    house.advance(3.0)
+    node.advance(8.0)
+    node.restart(clean=True)
+    node.advance(8.0)
+    ch = node.channel()
+    assert "q" in node.vhost().queues
+    node.advance(3.0)
     assert not ch.queue_exists("q")
 
 
 def test_the_redelivered_flag_survives_a_clean_stop_on_its_own_message(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"0", b"1", b"2", properties=PERSISTENT)
     ch.must_get("q")
     ch.nack(ch.must_get("q").tag)
-    house.restart(clean=True)
-    ch = house.channel()
+    node.restart(clean=True)
+    ch = node.channel()
     found = [ch.must_get("q", no_ack=True) for _ in range(3)]
     assert [(each.body, each.redelivered) for each in found] == [
         (b"0", True),
@@ -199,30 +205,30 @@ def test_the_redelivered_flag_survives_a_clean_stop_on_its_own_message(
     ]
 
 
-def test_a_queue_without_durable_messages_comes_back_empty(house: House, ch: Channel) -> None:
+def test_a_queue_without_durable_messages_comes_back_empty(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, auto_delete=True)
     ch.publish(b"m", key="q", properties=Basic.Properties(delivery_mode=1))
-    house.restart(clean=True)
-    queue = house.queue("q")
+    node.restart(clean=True)
+    queue = node.queue("q")
     assert (queue.auto_delete, queue.durable, queue.line.ready.count) == (True, True, 0)
 
 
-def test_expensive_stored_hash_matches_no_password(house: House) -> None:
+def test_expensive_stored_hash_matches_no_password(node: MemoryNode) -> None:
     """An earlier version took it: the broker starts all the same."""
-    broker = core(house.node)
+    broker = node.broker
     users.add_user(broker, "ann", rabbit_hash(b"a", b"salt"))
     ann = broker.users.users["ann"]
     ann.password_hash = "$argon2id$v=19$m=4194304,t=100,p=1$AAECAwQFBgcICQoLDA0ODw$" + "A" * 43
     broker.journal.define(definitions.user_key("ann"), definitions.user_value(ann))
-    house.restart(clean=True)
-    assert core(house.node).users.users["ann"].password_hash is None
-    house.run()
-    assert any("user 'ann' cannot log in with a password" in line for line in house.log_lines)
+    node.restart(clean=True)
+    assert node.broker.users.users["ann"].password_hash is None
+    node.run()
+    assert any("user 'ann' cannot log in with a password" in line for line in node.log_lines)
 
 
-def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(house: House) -> None:
+def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(node: MemoryNode) -> None:
     """It took `[:alpha:]` for a set of these characters; the broker starts all the same."""
-    broker = core(house.node)
+    broker = node.broker
     users.add_user(broker, "ann", None)
     table = decode_table(definitions.user_value(broker.users.users["ann"]), 0)
     table["permissions"] = {"/": [".*", "[:alpha:]", "\\N{DASH}"]}
@@ -230,14 +236,14 @@ def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(house: Hous
     broker.journal.define(definitions.user_key("ann"), encode_table(table))
     policy = {"pattern": "[:alpha:]", "apply_to": "all", "priority": 0, "definition": {}}
     broker.journal.define(definitions.policy_key("/", "p", False), encode_table(policy))
-    house.restart(clean=True)
-    broker = core(house.node)
+    node.restart(clean=True)
+    broker = node.broker
     restored = broker.users.users["ann"]
     assert restored.has_permission(CONFIGURE, QUEUE, "a", "/")
     assert not restored.has_permission(WRITE, QUEUE, "a", "/")
     assert not restored.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")
     assert broker.vhosts["/"].policies.for_queue("a", CLASSIC_TYPE) is None
-    house.run()
-    said = [line for line in house.log_lines if "cannot be used, and matches nothing" in line]
+    node.run()
+    said = [line for line in node.log_lines if "cannot be used, and matches nothing" in line]
     assert len(said) == 4
     assert said[0].startswith("the pattern '[:alpha:]' of user 'ann' cannot be used")

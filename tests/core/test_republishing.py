@@ -12,8 +12,8 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.errors import DiskError
-from tests.core.house import items
-from tests.core.test_power_cuts import CutHouse
+from tests.support.disk_nodes import PowerCutNode
+from tests.support.node import items
 
 # The night's run: AMQBROKER_REPUBLISHING=100000.
 RUNS = int(os.environ.get("AMQBROKER_REPUBLISHING", "100"))
@@ -24,17 +24,17 @@ ONCE = {"x-message-deduplication": True}
 @pytest.mark.parametrize("seed", range(RUNS))
 def test_a_message_that_is_published_until_it_is_confirmed_is_there_once(seed: int) -> None:
     random = Random(seed)
-    house = CutHouse(random)
-    house.channel().declare_queue("q", durable=True, arguments=ONCE)
-    house.run()
+    node = PowerCutNode(random)
+    node.channel().declare_queue("q", durable=True, arguments=ONCE)
+    node.run()
     wanted = {b"%d" % number + b"." * random.choice([0, 500]): False for number in range(40)}
     taken: set[bytes] = set()
     for cut in range(CUTS + 1):
-        disk = house.folder.disk
+        disk = node.folder.disk
         if cut < CUTS:
             disk.fail_at_call = disk.calls + random.randint(1, 12)
         try:
-            ch = house.channel()
+            ch = node.channel()
             ch.confirm()
             left = [body for body, is_confirmed in wanted.items() if not is_confirmed]
             waiting: dict[int, bytes] = {}
@@ -52,12 +52,12 @@ def test_a_message_that_is_published_until_it_is_confirmed_is_there_once(seed: i
                 if message is not None:
                     taken.add(message.body)
                     ch.ack(message.tag)
-                    house.advance(1)
+                    node.advance(1)
         except DiskError:
             assert cut < CUTS
         disk.fail_at_call = 0
-        house.cut_power()
-    found = house.channel().get_bodies("q")
+        node.cut_power()
+    found = node.channel().get_bodies("q")
     assert len(found) == len(set(found))
     # What was acknowledged may be back.
     assert wanted.keys() - found <= taken

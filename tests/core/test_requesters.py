@@ -10,10 +10,9 @@ from amqbroker.management import users
 from amqbroker.sessions.transaction_buffer import REQUEUE
 from amqbroker.testing import broker, cluster
 from amqbroker.transfer.leases import Leases
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY, EVERYTHING, Issuer
-from tests.core.house import core
-from tests.server.process import wait_until
+from tests.support.admin.api import Api
+from tests.support.auth.provider import API_ONLY, EVERYTHING, Issuer
+from tests.support.process import wait_until
 
 QUEUE = "queues/%2F/q"
 GET = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_false", "wait_s": 300}
@@ -104,22 +103,22 @@ def test_a_request_that_waits_on_another_node_ends_with_its_user():
         )
 
 
-def test_a_new_user_of_the_same_name_does_not_inherit_leases(house, ch):
-    node, leases = core(house.node), Leases(core(house.node))
+def test_a_new_user_of_the_same_name_does_not_inherit_leases(node, ch):
+    core_broker, leases = node.broker, Leases(node.broker)
     ch.declare_queue("q")
     ch.fill("q", b"m")
 
     def lease_as_new_user(name):
-        users.add_user(node, "ann", None)
-        users.set_permissions(node, "/", "ann", "", "", ".*")
-        requester = Requester(node, node.users.get("ann"), 0, "/", "q")
-        return leases.open(name, house.vhost(), house.queue("q"), 1, lambda: None, requester)
+        users.add_user(core_broker, "ann", None)
+        users.set_permissions(core_broker, "/", "ann", "", "", ".*")
+        requester = Requester(core_broker, core_broker.users.get("ann"), 0, "/", "q")
+        return leases.open(name, node.vhost(), node.queue("q"), 1, lambda: None, requester)
 
     old = lease_as_new_user("old")
     old.start_expiry(60)
-    users.delete_user(node, "ann")
+    users.delete_user(core_broker, "ann")
     new = lease_as_new_user("new")
     assert (old.refusal(), len(old.entries)) == ("user 'ann' was deleted", 0)
     assert (new.refusal(), len(new.entries)) == ("", 1)
     new.end(REQUEUE)
-    house.run()
+    node.run()

@@ -4,51 +4,50 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.queues import reasons
-from tests.core.house import core
 
 
-def counted(house, name=""):
-    traffic = house.vhost().exchanges[name].traffic
+def counted(node, name=""):
+    traffic = node.vhost().exchanges[name].traffic
     return traffic.dropped, traffic.returned
 
 
-def test_only_a_dropped_message_is_logged(house, ch):
+def test_only_a_dropped_message_is_logged(node, ch):
     ch.publish(b"m", key="returned", mandatory=True)
     ch.publish(b"m", key="dropped")
-    assert counted(house) == (1, 1)
-    (line,) = [line for line in house.log_lines if "unroutable" in line]
+    assert counted(node) == (1, 1)
+    (line,) = [line for line in node.log_lines if "unroutable" in line]
     assert "routing key: 'dropped'" in line
 
 
-def test_a_direct_reply_is_unroutable_only_without_its_requester(house, ch):
+def test_a_direct_reply_is_unroutable_only_without_its_requester(node, ch):
     ch.declare_queue("requests")
     ch.consume("amq.rabbitmq.reply-to", "replies", no_ack=True)
     ch.publish(b"m", key="requests", properties=Basic.Properties(reply_to="amq.rabbitmq.reply-to"))
-    server = house.channel()
+    server = node.channel()
     address = server.must_get("requests", no_ack=True).properties.reply_to
     server.publish(b"reply", key=address)
-    assert (ch.expect_delivery().body, counted(house)) == (b"reply", (0, 0))
+    assert (ch.expect_delivery().body, counted(node)) == (b"reply", (0, 0))
     ch.cancel("replies")
     server.publish(b"late", key=address)
-    assert counted(house) == (1, 0)
-    assert core(house.node).turn.ledger.drops.current() == []
+    assert counted(node) == (1, 0)
+    assert node.broker.turn.ledger.drops.current() == []
 
 
 @pytest.mark.parametrize("name", ["celeryev", "celery.pidbox", "reply.celery.pidbox"])
-def test_celery_broadcasts_are_counted_but_not_reported(house, ch, name):
+def test_celery_broadcasts_are_counted_but_not_reported(node, ch, name):
     ch.declare_exchange(name, "fanout")
     ch.publish(b"m", exchange=name)
-    ledger = core(house.node).turn.ledger
-    assert (counted(house, name), ledger.drops.current()) == ((1, 0), [])
+    ledger = node.broker.turn.ledger
+    assert (counted(node, name), ledger.drops.current()) == ((1, 0), [])
     assert ledger.totals.count(reasons.NO_LISTENER) == 1
     assert ledger.totals.count(reasons.UNROUTABLE) == 0
 
 
-def test_a_delayed_message_is_counted_when_its_delay_ends(house, ch):
+def test_a_delayed_message_is_counted_when_its_delay_ends(node, ch):
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     ch.publish(b"m", exchange="later", properties=Basic.Properties(headers={"x-delay": 1000}))
-    assert counted(house, "later") == (0, 0)
-    house.advance(2)
-    assert counted(house, "later") == (1, 0)
-    assert core(house.node).turn.ledger.totals.count(reasons.UNROUTABLE) == 1
-    assert core(house.node).turn.ledger.totals.count(reasons.MOVED) == 0
+    assert counted(node, "later") == (0, 0)
+    node.advance(2)
+    assert counted(node, "later") == (1, 0)
+    assert node.broker.turn.ledger.totals.count(reasons.UNROUTABLE) == 1
+    assert node.broker.turn.ledger.totals.count(reasons.MOVED) == 0

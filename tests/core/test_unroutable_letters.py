@@ -13,22 +13,29 @@ from amqbroker.management.findings import COLUMNS, HELD_DEAD_LETTERS, Findings
 from amqbroker.management.policies import set_policy
 from amqbroker.queues import reasons
 from amqbroker.queues.states import has_waiting_dead_letters, held_count
-from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, ONE_AT_A_TIME, add_target, reject
-from tests.core.house import House, core
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.dead_letters import (
+    AT_LEAST_ONCE,
+    BODIES,
+    FULL,
+    ONE_AT_A_TIME,
+    add_target,
+    reject,
+)
 
 
-def removed(house: House, name: str = "q") -> dict[str, int]:
-    return house.queue(name).ledger.counts(reasons.REMOVALS)
+def removed(node: MemoryNode, name: str = "q") -> dict[str, int]:
+    return node.queue(name).ledger.counts(reasons.REMOVALS)
 
 
-def held(house: House) -> int:
-    return held_count(house.queue("q"))
+def held(node: MemoryNode) -> int:
+    return held_count(node.queue("q"))
 
 
-def set_strategy_by_policy(house: House) -> None:
+def set_strategy_by_policy(node: MemoryNode) -> None:
     definition: Table = {"dead-letter-exchange": "dlx", "dead-letter-strategy": "at-least-once"}
-    set_policy(core(house.node), "/", "p", "^q$", definition)
+    set_policy(node.broker, "/", "p", "^q$", definition)
 
 
 @pytest.fixture
@@ -39,35 +46,39 @@ def waiting(ch: Channel) -> Channel:
     return ch
 
 
-def test_dead_letters_wait_for_the_exchange_and_the_binding(house: House, waiting: Channel) -> None:
-    assert (held(house), removed(house)) == (3, {})
+def test_dead_letters_wait_for_the_exchange_and_the_binding(
+    node: MemoryNode, waiting: Channel
+) -> None:
+    assert (held(node), removed(node)) == (3, {})
     waiting.declare_exchange("dlx", "fanout", durable=True)
     waiting.declare_queue("dead", durable=True)
-    assert (held(house), removed(house)) == (3, {})
+    assert (held(node), removed(node)) == (3, {})
     waiting.bind("dead", "dlx")
     letters = [waiting.must_get("dead", no_ack=True) for _ in BODIES]
     assert [letter.body for letter in letters] == BODIES
-    assert (held(house), removed(house)) == (0, {"dead_lettered": 3})
+    assert (held(node), removed(node)) == (0, {"dead_lettered": 3})
 
 
-def test_other_queues_drop_and_count_unroutable_dead_letters(house: House, ch: Channel) -> None:
+def test_other_queues_drop_and_count_unroutable_dead_letters(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
     reject(ch, BODIES)
-    assert (held(house), removed(house)) == (0, {"no_dead_letter_target": 3})
+    assert (held(node), removed(node)) == (0, {"no_dead_letter_target": 3})
 
 
-def test_dead_letters_outlive_the_full_target_they_wait_for(house: House, ch: Channel) -> None:
+def test_dead_letters_outlive_the_full_target_they_wait_for(node: MemoryNode, ch: Channel) -> None:
     add_target(ch, arguments=FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     ch.delete_queue("dead")
-    assert (held(house), removed(house)) == (3, {})
+    assert (held(node), removed(node)) == (3, {})
     add_target(ch)
     assert ch.get_bodies("dead") == BODIES
 
 
-def test_they_delay_neither_deliveries_nor_other_dead_letters(house: House, ch: Channel) -> None:
-    core(house.node).dead_letters.blocked_max = 2
+def test_they_delay_neither_deliveries_nor_other_dead_letters(
+    node: MemoryNode, ch: Channel
+) -> None:
+    node.broker.dead_letters.blocked_max = 2
     ch.declare_exchange("dlx", "direct")
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     ch.declare_queue("dead")
@@ -77,73 +88,73 @@ def test_they_delay_neither_deliveries_nor_other_dead_letters(house: House, ch: 
     ch.publish(b"4", exchange="amq.direct", key="routable")
     ch.consume("q")
     ch.reject(ch.expect_delivery(b"4").tag, requeue=False)
-    assert (ch.get_bodies("dead"), held(house)) == ([b"4"], 3)
+    assert (ch.get_bodies("dead"), held(node)) == ([b"4"], 3)
 
 
-def test_a_cyclic_dead_letter_waits_for_another_target(house: House, ch: Channel) -> None:
+def test_a_cyclic_dead_letter_waits_for_another_target(node: MemoryNode, ch: Channel) -> None:
     add_target(ch, "q", {**AT_LEAST_ONCE, "x-message-ttl": 1000})
     ch.fill("q", b"m")
-    house.advance(5.0)
-    assert (held(house), removed(house)) == (1, {})
+    node.advance(5.0)
+    assert (held(node), removed(node)) == (1, {})
     add_target(ch)
-    assert (ch.get_bodies("dead"), held(house)) == ([b"m"], 0)
+    assert (ch.get_bodies("dead"), held(node)) == ([b"m"], 0)
 
 
-def test_they_are_dropped_once_the_strategy_is_withdrawn(house: House, ch: Channel) -> None:
-    set_strategy_by_policy(house)
+def test_they_are_dropped_once_the_strategy_is_withdrawn(node: MemoryNode, ch: Channel) -> None:
+    set_strategy_by_policy(node)
     ch.declare_queue("q", durable=True)
     reject(ch, BODIES)
-    assert held(house) == 3
-    set_policy(core(house.node), "/", "p", "^q$", {"dead-letter-exchange": "dlx"})
-    house.run()
-    assert (held(house), removed(house)) == (0, {"no_dead_letter_target": 3})
+    assert held(node) == 3
+    set_policy(node.broker, "/", "p", "^q$", {"dead-letter-exchange": "dlx"})
+    node.run()
+    assert (held(node), removed(node)) == (0, {"no_dead_letter_target": 3})
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])
-def test_a_purge_removes_them(house: House, ch: Channel, has_full_target: bool) -> None:
+def test_a_purge_removes_them(node: MemoryNode, ch: Channel, has_full_target: bool) -> None:
     if has_full_target:
         add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
-    assert (ch.purge("q"), held(house), removed(house)) == (3, 0, {"purged": 3})
+    assert (ch.purge("q"), held(node), removed(node)) == (3, 0, {"purged": 3})
     add_target(ch)
     assert ch.get_bodies("dead") == []
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])
 def test_deleting_the_queue_counts_them(
-    house: House, waiting: Channel, has_full_target: bool
+    node: MemoryNode, waiting: Channel, has_full_target: bool
 ) -> None:
     if has_full_target:
         add_target(waiting, "full", FULL)
-    queue = house.queue("q")
-    assert core(house.node).dead_letters.count_to_delete(queue) == 3
+    queue = node.queue("q")
+    assert node.broker.dead_letters.count_to_delete(queue) == 3
     assert waiting.delete_queue("q") == 3
     assert queue.ledger.counts(reasons.REMOVALS) == {"queue_deleted": 3}
 
 
-def test_their_queue_is_not_empty(house: House, waiting: Channel) -> None:
+def test_their_queue_is_not_empty(node: MemoryNode, waiting: Channel) -> None:
     with pytest.raises(ManagementError, match="is not empty"):
-        actions.delete_queue(core(house.node), "/", "q", if_empty=True, if_unused=False)
+        actions.delete_queue(node.broker, "/", "q", if_empty=True, if_unused=False)
     waiting.send(commands.Queue.Delete(queue="q", if_empty=True))
     assert waiting.expect(commands.Channel.Close).reply_code == 406
-    assert held(house) == 3
+    assert held(node) == 3
 
 
-def test_their_queue_does_not_expire(house: House, ch: Channel) -> None:
+def test_their_queue_does_not_expire(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-expires": 2000})
     reject(ch, BODIES)
-    house.advance(10.0)
+    node.advance(10.0)
     add_target(ch)
     assert ch.get_bodies("dead") == BODIES
-    house.advance(4.0)
-    assert "q" not in house.vhost().queues
+    node.advance(4.0)
+    assert "q" not in node.vhost().queues
 
 
-def test_they_raise_a_finding(house: House, waiting: Channel) -> None:
+def test_they_raise_a_finding(node: MemoryNode, waiting: Channel) -> None:
     def counts() -> list[object]:
-        findings = Findings(core(house.node))
-        findings.inspect(house.queue("q"))
+        findings = Findings(node.broker)
+        findings.inspect(node.queue("q"))
         rows = [dict(zip(COLUMNS, row, strict=True)) for row in findings.rows()]
         return [
             row["count"] for row in rows if (row["kind"], row["name"]) == (HELD_DEAD_LETTERS, "q")
@@ -156,40 +167,44 @@ def test_they_raise_a_finding(house: House, waiting: Channel) -> None:
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_they_are_paged_out_and_arrive_in_order(house: House, ch: Channel, durable: bool) -> None:
+def test_they_are_paged_out_and_arrive_in_order(
+    node: MemoryNode, ch: Channel, durable: bool
+) -> None:
     bodies = [b"%1000d" % number for number in range(SLICE_SIZE + 50)]
-    set_strategy_by_policy(house)
+    set_strategy_by_policy(node)
     ch.declare_queue("q", durable=durable)
     reject(ch, bodies)
-    memory = core(house.node).memory
+    memory = node.broker.memory
     bytes_max, memory.bytes_max = memory.bytes_max, 0
     memory.head_eviction_min_bytes = 1
-    house.queue("q").wake()
-    house.advance(0.1)
+    node.queue("q").wake()
+    node.advance(0.1)
     assert (memory.bytes, memory.evicted_unacked_count) == (0, len(bodies))
     memory.bytes_max = bytes_max
     add_target(ch)
-    house.advance(0.1)
+    node.advance(0.1)
     assert ch.get_bodies("dead") == bodies
 
 
-def test_they_outlive_a_policy_that_is_replaced(house: House, ch: Channel) -> None:
-    set_strategy_by_policy(house)
+def test_they_outlive_a_policy_that_is_replaced(node: MemoryNode, ch: Channel) -> None:
+    set_strategy_by_policy(node)
     ch.declare_queue("q", durable=True)
     reject(ch, BODIES)
-    set_policy(core(house.node), "/", "p", "^q$", {"max-length": 100})
-    house.advance(1.0)
-    assert has_waiting_dead_letters(house.queue("q"))
-    house.restart(clean=True)
-    ch = house.channel()
-    assert (ch.get_bodies("q"), held(house)) == ([], 3)
-    set_strategy_by_policy(house)
+    set_policy(node.broker, "/", "p", "^q$", {"max-length": 100})
+    node.advance(1.0)
+    assert has_waiting_dead_letters(node.queue("q"))
+    node.restart(clean=True)
+    ch = node.channel()
+    assert (ch.get_bodies("q"), held(node)) == ([], 3)
+    set_strategy_by_policy(node)
     add_target(ch)
     assert ch.get_bodies("dead") == BODIES
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_they_count_towards_the_limit_for_publishers(house: House, ch: Channel, limit: str) -> None:
+def test_they_count_towards_the_limit_for_publishers(
+    node: MemoryNode, ch: Channel, limit: str
+) -> None:
     arguments = {**AT_LEAST_ONCE, limit: 3, "x-overflow": "reject-publish"}
     ch.declare_queue("q", durable=True, arguments=arguments)
     reject(ch, BODIES)
@@ -201,7 +216,7 @@ def test_they_count_towards_the_limit_for_publishers(house: House, ch: Channel, 
     ch.expect(commands.Basic.Ack)
 
 
-def test_a_full_queue_can_dead_letter_to_itself(house: House, ch: Channel) -> None:
+def test_a_full_queue_can_dead_letter_to_itself(node: MemoryNode, ch: Channel) -> None:
     add_target(ch, "q", {**AT_LEAST_ONCE, **ONE_AT_A_TIME})
     reject(ch, [b"m"])
     assert ch.get_bodies("q") == [b"m"]

@@ -1,7 +1,7 @@
 """Adding and removing internal users closes the right connections."""
 
 from amqbroker.management.users import add_user, delete_user
-from tests.sessions.test_renewal import TokenNode, log_in
+from tests.support.auth.token_node import TokenNode, log_in
 
 
 def test_a_new_internal_user_displaces_an_external_namesake():

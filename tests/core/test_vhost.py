@@ -13,9 +13,10 @@ from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import ChannelException
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import make_exchange
-from tests.core.house import House, Restartable, make_queue
 from tests.core.naive_vhost import NaiveBinding, NaiveExchange, NaiveVhost
-from tests.semantics.peer import Channel
+from tests.support.factories import Restartable, make_queue
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 EXCHANGES = ["a", "b", "c"]
 QUEUES = ["p", "q"]
@@ -253,7 +254,7 @@ def test_an_exchange_bound_to_itself_can_be_deleted() -> None:
 
 
 def test_a_binding_is_found_by_value_not_by_the_octets_of_its_arguments(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     """What was unbound with arguments in other types must not be back after a restart."""
     ch.declare_exchange("x", "headers", durable=True)
@@ -264,9 +265,9 @@ def test_a_binding_is_found_by_value_not_by_the_octets_of_its_arguments(
     ):
         ch.bind("q", "x", "key", {"h": bound})  # type: ignore[dict-item]
         ch.unbind("q", "x", "key", {"h": unbound})  # type: ignore[dict-item]
-    assert house.vhost().exchanges["x"].bindings() == []
-    house.restart(clean=False)
-    assert house.vhost().exchanges["x"].bindings() == []
+    assert node.vhost().exchanges["x"].bindings() == []
+    node.restart(clean=False)
+    assert node.vhost().exchanges["x"].bindings() == []
 
 
 def test_hashing_a_property_works_behind_another_exchange(ch: Channel) -> None:
@@ -303,7 +304,7 @@ def test_hashing_the_routing_key_leaves_the_route_cached() -> None:
 
 
 @pytest.mark.parametrize("kind", ["x-consistent-hash", "x-modulus-hash"])
-def test_a_key_is_in_its_queue_after_a_restart(house: House, ch: Channel, kind: str) -> None:
+def test_a_key_is_in_its_queue_after_a_restart(node: MemoryNode, ch: Channel, kind: str) -> None:
     """Whatever became of the bindings before it: only what is bound now counts."""
     ch.declare_exchange("x", kind, durable=True)
     for queue in ("r", "p", "s", "q"):
@@ -316,8 +317,8 @@ def test_a_key_is_in_its_queue_after_a_restart(house: House, ch: Channel, kind: 
         for number in range(30):
             ch.publish(b"%d" % number, exchange="x", key=f"key{number}")
         found = [ch.get_bodies(queue) for queue in ("p", "q", "r")]
-        house.restart(clean=False)
-        ch = house.channel()
+        node.restart(clean=False)
+        ch = node.channel()
         for number in range(30):
             ch.publish(b"%d" % number, exchange="x", key=f"key{number}")
         assert [ch.get_bodies(queue) for queue in ("p", "q", "r")] == found
@@ -344,9 +345,11 @@ def test_names_that_are_not_utf_8_route_like_any_other() -> None:
 
 
 @pytest.mark.parametrize("how", ["delete", "expire", "lose"])
-def test_a_queue_that_listens_to_its_own_end_hears_nothing_of_it(house: House, how: str) -> None:
+def test_a_queue_that_listens_to_its_own_end_hears_nothing_of_it(
+    node: MemoryNode, how: str
+) -> None:
     """Its bindings go with it, and that is told to the others only."""
-    ch, other = house.channel(), house.channel()
+    ch, other = node.channel(), node.channel()
     other.declare_queue("all")
     ch.declare_queue("q", exclusive=how == "lose", arguments={"x-expires": 1000})
     for queue, channel in (("all", other), ("q", ch)):
@@ -355,7 +358,7 @@ def test_a_queue_that_listens_to_its_own_end_hears_nothing_of_it(house: House, h
     if how == "delete":
         ch.delete_queue("q")
     elif how == "expire":
-        house.advance(1.1)
+        node.advance(1.1)
     else:
         ch.peer.drop()
     assert not other.queue_exists("q")

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient
-from tests.semantics.balance import describe_unbalanced
-from tests.server.process import WAIT_S, BrokerProcess
+from tests.support.balance import describe_unbalanced
+from tests.support.process import WAIT_S, BrokerProcess
 
 from .client import Client, Delivery, Lost, ack_frame, publish_frames
 from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, read_body

@@ -6,7 +6,7 @@ import pika
 import pytest
 from pika.exceptions import StreamLostError
 
-from tests.server.process import broker_process
+from tests.support.process import broker_process
 
 CUSTOMERS, ORDERS = ("ann", "bob", "eve"), 6
 

@@ -4,47 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from amqbroker.auth.passwords import rabbit_hash
-from amqbroker.auth.permissions import EVERYTHING
-from amqbroker.config import Config
-from amqbroker.core.broker import Broker
-from amqbroker.management import users
-from tests.core.conftest import ch
-from tests.core.house import House, core
-
-__all__ = ["ch"]
-
-
-class Plain(House):
-    """A node with the default configuration, whose first start creates `guest` and `/`."""
-
-    @staticmethod
-    def _config() -> Config:
-        return Config()
-
-    @property
-    def broker(self) -> Broker:
-        """The current broker, which a restart replaces."""
-        return core(self.node)
-
-    def add(self, name: str, *, vhost: str = "/", allowed: str = EVERYTHING) -> None:
-        """Add a user with the password `<name>-pw` and `allowed` as all three permissions."""
-        users.add_user(self.broker, name, hash_of(f"{name}-pw"))
-        users.set_permissions(self.broker, vhost, name, allowed, allowed, allowed)
-        self.run()
-
-    def crash(self) -> None:
-        """Flush pending writes, then simulate a power failure and restart."""
-        self.run()
-        self.restart(clean=False)
-
-
-def hash_of(password: str) -> str:
-    """Return a password hash that is cheap to compute."""
-    return rabbit_hash(password.encode(), b"salt")
+from tests.support.default_node import DefaultNode
 
 
 @pytest.fixture
-def house() -> Plain:
+def node() -> DefaultNode:
     """A fresh node."""
-    return Plain()
+    return DefaultNode()

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 from amqbroker.management.definitions.importer import DefinitionsImport
-from tests.core.house import House, core
+from tests.support.node import MemoryNode
 
 
-def check(house: House, document: object, vhost: str = "") -> DefinitionsImport:
+def check(node: MemoryNode, document: object, vhost: str = "") -> DefinitionsImport:
     """Validate a document without applying it."""
-    work = DefinitionsImport(core(house.node), document, vhost)
+    work = DefinitionsImport(node.broker, document, vhost)
     for _ in work.check():
         pass
     return work
 
 
-def done(house: House, document: object, vhost: str = "") -> DefinitionsImport:
+def done(node: MemoryNode, document: object, vhost: str = "") -> DefinitionsImport:
     """Import a document, asserting that it has no errors."""
-    work = check(house, document, vhost)
+    work = check(node, document, vhost)
     assert work.problems == []
     for _ in work.apply():
         pass
-    house.run()
+    node.run()
     return work
 
 

@@ -7,20 +7,20 @@ import pytest
 from amqbroker.management import parameters, policies, users, vhosts
 from amqbroker.management.access_listing import ACCESS_LISTINGS
 from amqbroker.management.errors import ManagementError
-from tests.core.house import House, core
+from tests.support.node import MemoryNode, core
 
 KINDS = {kind.name: kind for kind in ACCESS_LISTINGS}
 
 
-def rows(house: House, name: str, *columns: str, vhost: str = "/") -> list[list[object]]:
+def rows(node: MemoryNode, name: str, *columns: str, vhost: str = "/") -> list[list[object]]:
     """A whole list."""
-    return list(KINDS[name].rows(core(house.node), list(columns), vhost))
+    return list(KINDS[name].rows(node.broker, list(columns), vhost))
 
 
 @pytest.fixture
-def house() -> House:
+def node() -> MemoryNode:
     """A node with one of everything."""
-    made = House()
+    made = MemoryNode()
     broker = core(made.node)
     users.set_topic_permissions(broker, "/", "alice", "amq.topic", "^a", "^b")
     users.set_user_limits(broker, "alice", {"max-channels": 5})
@@ -32,29 +32,29 @@ def house() -> House:
     return made
 
 
-def test_each_list_has_rabbitmqctls_columns(house: House) -> None:
-    assert ["alice", []] in rows(house, "users")
-    assert rows(house, "vhosts", vhost="") == [["/"], ["other"]]
-    assert ["alice", "^mine-", "^mine-", "^mine-"] in rows(house, "permissions")
-    assert rows(house, "topic_permissions") == [["alice", "amq.topic", "^a", "^b"]]
-    assert rows(house, "vhost_limits", vhost="") == [["other", {"max-queues": 7}]]
-    assert rows(house, "vhost_limits") == []
-    assert rows(house, "policies") == [["/", "p", "^q", "queues", {"max-length": 10}, 3]]
-    assert rows(house, "operator_policies", "vhost", "name", vhost="") == [["other", "o"]]
-    assert rows(house, "parameters") == [["federation", "s", {"a": [1]}]]
-    assert ["g", "v"] in rows(house, "global_parameters")
+def test_each_list_has_rabbitmqctls_columns(node: MemoryNode) -> None:
+    assert ["alice", []] in rows(node, "users")
+    assert rows(node, "vhosts", vhost="") == [["/"], ["other"]]
+    assert ["alice", "^mine-", "^mine-", "^mine-"] in rows(node, "permissions")
+    assert rows(node, "topic_permissions") == [["alice", "amq.topic", "^a", "^b"]]
+    assert rows(node, "vhost_limits", vhost="") == [["other", {"max-queues": 7}]]
+    assert rows(node, "vhost_limits") == []
+    assert rows(node, "policies") == [["/", "p", "^q", "queues", {"max-length": 10}, 3]]
+    assert rows(node, "operator_policies", "vhost", "name", vhost="") == [["other", "o"]]
+    assert rows(node, "parameters") == [["federation", "s", {"a": [1]}]]
+    assert ["g", "v"] in rows(node, "global_parameters")
 
 
-def test_all_virtual_hosts_at_once(house: House) -> None:
-    found = rows(house, "permissions", "vhost", "user", vhost="")
+def test_all_virtual_hosts_at_once(node: MemoryNode) -> None:
+    found = rows(node, "permissions", "vhost", "user", vhost="")
     assert ["other", "stranger"] in found
     assert ["/", "guest"] in found
 
 
 @pytest.mark.parametrize("name", KINDS)
-def test_every_column_has_a_value(house: House, name: str) -> None:
+def test_every_column_has_a_value(node: MemoryNode, name: str) -> None:
     columns = list(KINDS[name].columns)
-    (row, *_) = rows(house, name, *columns, vhost="")
+    (row, *_) = rows(node, name, *columns, vhost="")
     assert len(row) == len(columns)
     with pytest.raises(ManagementError, match="have no column 'x'"):
-        rows(house, name, "x")
+        rows(node, name, "x")

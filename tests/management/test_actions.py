@@ -7,7 +7,8 @@ from pamqp.commands import Connection
 
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
-from tests.core.house import House, core, make_message
+from tests.support.factories import make_message
+from tests.support.node import MemoryNode
 
 
 def refused(action: object, *arguments: object) -> tuple[str, str]:
@@ -18,23 +19,23 @@ def refused(action: object, *arguments: object) -> tuple[str, str]:
 
 
 def test_purge() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     ch.must_get("q")
-    assert actions.purge_queue(core(house.node), "/", "q") == 2
-    assert house.queue("q").ready_count() == 0
-    assert house.queue("q").unacked_count == 1
-    code, text = refused(actions.purge_queue, core(house.node), "/", "nothing")
+    assert actions.purge_queue(node.broker, "/", "q") == 2
+    assert node.queue("q").ready_count() == 0
+    assert node.queue("q").unacked_count == 1
+    code, text = refused(actions.purge_queue, node.broker, "/", "nothing")
     assert (code, text) == ("not-found", "there is no queue 'nothing' in vhost '/'")
-    assert refused(actions.purge_queue, core(house.node), "x", "q")[0] == "not-found"
+    assert refused(actions.purge_queue, node.broker, "x", "q")[0] == "not-found"
 
 
 def test_delete_and_its_conditions() -> None:
-    house = House()
-    ch = house.channel()
-    broker = core(house.node)
+    node = MemoryNode()
+    ch = node.channel()
+    broker = node.broker
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", b"2")
     code, text = refused(actions.delete_queue, broker, "/", "q", True)
@@ -46,21 +47,21 @@ def test_delete_and_its_conditions() -> None:
     messages, position = actions.delete_queue(broker, "/", "q", False, True)
     assert messages == 0  # both are outstanding
     assert position > 0
-    assert "q" not in house.vhost().queues
+    assert "q" not in node.vhost().queues
 
 
 def test_a_connection_is_closed_with_a_reason() -> None:
-    house = House()
-    first, second = house.connect(), house.connect()
-    client = house.core_client(first)
-    broker = core(house.node)
+    node = MemoryNode()
+    first, second = node.connect(), node.connect()
+    client = node.core_client(first)
+    broker = node.broker
     actions.close_connection(broker, f"<{client.id}>", "maintenance")
-    house.run()
+    node.run()
     close = first.expect(Connection.Close)
     assert (close.reply_code, close.reply_text) == (320, "CONNECTION_FORCED - maintenance")
     assert second.is_alive()
-    actions.close_connection(broker, house.core_client(second).name, "too")
-    house.run()
+    actions.close_connection(broker, node.core_client(second).name, "too")
+    node.run()
     assert second.expect(Connection.Close).reply_code == 320
     code, text = refused(actions.close_connection, broker, "<7>", "x")
     assert code == "not-found"
@@ -68,11 +69,11 @@ def test_a_connection_is_closed_with_a_reason() -> None:
 
 
 def test_so_many_connections_are_closed() -> None:
-    house = House()
-    peers = [house.connect() for _ in range(3)]
-    broker = core(house.node)
+    node = MemoryNode()
+    peers = [node.connect() for _ in range(3)]
+    broker = node.broker
     assert actions.close_connections(broker, "bye", limit=2) == 2
-    house.run()
+    node.run()
     for peer in peers[:2]:
         peer.expect(Connection.Close)
     assert peers[2].is_alive()
@@ -81,14 +82,14 @@ def test_so_many_connections_are_closed() -> None:
 
 
 def test_many_connections_are_closed_at_once() -> None:
-    house = House()
-    guest, stranger = house.connect(), house.connect("stranger", "other")
-    alice = house.connect("alice")
-    broker = core(house.node)
+    node = MemoryNode()
+    guest, stranger = node.connect(), node.connect("stranger", "other")
+    alice = node.connect("alice")
+    broker = node.broker
     assert actions.close_connections(broker, "bye", vhost="other") == 1
     assert actions.close_connections(broker, "bye", user="alice") == 1
     assert actions.close_connections(broker, "bye", vhost="other") == 0
-    house.run()
+    node.run()
     stranger.expect(Connection.Close)
     alice.expect(Connection.Close)
     assert guest.is_alive()

@@ -11,10 +11,10 @@ from click.testing import CliRunner
 from amqbroker import cli, testing
 from amqbroker.cluster.membership.slow_disks import SLOW
 from amqbroker.management.disk_health import DiskHealth
-from tests.api.client import Api
-from tests.api.test_metric_table import assert_firing, needs_promtool, scrape
-from tests.core.test_verification import FOUND_S, VerifiedHouse
-from tests.server.process import wait_until
+from tests.support.admin.api import Api
+from tests.support.admin.metrics import assert_firing, needs_promtool, scrape
+from tests.support.process import wait_until
+from tests.support.verification import FOUND_S, VerifiedNode
 
 pytestmark = needs_promtool
 
@@ -193,12 +193,12 @@ def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):
 
 
 def test_a_replica_that_awaits_its_repair_is_not_reported_as_unrepairable():
-    house = VerifiedHouse(pages=True)
-    house.spoil(house.file_name("segment"), "truncation")
-    house.advance(FOUND_S)
-    broker, queue = house.node.broker, house.queue("q")
+    node = VerifiedNode(pages=True)
+    node.spoil(node.file_name("segment"), "truncation")
+    node.advance(FOUND_S)
+    broker, queue = node.broker, node.queue("q")
     assert DiskHealth(broker).figures(None)["unrepairable_segments"] == 1
-    house.damage.damaged_replicas[queue.id] = queue
+    node.damage.damaged_replicas[queue.id] = queue
     figures = DiskHealth(broker).figures(None)
     assert (figures["unrepairable_segments"], figures["replicas_awaiting_repair"]) == (0, 1)
     rows = DiskHealth(broker).finding_rows([queue])

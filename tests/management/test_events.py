@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.management import parameters, policies, users, vhosts
-from tests.core.house import House, core
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def _names(ch: Channel) -> list[str]:
@@ -17,12 +17,12 @@ def _names(ch: Channel) -> list[str]:
 
 
 def test_every_change_is_an_event() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("events")
     ch.bind("events", "amq.rabbitmq.event", "#")
     _names(ch)
-    broker = core(house.node)
+    broker = node.broker
     users.add_user(broker, "ann", None)
     users.set_user_tags(broker, "ann", ["monitoring"])
     users.clear_password(broker, "ann")
@@ -74,13 +74,13 @@ def test_every_change_is_an_event() -> None:
 
 @pytest.mark.parametrize("password", ["s3cret", "it's-s3cret", "a@b:s3cret"])
 def test_parameter_events_have_no_passwords(password: str) -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("events")
     ch.bind("events", "amq.rabbitmq.event", "parameter.set")
     value = {"uri": [f"amqp://ann:{password}@localhost", "amqps://localhost?password=it's-s3cret"]}
-    parameters.set_global_parameter(core(house.node), "g", value)
-    parameters.set_parameter(core(house.node), "/", "federation", "up", value)
+    parameters.set_global_parameter(node.broker, "g", value)
+    parameters.set_parameter(node.broker, "/", "federation", "up", value)
     for _ in range(2):
         assert ch.must_get("events").properties.headers["value"] == (
             '{"uri": ["amqp://ann:***@localhost", "amqps://localhost?password=***"]}'

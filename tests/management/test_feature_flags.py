@@ -6,11 +6,11 @@ import pytest
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.feature_flags import check_feature_flag, list_feature_flags
-from tests.management.conftest import Plain
+from tests.support.default_node import DefaultNode
 
 
-def test_all_are_enabled(house: Plain) -> None:
-    listed = list_feature_flags(house.broker)
+def test_all_are_enabled(node: DefaultNode) -> None:
+    listed = list_feature_flags(node.broker)
     assert {each["state"] for each in listed} == {"enabled"}
     for name in ("all", *(str(each["name"]) for each in listed)):
         check_feature_flag(name)

@@ -6,8 +6,8 @@ import pytest
 
 from amqbroker.management.ledgers import node_totals, queue_ledger
 from amqbroker.queues import reasons
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.peer import Peer
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
 
 ROOT = Path(__file__).parents[2]
 

@@ -2,16 +2,16 @@
 
 from amqbroker.management import links
 from amqbroker.management.parameters import set_parameter
-from tests.api.test_links import SHOVEL
-from tests.core.house import House
+from tests.support.links.parameters import SHOVEL
+from tests.support.node import MemoryNode
 
 
 def test_reports_are_merged_with_the_definitions():
-    house = House()
-    broker, relay = house.node.broker, house.node.relay
+    node = MemoryNode()
+    broker, relay = node.broker, node.node.relay
     for name in ("twice", "unreported", "deleted"):
         set_parameter(broker, "/", "shovel", name, SHOVEL)
-    house.advance(1)
+    node.advance(1)
     deleted, twice, _ = links.local_rows(broker, relay, "")
     stale = {**twice, "state": "terminated", "node": "old"}
     specs = links.defined_links(broker, relay, "/")[1:]

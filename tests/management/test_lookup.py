@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, check_tags, find_vhost, is_text
-from tests.core.house import make_broker
+from tests.support.factories import make_broker
 
 
 def test_a_virtual_host_is_found_by_name() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from amqbroker.management import parameters
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
-from tests.core.house import Restartable
+from tests.support.factories import Restartable
 
 VALUES: list[object] = [
     {"uri": "amqp://", "x" * 300: [1, 2.5, None, True]},

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from amqbroker.management.listing import QUEUES
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
-from tests.core.house import House, core
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.node import MemoryNode
 
 COLUMNS = ["leader", "members", "online", "slave_pids", "synchronised_slave_pids", "policy"]
 QUORUM = {"x-queue-type": "quorum"}
@@ -39,12 +39,12 @@ def test_mirrored_queues() -> None:
 
 
 def test_queues_of_a_single_broker() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("s", durable=True, arguments=QUORUM)
     ch.declare_queue("t")
-    own = core(house.node).name
-    assert list(QUEUES.rows(core(house.node), COLUMNS)) == [
+    own = node.broker.name
+    assert list(QUEUES.rows(node.broker, COLUMNS)) == [
         [own, [own], [own], [], [], ""],
         [own, [], [], [], [], ""],
     ]

@@ -13,11 +13,11 @@ from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT
 from tests.semantics.conftest import Bench
-from tests.semantics.peer import Message
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
+from tests.support.peer import Message
+from tests.support.transports import NodeBroker
 
 
 @pytest.fixture(params=[NodeBroker, MemoryCluster])

@@ -11,7 +11,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from amqbroker import cli, testing
 from amqbroker.management.state_columns import STATE_COLUMNS
-from tests.api.client import Api
+from tests.support.admin.api import Api
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
 # Each state has another number of messages, and bodies of another size.

@@ -17,17 +17,17 @@ def streams(ch):
     ("stream", "offset", "number"),
     [("full", "first", 0), ("full", "next", 3), ("empty", "first", 0), ("empty", "next", 0)],
 )
-def test_a_word_selects_an_end_of_the_stream(house, stream, offset, number):
-    assert set_offset(house.broker, "/", stream, "billing", offset)[0] == number
+def test_a_word_selects_an_end_of_the_stream(node, stream, offset, number):
+    assert set_offset(node.broker, "/", stream, "billing", offset)[0] == number
 
 
-def test_changes_survive_a_crash(house):
-    set_offset(house.broker, "/", "full", "billing", 1)
+def test_changes_survive_a_crash(node):
+    set_offset(node.broker, "/", "full", "billing", 1)
     for name in ("audit", "billing"):
-        set_offset(house.broker, "/", "empty", name, 0)
-    delete_offset(house.broker, "/", "empty", "billing")
-    house.crash()
-    assert list(STREAM_OFFSETS.rows(house.broker, [])) == [
+        set_offset(node.broker, "/", "empty", name, 0)
+    delete_offset(node.broker, "/", "empty", "billing")
+    node.crash()
+    assert list(STREAM_OFFSETS.rows(node.broker, [])) == [
         ["full", "billing", 1, 2, 0],
         ["empty", "audit", 0, 0, 0],
     ]

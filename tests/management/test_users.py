@@ -18,14 +18,14 @@ from amqbroker.management.errors import (
     REFUSED,
     ManagementError,
 )
-from tests.core.house import House, core
-from tests.management.conftest import Plain, hash_of
-from tests.semantics.peer import Peer
+from tests.support.default_node import DefaultNode, hash_of
+from tests.support.node import MemoryNode
+from tests.support.peer import Peer
 
 
-def may_log_in(house: House, user: str, password: str) -> bool:
+def may_log_in(node: MemoryNode, user: str, password: str) -> bool:
     """Whether a new connection of this user gets past the password."""
-    peer = Peer(house.transport())
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in(user, password)
     answer = peer.next_item(0)
@@ -47,134 +47,134 @@ def refused(action: Callable[[], object], code: str, text: str) -> None:
 # The life of a user.
 
 
-def test_a_user_who_was_added_may_log_in_but_enter_no_vhost(house: Plain) -> None:
-    users.add_user(house.broker, "ann", hash_of("secret"), ["monitoring"])
-    assert may_log_in(house, "ann", "secret")
-    assert not may_log_in(house, "ann", "Secret")
-    peer = Peer(house.transport())
+def test_a_user_who_was_added_may_log_in_but_enter_no_vhost(node: DefaultNode) -> None:
+    users.add_user(node.broker, "ann", hash_of("secret"), ["monitoring"])
+    assert may_log_in(node, "ann", "secret")
+    assert not may_log_in(node, "ann", "Secret")
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in("ann", "secret")
     peer.tune_ok()
     peer.send(0, Connection.Open("/"))
     peer.expect_connection_close(530, "NOT_ALLOWED - access to vhost '/' refused for user 'ann'")
-    assert users.list_users(house.broker) == [
+    assert users.list_users(node.broker) == [
         {"user": "ann", "tags": ["monitoring"]},
         {"user": "guest", "tags": ["administrator"]},
     ]
 
 
-def test_a_user_exists_once(house: Plain) -> None:
-    house.add("ann")
-    refused(lambda: users.add_user(house.broker, "ann", None), REFUSED, 'User "ann" already exists')
-    assert may_log_in(house, "ann", "ann-pw")
+def test_a_user_exists_once(node: DefaultNode) -> None:
+    node.add("ann")
+    refused(lambda: users.add_user(node.broker, "ann", None), REFUSED, 'User "ann" already exists')
+    assert may_log_in(node, "ann", "ann-pw")
 
 
-def test_what_is_no_hash_is_refused(house: Plain) -> None:
-    broker = house.broker
-    house.add("ann")
+def test_what_is_no_hash_is_refused(node: DefaultNode) -> None:
+    broker = node.broker
+    node.add("ann")
     with pytest.raises(ManagementError, match="invalid password hash"):
         users.add_user(broker, "bob", "secret")
     with pytest.raises(ManagementError, match="invalid password hash"):
         users.change_password(broker, "ann", "secret")
     assert broker.users.get("bob") is None
-    assert may_log_in(house, "ann", "ann-pw")
+    assert may_log_in(node, "ann", "ann-pw")
 
 
-def test_a_deleted_user_loses_its_connections(house: Plain) -> None:
-    house.add("ann")
-    peer, other = house.connect("ann"), house.connect()
-    greeted = Peer(house.transport())
+def test_a_deleted_user_loses_its_connections(node: DefaultNode) -> None:
+    node.add("ann")
+    peer, other = node.connect("ann"), node.connect()
+    greeted = Peer(node.transport())
     greeted.greet()
     greeted.log_in("ann", "ann-pw")
     greeted.expect(Connection.Tune)
-    users.delete_user(house.broker, "ann")
-    house.run()
+    users.delete_user(node.broker, "ann")
+    node.run()
     peer.expect_connection_close(320, "CONNECTION_FORCED - user 'ann' is deleted")
     greeted.expect_dropped()
     assert other.is_alive()
-    assert not may_log_in(house, "ann", "ann-pw")
-    assert [row["user"] for row in users.list_users(house.broker)] == ["guest"]
+    assert not may_log_in(node, "ann", "ann-pw")
+    assert [row["user"] for row in users.list_users(node.broker)] == ["guest"]
 
 
-def test_recreated_user_is_a_different_user(house: Plain) -> None:
+def test_recreated_user_is_a_different_user(node: DefaultNode) -> None:
     """What the first was allowed, and who was connected as the first, does not count for the
     second."""
-    house.add("ann")
-    old = house.connect("ann")
-    users.set_user_limits(house.broker, "ann", {"max-connections": 1})
-    users.delete_user(house.broker, "ann")
-    users.add_user(house.broker, "ann", hash_of("ann-pw"))
-    assert users.list_user_permissions(house.broker, "ann") == []
-    assert users.list_user_limits(house.broker) == []
-    users.set_user_limits(house.broker, "ann", {"max-connections": 1})
-    users.set_permissions(house.broker, "/", "ann", "", "", "")
-    house.connect("ann")
-    house.run()
+    node.add("ann")
+    old = node.connect("ann")
+    users.set_user_limits(node.broker, "ann", {"max-connections": 1})
+    users.delete_user(node.broker, "ann")
+    users.add_user(node.broker, "ann", hash_of("ann-pw"))
+    assert users.list_user_permissions(node.broker, "ann") == []
+    assert users.list_user_limits(node.broker) == []
+    users.set_user_limits(node.broker, "ann", {"max-connections": 1})
+    users.set_permissions(node.broker, "/", "ann", "", "", "")
+    node.connect("ann")
+    node.run()
     old.expect(Connection.Close)
-    user = house.broker.users.get("ann")
+    user = node.broker.users.get("ann")
     assert user is not None
     assert user.connections == 1
 
 
-def test_a_deleted_guest_stays_deleted(house: Plain) -> None:
-    house.add("ann")
-    users.delete_user(house.broker, "guest")
-    house.crash()
-    assert [row["user"] for row in users.list_users(house.broker)] == ["ann"]
-    users.delete_user(house.broker, "ann")
-    house.crash()
-    assert users.list_users(house.broker) == []
-    house.run()
-    assert any("no users exist" in line for line in house.log_lines)
+def test_a_deleted_guest_stays_deleted(node: DefaultNode) -> None:
+    node.add("ann")
+    users.delete_user(node.broker, "guest")
+    node.crash()
+    assert [row["user"] for row in users.list_users(node.broker)] == ["ann"]
+    users.delete_user(node.broker, "ann")
+    node.crash()
+    assert users.list_users(node.broker) == []
+    node.run()
+    assert any("no users exist" in line for line in node.log_lines)
 
 
 # Passwords.
 
 
-def test_a_password_changes_at_once(house: Plain) -> None:
-    house.add("ann")
-    peer = house.connect("ann")
-    users.change_password(house.broker, "ann", hash_of("new"))
-    assert not may_log_in(house, "ann", "ann-pw")
-    assert may_log_in(house, "ann", "new")
+def test_a_password_changes_at_once(node: DefaultNode) -> None:
+    node.add("ann")
+    peer = node.connect("ann")
+    users.change_password(node.broker, "ann", hash_of("new"))
+    assert not may_log_in(node, "ann", "ann-pw")
+    assert may_log_in(node, "ann", "new")
     assert peer.is_alive()
-    users.clear_password(house.broker, "ann")
+    users.clear_password(node.broker, "ann")
     for password in ("new", "ann-pw", ""):
-        assert not may_log_in(house, "ann", password)
+        assert not may_log_in(node, "ann", password)
 
 
-def test_new_passwords_are_argon2id(house: Plain) -> None:
+def test_new_passwords_are_argon2id(node: DefaultNode) -> None:
     stored = hash_password(b"secret", bytes(16))
-    users.add_user(house.broker, "ann", stored)
-    assert house.broker.users.password_hash("ann") == stored
-    assert house.broker.users.password_hash("bob") is None
-    house.crash()
-    assert may_log_in(house, "ann", "secret")
+    users.add_user(node.broker, "ann", stored)
+    assert node.broker.users.password_hash("ann") == stored
+    assert node.broker.users.password_hash("bob") is None
+    node.crash()
+    assert may_log_in(node, "ann", "secret")
 
 
 # Tags and permissions act on those who are connected.
 
 
-def test_a_tag_counts_at_once(house: Plain) -> None:
-    house.add("ann")
-    ch = house.connect("ann").open_channel()
+def test_a_tag_counts_at_once(node: DefaultNode) -> None:
+    node.add("ann")
+    ch = node.connect("ann").open_channel()
     somebody = Basic.Properties(user_id="somebody")
     ch.publish(b"1", properties=somebody)
     ch.expect_channel_close(406)
     ch.open()
-    users.set_user_tags(house.broker, "ann", ["impersonator"])
+    users.set_user_tags(node.broker, "ann", ["impersonator"])
     ch.publish(b"1", properties=somebody)
     ch.expect_nothing()
 
 
-def test_a_revoked_permission_stops_the_next_publish_on_a_known_route(house: Plain) -> None:
-    house.add("ann")
-    ch = house.connect("ann").open_channel()
+def test_a_revoked_permission_stops_the_next_publish_on_a_known_route(node: DefaultNode) -> None:
+    node.add("ann")
+    ch = node.connect("ann").open_channel()
     ch.declare_queue("q")
     for _ in range(3):
         ch.publish(b"m", key="q")
     ch.wait_ready("q", 3)
-    users.set_permissions(house.broker, "/", "ann", ".*", "^other$", ".*")
+    users.set_permissions(node.broker, "/", "ann", ".*", "^other$", ".*")
     ch.publish(b"m", key="q")
     ch.expect_channel_close(
         403,
@@ -182,19 +182,19 @@ def test_a_revoked_permission_stops_the_next_publish_on_a_known_route(house: Pla
         "'ann'",
     )
     ch.open()
-    users.set_permissions(house.broker, "/", "ann", ".*", ".*", ".*")
+    users.set_permissions(node.broker, "/", "ann", ".*", ".*", ".*")
     ch.publish(b"m", key="q")
     ch.wait_ready("q", 4)
 
 
-def test_cleared_permissions_close_the_vhost(house: Plain) -> None:
-    house.add("ann")
-    ch = house.connect("ann").open_channel()
+def test_cleared_permissions_close_the_vhost(node: DefaultNode) -> None:
+    node.add("ann")
+    ch = node.connect("ann").open_channel()
     ch.declare_queue("q")
-    users.clear_permissions(house.broker, "/", "ann")
+    users.clear_permissions(node.broker, "/", "ann")
     ch.publish(b"m", key="q")
     ch.expect_channel_close(403)
-    peer = Peer(house.transport())
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in("ann", "ann-pw")
     peer.tune_ok()
@@ -202,70 +202,70 @@ def test_cleared_permissions_close_the_vhost(house: Plain) -> None:
     peer.expect_connection_close(530)
 
 
-def test_permissions_are_listed_both_ways(house: Plain) -> None:
-    house.add("ann", allowed="^a")
-    vhosts.add_vhost(house.broker, "v")
-    users.set_permissions(house.broker, "v", "ann", "c", "w", "r")
+def test_permissions_are_listed_both_ways(node: DefaultNode) -> None:
+    node.add("ann", allowed="^a")
+    vhosts.add_vhost(node.broker, "v")
+    users.set_permissions(node.broker, "v", "ann", "c", "w", "r")
     everything = {"configure": ".*", "write": ".*", "read": ".*"}
-    assert users.list_permissions(house.broker, "/") == [
+    assert users.list_permissions(node.broker, "/") == [
         {"user": "ann", "configure": "^a", "write": "^a", "read": "^a"},
         {"user": "guest", **everything},
     ]
-    assert users.list_user_permissions(house.broker, "ann") == [
+    assert users.list_user_permissions(node.broker, "ann") == [
         {"vhost": "/", "configure": "^a", "write": "^a", "read": "^a"},
         {"vhost": "v", "configure": "c", "write": "w", "read": "r"},
     ]
-    users.clear_permissions(house.broker, "/", "ann")
-    users.clear_permissions(house.broker, "/", "ann")
-    assert [row["user"] for row in users.list_permissions(house.broker, "/")] == ["guest"]
+    users.clear_permissions(node.broker, "/", "ann")
+    users.clear_permissions(node.broker, "/", "ann")
+    assert [row["user"] for row in users.list_permissions(node.broker, "/")] == ["guest"]
 
 
-def test_topic_permissions_act_at_once(house: Plain) -> None:
-    house.add("ann")
-    ch = house.connect("ann").open_channel()
+def test_topic_permissions_act_at_once(node: DefaultNode) -> None:
+    node.add("ann")
+    ch = node.connect("ann").open_channel()
     ch.publish(b"m", exchange="amq.topic", key="a.b")
     ch.expect_nothing()
-    users.set_topic_permissions(house.broker, "/", "ann", "amq.topic", "^x", "^y")
+    users.set_topic_permissions(node.broker, "/", "ann", "amq.topic", "^x", "^y")
     ch.publish(b"m", exchange="amq.topic", key="a.b")
     ch.expect_channel_close(403)
     ch.open()
-    users.clear_topic_permissions(house.broker, "/", "ann", "amq.topic")
+    users.clear_topic_permissions(node.broker, "/", "ann", "amq.topic")
     ch.publish(b"m", exchange="amq.topic", key="a.b")
     ch.expect_nothing()
 
 
-def test_topic_permissions_are_listed_both_ways(house: Plain) -> None:
-    house.add("ann")
-    vhosts.add_vhost(house.broker, "v")
-    users.set_topic_permissions(house.broker, "/", "ann", "x", "^w", "^r")
-    users.set_topic_permissions(house.broker, "/", "ann", "amq.topic", "{username}", "")
-    users.set_topic_permissions(house.broker, "v", "ann", "x", "1", "2")
+def test_topic_permissions_are_listed_both_ways(node: DefaultNode) -> None:
+    node.add("ann")
+    vhosts.add_vhost(node.broker, "v")
+    users.set_topic_permissions(node.broker, "/", "ann", "x", "^w", "^r")
+    users.set_topic_permissions(node.broker, "/", "ann", "amq.topic", "{username}", "")
+    users.set_topic_permissions(node.broker, "v", "ann", "x", "1", "2")
     row = {"exchange": "x", "write": "^w", "read": "^r"}
     topic = {"exchange": "amq.topic", "write": "{username}", "read": ""}
-    assert users.list_topic_permissions(house.broker, "/") == [
+    assert users.list_topic_permissions(node.broker, "/") == [
         {"user": "ann", **topic},
         {"user": "ann", **row},
     ]
     third = {"vhost": "v", "exchange": "x", "write": "1", "read": "2"}
-    assert users.list_user_topic_permissions(house.broker, "ann") == [
+    assert users.list_user_topic_permissions(node.broker, "ann") == [
         {"vhost": "/", **topic},
         {"vhost": "/", **row},
         third,
     ]
-    users.clear_topic_permissions(house.broker, "/", "ann")
-    assert users.list_user_topic_permissions(house.broker, "ann") == [third]
-    users.clear_topic_permissions(house.broker, "v", "ann", "x")
-    assert users.list_user_topic_permissions(house.broker, "ann") == []
+    users.clear_topic_permissions(node.broker, "/", "ann")
+    assert users.list_user_topic_permissions(node.broker, "ann") == [third]
+    users.clear_topic_permissions(node.broker, "v", "ann", "x")
+    assert users.list_user_topic_permissions(node.broker, "ann") == []
 
 
 # Limits.
 
 
-def test_a_limit_of_connections(house: Plain) -> None:
-    house.add("ann")
-    first = house.connect("ann")
-    users.set_user_limits(house.broker, "ann", {"max-connections": 1})
-    second = Peer(house.transport())
+def test_a_limit_of_connections(node: DefaultNode) -> None:
+    node.add("ann")
+    first = node.connect("ann")
+    users.set_user_limits(node.broker, "ann", {"max-connections": 1})
+    second = Peer(node.transport())
     second.greet()
     second.log_in("ann", "ann-pw")
     second.tune_ok()
@@ -274,15 +274,15 @@ def test_a_limit_of_connections(house: Plain) -> None:
         530,
         "NOT_ALLOWED - connection refused for user 'ann': user connection limit (1) is reached",
     )
-    house.connect()
+    node.connect()
     first.close()
-    house.connect("ann")
+    node.connect("ann")
 
 
-def test_a_limit_of_channels_counts_all_connections(house: Plain) -> None:
-    house.add("ann")
-    first, second = house.connect("ann"), house.connect("ann")
-    users.set_user_limits(house.broker, "ann", {"max-channels": 2})
+def test_a_limit_of_channels_counts_all_connections(node: DefaultNode) -> None:
+    node.add("ann")
+    first, second = node.connect("ann"), node.connect("ann")
+    users.set_user_limits(node.broker, "ann", {"max-channels": 2})
     closed = first.open_channel()
     second.open_channel()
     closed.close()
@@ -293,14 +293,14 @@ def test_a_limit_of_channels_counts_all_connections(house: Plain) -> None:
         "NOT_ALLOWED - number of channels opened for user 'ann' has reached the maximum allowed "
         "user limit of (2)",
     )
-    house.connect("ann").open_channel()
+    node.connect("ann").open_channel()
     first.drop()
-    house.connect("ann").open_channel()
+    node.connect("ann").open_channel()
 
 
-def test_limits_are_listed_and_cleared(house: Plain) -> None:
-    house.add("ann")
-    broker = house.broker
+def test_limits_are_listed_and_cleared(node: DefaultNode) -> None:
+    node.add("ann")
+    broker = node.broker
     assert users.list_user_limits(broker) == []
     assert users.list_user_limits(broker, "ann") == [{"user": "ann", "limits": {}}]
     users.set_user_limits(broker, "ann", {"max-channels": 3})
@@ -350,20 +350,20 @@ def state(broker: Broker) -> dict[str, object]:
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 def test_every_change_outlives_a_restart(
-    house: Plain, change: Callable[[Broker], int], clean: bool
+    node: DefaultNode, change: Callable[[Broker], int], clean: bool
 ) -> None:
-    house.add("ann")
-    users.set_topic_permissions(house.broker, "/", "ann", "y", "a", "b")
-    users.set_user_limits(house.broker, "ann", {"max-channels": 9})
-    before = state(house.broker)
-    position = change(house.broker)
-    assert not house.broker.is_durable(position)
-    after = state(house.broker)
+    node.add("ann")
+    users.set_topic_permissions(node.broker, "/", "ann", "y", "a", "b")
+    users.set_user_limits(node.broker, "ann", {"max-channels": 9})
+    before = state(node.broker)
+    position = change(node.broker)
+    assert not node.broker.is_durable(position)
+    after = state(node.broker)
     assert after != before
-    house.run()
-    assert house.broker.is_durable(position)
-    house.restart(clean=clean)
-    assert state(house.broker) == after
+    node.run()
+    assert node.broker.is_durable(position)
+    node.restart(clean=clean)
+    assert state(node.broker) == after
 
 
 NO_USER = 'User "bob" does not exist'
@@ -387,8 +387,8 @@ NO_USER = 'User "bob" does not exist'
         lambda broker: users.list_user_limits(broker, "bob"),
     ],
 )
-def test_a_user_who_does_not_exist(house: Plain, action: Callable[[Broker], object]) -> None:
-    refused(lambda: action(house.broker), NO_SUCH_USER, NO_USER)
+def test_a_user_who_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
+    refused(lambda: action(node.broker), NO_SUCH_USER, NO_USER)
 
 
 @pytest.mark.parametrize(
@@ -402,13 +402,13 @@ def test_a_user_who_does_not_exist(house: Plain, action: Callable[[Broker], obje
         lambda broker: users.list_topic_permissions(broker, "nowhere"),
     ],
 )
-def test_a_vhost_that_does_not_exist(house: Plain, action: Callable[[Broker], object]) -> None:
-    refused(lambda: action(house.broker), NOT_FOUND, "Virtual host 'nowhere' does not exist")
+def test_a_vhost_that_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
+    refused(lambda: action(node.broker), NOT_FOUND, "Virtual host 'nowhere' does not exist")
 
 
 @pytest.mark.parametrize("pattern", ["*", "(", "a{2,1}", "a" + "{99999999999}"])
-def test_what_is_no_pattern_is_refused_and_changes_nothing(house: Plain, pattern: str) -> None:
-    broker = house.broker
+def test_what_is_no_pattern_is_refused_and_changes_nothing(node: DefaultNode, pattern: str) -> None:
+    broker = node.broker
     before = state(broker)
     with pytest.raises(ManagementError, match="bad permission pattern") as caught:
         users.set_permissions(broker, "/", "guest", "", pattern, "")
@@ -422,28 +422,28 @@ def test_what_is_no_pattern_is_refused_and_changes_nothing(house: Plain, pattern
 
 
 def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
-    house = House()
-    broker = core(house.node)
+    node = MemoryNode()
+    broker = node.broker
     assert users.change_password(broker, "alice", hash_of("new")) == 0
     users.set_user_tags(broker, "alice", ["t"])
     users.delete_user(broker, "stranger")
-    assert may_log_in(house, "alice", "new")
+    assert may_log_in(node, "alice", "new")
     assert "configuration, which overrides this at the next start" in users.config_warning(
         broker, "alice"
     )
-    assert any(users.config_warning(broker, "alice") in line for line in house.log_lines)
-    house.run()
-    house.restart(clean=False)
-    broker = core(house.node)
-    assert may_log_in(house, "alice", "alice-pw")
-    assert not may_log_in(house, "alice", "new")
-    assert may_log_in(house, "stranger", "stranger-pw")
+    assert any(users.config_warning(broker, "alice") in line for line in node.log_lines)
+    node.run()
+    node.restart(clean=False)
+    broker = node.broker
+    assert may_log_in(node, "alice", "alice-pw")
+    assert not may_log_in(node, "alice", "new")
+    assert may_log_in(node, "stranger", "stranger-pw")
 
 
 def test_others_are_no_matter_of_the_configuration() -> None:
-    house = House()
-    users.add_user(core(house.node), "ann", hash_of("ann-pw"))
-    assert users.config_warning(core(house.node), "ann") == ""
-    house.run()
-    house.restart(clean=False)
-    assert may_log_in(house, "ann", "ann-pw")
+    node = MemoryNode()
+    users.add_user(node.broker, "ann", hash_of("ann-pw"))
+    assert users.config_warning(node.broker, "ann") == ""
+    node.run()
+    node.restart(clean=False)
+    assert may_log_in(node, "ann", "ann-pw")

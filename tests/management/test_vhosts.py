@@ -11,20 +11,21 @@ from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.management import users, vhosts
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
-from tests.core.house import PERSISTENT, House, core
-from tests.management.conftest import Plain, hash_of
-from tests.semantics.peer import Peer
+from tests.support.default_node import DefaultNode, hash_of
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Peer
 
 
 @pytest.fixture
-def filled(house: Plain) -> Plain:
+def filled(node: DefaultNode) -> DefaultNode:
     """A node with the virtual host `v`, and `ann` who may do everything in it."""
-    vhosts.add_vhost(house.broker, "v", "for tests", ["t1", "t2"], "quorum")
-    house.add("ann", vhost="v")
-    return house
+    vhosts.add_vhost(node.broker, "v", "for tests", ["t1", "t2"], "quorum")
+    node.add("ann", vhost="v")
+    return node
 
 
-def test_a_new_vhost_has_the_usual_exchanges_and_outlives_a_crash(filled: Plain) -> None:
+def test_a_new_vhost_has_the_usual_exchanges_and_outlives_a_crash(filled: DefaultNode) -> None:
     ch = filled.connect("ann", "v").open_channel()
     ch.declare_queue("q", durable=True)
     ch.bind("q", "amq.topic", "a.#")
@@ -44,7 +45,7 @@ def test_a_new_vhost_has_the_usual_exchanges_and_outlives_a_crash(filled: Plain)
     assert vhosts.list_vhosts(filled.broker)[1] == row
 
 
-def test_adding_again_changes_what_is_given(filled: Plain) -> None:
+def test_adding_again_changes_what_is_given(filled: DefaultNode) -> None:
     vhosts.add_vhost(filled.broker, "v", description="other")
     vhost = filled.broker.vhosts["v"]
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == (
@@ -56,7 +57,7 @@ def test_adding_again_changes_what_is_given(filled: Plain) -> None:
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == ("other", (), "classic")
 
 
-def test_the_default_queue_type_is_that_of_queues_that_permit_it(filled: Plain) -> None:
+def test_the_default_queue_type_is_that_of_queues_that_permit_it(filled: DefaultNode) -> None:
     ch = filled.connect("ann", "v").open_channel()
     ch.declare_queue("durable", durable=True)
     ch.declare_queue("transient")
@@ -72,7 +73,7 @@ def test_the_default_queue_type_is_that_of_queues_that_permit_it(filled: Plain) 
     ch.declare_queue("durable", durable=True)
 
 
-def test_the_default_queue_type_can_be_stream(filled: Plain) -> None:
+def test_the_default_queue_type_can_be_stream(filled: DefaultNode) -> None:
     vhosts.update_vhost(filled.broker, "v", default_queue_type="stream")
     ch = filled.connect("ann", "v").open_channel()
     ch.declare_queue("durable", durable=True)
@@ -81,7 +82,7 @@ def test_the_default_queue_type_can_be_stream(filled: Plain) -> None:
     assert (queues["durable"].type.name, queues["transient"].type.name) == ("stream", "classic")
 
 
-def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: Plain) -> None:
+def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: DefaultNode) -> None:
     broker = filled.broker
     users.set_topic_permissions(broker, "v", "ann", "x", "", "")
     peer, other = filled.connect("ann", "v"), filled.connect()
@@ -115,26 +116,26 @@ def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: Plain) -> None:
 
 
 @pytest.mark.parametrize("has_topics", [False, True])
-def test_a_new_vhost_of_an_old_name_is_nobodys(house: Plain, has_topics: bool) -> None:
+def test_a_new_vhost_of_an_old_name_is_nobodys(node: DefaultNode, has_topics: bool) -> None:
     """Also after a restart, whichever permissions a user had in the old one."""
-    vhosts.add_vhost(house.broker, "v")
-    users.add_user(house.broker, "bob", hash_of("bob-pw"))
+    vhosts.add_vhost(node.broker, "v")
+    users.add_user(node.broker, "bob", hash_of("bob-pw"))
     if has_topics:
-        users.set_topic_permissions(house.broker, "v", "bob", "x", ".*", ".*")
+        users.set_topic_permissions(node.broker, "v", "bob", "x", ".*", ".*")
     else:
-        users.set_permissions(house.broker, "v", "bob", ".*", ".*", ".*")
-    vhosts.delete_vhost(house.broker, "v")
-    house.crash()
-    vhosts.add_vhost(house.broker, "v")
-    assert users.list_user_permissions(house.broker, "bob") == []
-    assert users.list_user_topic_permissions(house.broker, "bob") == []
+        users.set_permissions(node.broker, "v", "bob", ".*", ".*", ".*")
+    vhosts.delete_vhost(node.broker, "v")
+    node.crash()
+    vhosts.add_vhost(node.broker, "v")
+    assert users.list_user_permissions(node.broker, "bob") == []
+    assert users.list_user_topic_permissions(node.broker, "bob") == []
 
 
-def test_a_deleted_default_vhost_stays_deleted(house: Plain) -> None:
-    vhosts.delete_vhost(house.broker, "/")
-    house.crash()
-    assert vhosts.list_vhosts(house.broker) == []
-    peer = Peer(house.transport())
+def test_a_deleted_default_vhost_stays_deleted(node: DefaultNode) -> None:
+    vhosts.delete_vhost(node.broker, "/")
+    node.crash()
+    assert vhosts.list_vhosts(node.broker) == []
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in()
     peer.tune_ok()
@@ -142,9 +143,9 @@ def test_a_deleted_default_vhost_stays_deleted(house: Plain) -> None:
     peer.expect_connection_close(530, "NOT_ALLOWED - vhost / not found")
 
 
-def test_limits_hold_at_once_and_are_cleared(house: Plain) -> None:
-    broker = house.broker
-    ch = house.channel()
+def test_limits_hold_at_once_and_are_cleared(node: DefaultNode) -> None:
+    broker = node.broker
+    ch = node.channel()
     ch.declare_queue("q1")
     vhosts.set_vhost_limits(broker, "/", {"max-connections": 1, "max-queues": 1})
     ch.fails(
@@ -153,7 +154,7 @@ def test_limits_hold_at_once_and_are_cleared(house: Plain) -> None:
         "PRECONDITION_FAILED - cannot declare queue 'q2': queue limit in vhost '/' (1) is reached",
     )
     ch.declare_queue("q1")
-    second = Peer(house.transport())
+    second = Peer(node.transport())
     second.greet()
     second.log_in()
     second.tune_ok()
@@ -167,7 +168,7 @@ def test_limits_hold_at_once_and_are_cleared(house: Plain) -> None:
     assert vhosts.list_vhost_limits(broker) == [{"vhost": "/", "limits": limits}]
     vhosts.set_vhost_limits(broker, "/", {"max-queues": 0})
     assert vhosts.list_vhost_limits(broker, "/") == [{"vhost": "/", "limits": {"max-queues": 0}}]
-    house.connect()
+    node.connect()
     ch.fails(Queue.Declare(queue="q2"), 406)
     vhosts.clear_vhost_limits(broker, "/")
     assert vhosts.list_vhost_limits(broker) == []
@@ -190,7 +191,7 @@ def state(broker: Broker) -> object:
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 def test_every_change_outlives_a_restart(
-    filled: Plain, change: Callable[[Broker], int], clean: bool
+    filled: DefaultNode, change: Callable[[Broker], int], clean: bool
 ) -> None:
     vhosts.set_vhost_limits(filled.broker, "v", {"max-connections": 7})
     before = state(filled.broker)
@@ -212,9 +213,9 @@ def test_every_change_outlives_a_restart(
         lambda broker: vhosts.list_vhost_limits(broker, "nowhere"),
     ],
 )
-def test_a_vhost_that_does_not_exist(house: Plain, action: Callable[[Broker], object]) -> None:
+def test_a_vhost_that_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
     with pytest.raises(ManagementError) as caught:
-        action(house.broker)
+        action(node.broker)
     assert (caught.value.code, caught.value.text) == (
         NOT_FOUND,
         "Virtual host 'nowhere' does not exist",
@@ -233,26 +234,26 @@ def test_a_vhost_that_does_not_exist(house: Plain, action: Callable[[Broker], ob
         ),
     ],
 )
-def test_what_cannot_be_a_vhost(house: Plain, values: dict[str, str], text: str) -> None:
+def test_what_cannot_be_a_vhost(node: DefaultNode, values: dict[str, str], text: str) -> None:
     with pytest.raises(ManagementError) as caught:
-        vhosts.add_vhost(house.broker, **values)
+        vhosts.add_vhost(node.broker, **values)
     assert (caught.value.code, caught.value.text) == (BAD_ARGUMENT, text)
-    assert list(house.broker.vhosts) == ["/"]
+    assert list(node.broker.vhosts) == ["/"]
 
 
 def test_the_configuration_has_the_last_word_on_what_it_names() -> None:
-    house = House()
-    broker = core(house.node)
-    ch = house.channel()
+    node = MemoryNode()
+    broker = node.broker
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     vhosts.set_vhost_limits(broker, "other", {"max-queues": 0})
     vhosts.delete_vhost(broker, "/")
     assert "configuration, which overrides this at the next start" in vhosts.config_warning(
         broker, "/"
     )
-    house.run()
-    house.restart(clean=False)
-    broker = core(house.node)
+    node.run()
+    node.restart(clean=False)
+    broker = node.broker
     assert vhosts.list_vhost_limits(broker) == []
-    ch = house.channel()
+    ch = node.channel()
     assert not ch.queue_exists("q")

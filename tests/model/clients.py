@@ -15,7 +15,7 @@ from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transac
 from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
 from tests.model.rules import UNLIMITED
 from tests.model.view import Shown
-from tests.semantics.messages import Message, show
+from tests.support.messages import Message, show
 
 CONNECTIONS_MAX = CHANNELS_MAX = 3
 GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]

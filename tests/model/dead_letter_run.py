@@ -30,7 +30,7 @@ class DeadLetterRun(Driver):
         self.connect()
 
     def connect(self):
-        self.wires = {CLIENT: self.node.house.channel()}
+        self.wires = {CLIENT: self.node.memory_node.channel()}
 
     def ask(self, method, *kinds):
         """Send a method from the client, and return its reply."""

@@ -6,7 +6,7 @@ from pamqp.commands import Basic
 
 from tests.model.node import Node
 from tests.model.view import Shown, View
-from tests.semantics.messages import Message, show
+from tests.support.messages import Message, show
 
 
 class Driver:
@@ -47,9 +47,9 @@ class Driver:
     @contextmanager
     def one_turn(self):
         """Make the node process everything sent inside the block in a single turn."""
-        self.node.house.paused = True
+        self.node.memory_node.paused = True
         yield
-        self.node.house.paused = False
+        self.node.memory_node.paused = False
 
     def call(self, channel, method, *kinds):
         """Send a method and return its reply, which must be one of `kinds`. Without `kinds`, expect

@@ -17,9 +17,9 @@ from amqbroker.api.api import Api
 from amqbroker.api.http import Request, encode_json
 from amqbroker.api.metrics import Metrics
 from amqbroker.server.runner import wait_until_durable
-from tests.core.house import House
 from tests.model.rules import TICK_MS
-from tests.queues.test_paging_model import LateHouse
+from tests.support.node import MemoryNode
+from tests.support.queues.paging import LateDiskNode
 
 TURNS_MAX = 10_000
 # Timers due within SOON_S fire in the step that set them. All steps of one tick together may
@@ -36,10 +36,10 @@ class Node:
 
     def __init__(self, *, pages):
         """Start a node. With `pages`, it pages out every message as soon as it can."""
-        self.house = LateHouse() if pages else House()
+        self.memory_node = LateDiskNode() if pages else MemoryNode()
         self._verify()
         self._loop = asyncio.new_event_loop()
-        self._tick_at = self.house.now
+        self._tick_at = self.memory_node.now
         self._turns = 0
         self.between_turns = lambda: None  # invariant check between the turns of a command
         self._commands = Commands()
@@ -69,28 +69,28 @@ class Node:
 
     def run(self):
         """Run the node until it is idle."""
-        house = self.house
-        house.run()
-        while (due := house.node.next_deadline()) is not None:
-            if due > house.now and due > min(house.now + SOON_S, self._tick_at + DRIFT_S):
+        node = self.memory_node
+        node.run()
+        while (due := node.node.next_deadline()) is not None:
+            if due > node.now and due > min(node.now + SOON_S, self._tick_at + DRIFT_S):
                 break
-            house.now = max(house.now, due)
-            house.pass_deadline()
-            house.run()
-        assert self.node.broker.turn.damage.found_count == 0, house.log_lines
+            node.now = max(node.now, due)
+            node.pass_deadline()
+            node.run()
+        assert self.node.broker.turn.damage.found_count == 0, node.log_lines
 
     def tick(self):
         """Advance the clock by one tick at once, so that all timers due in it fire in the same
         turn."""
-        self.house.now = self._tick_at = self._tick_at + TICK_MS / 1000
-        self.house.pass_deadline()
+        self.memory_node.now = self._tick_at = self._tick_at + TICK_MS / 1000
+        self.memory_node.pass_deadline()
 
     def restart(self, *, clean):
         """Restart one second later. A clean stop requires that all connections are closed."""
         if clean:
             self.node.stop(self.now)
-            self.house.run()
-        self.house.restart(clean=False)
+            self.memory_node.run()
+        self.memory_node.restart(clean=False)
         self._verify()
         self._tick_at += 1.0
 
@@ -133,18 +133,18 @@ class Node:
 
     def segments_of(self, name):
         """Return the segment files of a queue."""
-        backlogs = [line.backlog for line in self.house.queue(name).lines() if line.backlog]
+        backlogs = [line.backlog for line in self.memory_node.queue(name).lines() if line.backlog]
         return [segment for backlog in backlogs for segment in backlog.segments]
 
     # The runner interface.
 
     @property
     def node(self):
-        return self.house.node
+        return self.memory_node.node
 
     @property
     def now(self):
-        return self.house.now
+        return self.memory_node.now
 
     def administer(self, action):
         self.node.broker.now = self.now
@@ -156,11 +156,11 @@ class Node:
     async def wait_turn(self):
         self._turns += 1
         assert self._turns < TURNS_MAX, "a command does not end"
-        self.house._turn()
+        self.memory_node._turn()
         self.between_turns()
 
     async def wait_durable(self, position):
         await wait_until_durable(self.node, self.wait_turn, position)
 
     async def read_at(self, name, offset, length):
-        return self.house._disk.read_at(name, offset, length)
+        return self.memory_node._disk.read_at(name, offset, length)

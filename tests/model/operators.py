@@ -250,7 +250,7 @@ def _run_move(run, queue, moving, **arguments):
 
     def check():
         if not queue.takers():
-            held = run.node.house.queue(queue.name).unacked_count - len(
+            held = run.node.memory_node.queue(queue.name).unacked_count - len(
                 queue.having(UNACKNOWLEDGED)
             )
             assert held <= moving, f"the move holds {held} messages to move {moving}"

@@ -13,7 +13,7 @@ from tests.model.driver import Driver
 from tests.model.queue import WAITING
 from tests.model.rules import DEAD_LETTER_EXCHANGE, DEAD_QUEUES, FEATURES, LINK_IDS
 from tests.model.view import View
-from tests.semantics.messages import show
+from tests.support.messages import show
 
 WITNESS = "witness"
 
@@ -41,7 +41,7 @@ class Run(Driver):
     def watch(self):
         """Connect the observer to a node that has just started."""
         self.peers, self.wires = {}, {}
-        self.observer = self.node.house.channel()
+        self.observer = self.node.memory_node.channel()
         self.observer.declare_queue(WITNESS, durable=True)
         for key in DEAD_QUEUES:
             self.observer.bind(WITNESS, DEAD_LETTER_EXCHANGE, key)
@@ -50,7 +50,7 @@ class Run(Driver):
         """Open a channel, by default on a new connection."""
         if connection is None:
             connection = self.number()
-            self.peers[connection] = self.node.house.connect()
+            self.peers[connection] = self.node.memory_node.connect()
         wire = self.peers[connection].open_channel()
         channel = Channel(self.model, connection, wire.number)
         self.model.channels.append(channel)
@@ -71,7 +71,7 @@ class Run(Driver):
             view.deaths = view.messages[WITNESS, WAITING]
             self.node.ctl("purge_queue", name=WITNESS)
         for channel, wire in self.wires.items():
-            unacked = self.node.house.core_channel(wire).unacked
+            unacked = self.node.memory_node.core_channel(wire).unacked
             view.open_tags[channel] = [entry.delivery_tag for entry in unacked.entries()]
         for channel, shown in view.deliveries:
             self.tell(f"    {channel} gets {shown}")
@@ -123,7 +123,7 @@ class Run(Driver):
         broker = self.node.node.broker
         lines, memory = broker.all_lines(), broker.memory
         segments = sum(len(line.backlog.segments) for line in lines if line.backlog)
-        assert len(self.node.house._disk.segments) == segments + len(memory.outbox.unlinks)
+        assert len(self.node.memory_node._disk.segments) == segments + len(memory.outbox.unlinks)
         for line in lines:
             assert line.ready.on_disk_count == (line.backlog.unread if line.backlog else 0)
             assert line.ready.is_paged or not line.ready.on_disk_count
@@ -134,7 +134,7 @@ class Run(Driver):
             entries += [
                 e for part in (queue.retries, queue.groups) if part for e in part.held_entries()
             ]
-        for channel in map(self.node.house.core_channel, self.wires.values()):
+        for channel in map(self.node.memory_node.core_channel, self.wires.values()):
             entries += channel.unacked.entries()
             entries += channel.transaction.settled_entries() if channel.transaction else []
         loaded = [entry for entry in entries if not entry.message.is_evicted()]

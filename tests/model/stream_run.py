@@ -16,7 +16,7 @@ from tests.model.driver import Driver
 from tests.model.node import Node
 from tests.model.rules import ID_HEADER, TICK_MS
 from tests.model.stream import OVERHEAD_MAX, OVERHEAD_MIN, Reader, Stream
-from tests.semantics.transports import WALL_AT_ZERO
+from tests.support.transports import WALL_AT_ZERO
 
 STREAM = "log"
 NAMES = ("billing", "audit")
@@ -46,7 +46,7 @@ class StreamRun(Driver):
         self.stored_offsets = {}  # by name: the lowest offset that a crash may leave
         self.future_offsets = []  # the messages that were stamped by a wrong clock
         self.stored_step_age_ms = 0  # their age after a crash
-        self.publisher = self.node.house.channel()
+        self.publisher = self.node.memory_node.channel()
 
     def now_ms(self):
         return round((WALL_AT_ZERO + self.node.now) * 1000)
@@ -133,7 +133,7 @@ class StreamRun(Driver):
     def disconnect(self):
         """Forget all channels, because the node has restarted."""
         self.wires, self.stream.consumers, self.stream.cancelled = {}, [], []
-        self.publisher = self.node.house.channel()
+        self.publisher = self.node.memory_node.channel()
 
 
 # Publishing.
@@ -190,7 +190,7 @@ def publish_with_wrong_clock(run):
         run.tell(f"the clock is {ahead_s} s ahead")
         node.tick()
         run.adopt_retention()
-        node.house.clock_set_s = ahead_s
+        node.memory_node.clock_set_s = ahead_s
         node.node.check_clock(node.now)
         while ahead_s and stream.end() == end:
             publish(run)
@@ -237,7 +237,7 @@ def consume(run):
     if reader.filter:
         arguments["x-stream-filter"] = [value for value in reader.filter if value]
         arguments["x-stream-match-unfiltered"] = None in reader.filter
-    run.wires[reader] = run.node.house.channel()
+    run.wires[reader] = run.node.memory_node.channel()
     run.call(reader, Basic.Qos(prefetch_count=reader.prefetch), Basic.QosOk)
     reader.is_transactional = run.chance(0.3)
     if reader.is_transactional:
@@ -342,7 +342,7 @@ def inherit_name(run):
     name = run.random.choice(NAMES)
     if not run.stream.named(name):
         run.tell(f"{name} is stored at offset {FAR_OFFSET}")
-        run.node.house.queue(STREAM).stream._set_bookmark(name, Progress(FAR_OFFSET, 0, True))
+        run.node.memory_node.queue(STREAM).stream._set_bookmark(name, Progress(FAR_OFFSET, 0, True))
         run.stream.move_name(name, FAR_OFFSET)
         run.stored_offsets[name] = FAR_OFFSET
         run.follow()
@@ -385,7 +385,9 @@ def wait(run):
         run.adopt_retention()
     if ticks == UPKEEP_TICKS:
         run.stored_offsets = offsets
-        is_due = stream.first < due and not run.node.house.queue(STREAM).stream.storage.segments()
+        is_due = (
+            stream.first < due and not run.node.memory_node.queue(STREAM).stream.storage.segments()
+        )
         assert not is_due, f"retention has stopped at offset {stream.first}, before {due}"
     run.follow()
 

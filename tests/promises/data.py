@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tarfile
+from collections.abc import Iterator
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
@@ -112,3 +113,15 @@ def unpack(release: str, folder: Path) -> Path:
         packed.extraction_filter = getattr(tarfile, "data_filter", None)
         packed.extractall(folder)
     return folder / "data"
+
+
+def lost(was: object, now: object, path: str = "") -> Iterator[str]:
+    """What is gone or different; there may be more than there was in a table."""
+    if isinstance(was, dict) and isinstance(now, dict):
+        for key, value in was.items():
+            yield from lost(value, now.get(key, "nothing"), f"{path}/{key}")
+    elif isinstance(was, list) and isinstance(now, list) and len(was) == len(now):
+        for place, value in enumerate(was):
+            yield from lost(value, now[place], f"{path}[{place}]")
+    elif was != now:
+        yield f"{path}: was {was!r}, is {now!r}"

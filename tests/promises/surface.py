@@ -25,8 +25,8 @@ from amqbroker import cli, pytest_plugin, testing
 from amqbroker.api.routes import ROUTES
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config, ConfigError, load
-from tests.api.client import Api
-from tests.cli.commands import invoke
+from tests.support.admin.api import Api
+from tests.support.admin.ctl import invoke
 
 PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 NOT_SO = "?!"

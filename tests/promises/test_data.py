@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from amqbroker.testing import broker
+from tests.promises.data import lost
 
 from .data import (
     ENCRYPTED,
@@ -33,18 +33,6 @@ def recorded(release: str) -> dict[str, object]:
 
 def opened(release: str, tmp_path: Path):
     return broker(data_dir=str(unpack(release, tmp_path)), **settings_for(release))
-
-
-def lost(was: object, now: object, path: str = "") -> Iterator[str]:
-    """What is gone or different; there may be more than there was in a table."""
-    if isinstance(was, dict) and isinstance(now, dict):
-        for key, value in was.items():
-            yield from lost(value, now.get(key, "nothing"), f"{path}/{key}")
-    elif isinstance(was, list) and isinstance(now, list) and len(was) == len(now):
-        for place, value in enumerate(was):
-            yield from lost(value, now[place], f"{path}[{place}]")
-    elif was != now:
-        yield f"{path}: was {was!r}, is {now!r}"
 
 
 @pytest.mark.parametrize("release", RELEASES)

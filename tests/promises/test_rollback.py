@@ -13,10 +13,10 @@ import pytest
 
 from amqbroker.store.directory import LOCK_NAME
 from amqbroker.testing import broker
+from tests.promises.data import lost
 
 from .data import ENCRYPTED, contents, settings_for
 from .make_data import SETTINGS, connected, make
-from .test_data import lost
 
 ROOT = Path(__file__).parents[2]
 RELEASE_COMMITS = {"0.3.0": "be1eaf17", "0.4.0": "9f6ef2d0"}

@@ -4,203 +4,202 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.core.house import core
-from tests.queues.streams.clients import Reader, declare, publish
-from tests.semantics.peer import Peer
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
+from tests.support.queues.streams import Reader, declare, publish
 
 YEAR_S = 365 * 86400
 SIZE = 1000
 
 
-def set_clock(house, ahead_s):
-    house.clock_set_s = ahead_s
-    house.advance(0.001)
-    house.node.check_clock(house.now)
-    house.run()
+def set_clock(node, ahead_s):
+    node.clock_set_s = ahead_s
+    node.advance(0.001)
+    node.node.check_clock(node.now)
+    node.run()
 
 
-def restart(house):
-    house.node.stop(house.now)
-    house.run()
-    house.restart(clean=False)
+def restart(node):
+    node.node.stop(node.now)
+    node.run()
+    node.restart(clean=False)
 
 
 @pytest.fixture(params=["while running", "before a crash", "while stopped"])
-def correct_clock(request, house):
+def correct_clock(request, node):
     """A function that sets the clock right."""
 
     def correct():
-        house.node.check_clock(house.now)
-        house.run()
+        node.node.check_clock(node.now)
+        node.run()
         if request.param == "while stopped":
-            house.clock_set_s = 0
+            node.clock_set_s = 0
         else:
-            set_clock(house, 0)
+            set_clock(node, 0)
         if request.param != "while running":
-            house.restart(clean=False)
+            node.restart(clean=False)
 
     return correct
 
 
 @pytest.fixture(params=[1, 30], ids=["in the journal", "in segments"])
-def count(request, house):
+def count(request, node):
     """The number of messages to publish to a stream at a time."""
-    core(house.node).memory.replica_journal_bytes_max = 18 * SIZE
+    node.broker.memory.replica_journal_bytes_max = 18 * SIZE
     return request.param
 
 
-def test_retention_continues_after_a_stamp_in_the_future(house, correct_clock, count):
-    ch = declare(house.channel(), {"x-max-age": "100s"})
-    set_clock(house, YEAR_S)
+def test_retention_continues_after_a_stamp_in_the_future(node, correct_clock, count):
+    ch = declare(node.channel(), {"x-max-age": "100s"})
+    set_clock(node, YEAR_S)
     publish(ch, range(count), SIZE)
     correct_clock()
-    house.advance(50)
-    publish(house.channel(), range(count), SIZE)
-    house.advance(45)
-    assert house.queue("s").stream.first_offset() == 0
-    house.advance(10)
-    assert house.queue("s").stream.first_offset() == count
-    house.advance(50)
-    assert house.queue("s").stream.first_offset() is None
+    node.advance(50)
+    publish(node.channel(), range(count), SIZE)
+    node.advance(45)
+    assert node.queue("s").stream.first_offset() == 0
+    node.advance(10)
+    assert node.queue("s").stream.first_offset() == count
+    node.advance(50)
+    assert node.queue("s").stream.first_offset() is None
 
 
-def test_a_seek_passes_over_a_stamp_in_the_future(house, correct_clock, count):
-    ch = declare(house.channel())
-    set_clock(house, YEAR_S)
+def test_a_seek_passes_over_a_stamp_in_the_future(node, correct_clock, count):
+    ch = declare(node.channel())
+    set_clock(node, YEAR_S)
     publish(ch, range(count), SIZE)
     correct_clock()
     for batch in (1, 2):
-        house.advance(20)
-        publish(house.channel(), range(batch * count, (batch + 1) * count), SIZE)
+        node.advance(20)
+        publish(node.channel(), range(batch * count, (batch + 1) * count), SIZE)
     for age, first in (("10s", 2), ("30s", 1), ("1h", 0)):
-        assert Reader(house.channel(), age).drain() == list(range(first * count, 3 * count))
+        assert Reader(node.channel(), age).drain() == list(range(first * count, 3 * count))
 
 
-def test_restarts_do_not_renew_a_stamp_in_the_future(house):
-    ch = declare(house.channel(), {"x-max-age": "100s"})
-    set_clock(house, YEAR_S)
+def test_restarts_do_not_renew_a_stamp_in_the_future(node):
+    ch = declare(node.channel(), {"x-max-age": "100s"})
+    set_clock(node, YEAR_S)
     publish(ch, [0])
-    set_clock(house, 0)
+    set_clock(node, 0)
     for _ in range(3):
-        house.advance(30)
-        restart(house)
-    assert house.queue("s").stream.first_offset() == 0
-    house.advance(15)
-    assert house.queue("s").stream.first_offset() is None
+        node.advance(30)
+        restart(node)
+    assert node.queue("s").stream.first_offset() == 0
+    node.advance(15)
+    assert node.queue("s").stream.first_offset() is None
 
 
-def test_a_clock_that_was_behind_removes_nothing_from_a_stream(house, correct_clock, count):
-    ch = declare(house.channel(), {"x-max-age": "100s"})
+def test_a_clock_that_was_behind_removes_nothing_from_a_stream(node, correct_clock, count):
+    ch = declare(node.channel(), {"x-max-age": "100s"})
     publish(ch, range(count), SIZE)
-    set_clock(house, -YEAR_S)
+    set_clock(node, -YEAR_S)
     publish(ch, range(count, 2 * count), SIZE)
-    house.advance(2)
+    node.advance(2)
     correct_clock()
-    house.advance(2)
-    assert Reader(house.channel(), "1h").drain() == list(range(2 * count))
+    node.advance(2)
+    assert Reader(node.channel(), "1h").drain() == list(range(2 * count))
     # The messages with the old stamps also stay once they are the first ones.
     policy = {"max-length-bytes": count * (SIZE + 200)} if count > 1 else {"max-length-bytes": SIZE}
-    set_policy(core(house.node), "/", "p", "^s$", policy, 0, "streams")
-    house.advance(80)
-    assert house.queue("s").stream.last_offset() == 2 * count - 1
-    house.advance(20)
-    assert house.queue("s").stream.first_offset() is None
+    set_policy(node.broker, "/", "p", "^s$", policy, 0, "streams")
+    node.advance(80)
+    assert node.queue("s").stream.last_offset() == 2 * count - 1
+    node.advance(20)
+    assert node.queue("s").stream.first_offset() is None
 
 
-def send(house, body, exchange="", **properties):
+def send(node, body, exchange="", **properties):
     properties = Basic.Properties(delivery_mode=2, **properties)
-    house.channel().publish(body, exchange=exchange, key="q", properties=properties)
-    house.run()
+    node.channel().publish(body, exchange=exchange, key="q", properties=properties)
+    node.run()
 
 
-def set_options(house, definition):
-    set_policy(core(house.node), "/", "p", "^q$", definition, 0, "queues")
-    house.run()
+def set_options(node, definition):
+    set_policy(node.broker, "/", "p", "^q$", definition, 0, "queues")
+    node.run()
 
 
 @pytest.mark.parametrize("is_paged_out", [False, True])
 @pytest.mark.parametrize("expiration", [None, "100000"])
 def test_a_deadline_in_the_future_does_not_block_expiry(
-    house, ch, correct_clock, expiration, is_paged_out
+    node, ch, correct_clock, expiration, is_paged_out
 ):
     ch.declare_queue("q", durable=True, arguments={} if expiration else {"x-message-ttl": 100_000})
     if is_paged_out:
-        core(house.node).memory.bytes_max = 1
-    set_clock(house, YEAR_S)
+        node.broker.memory.bytes_max = 1
+    set_clock(node, YEAR_S)
     for _ in range(30):
-        send(house, bytes(SIZE), expiration=expiration)
-    assert bool(house.queue("q").line.log.backlog.segments) == is_paged_out
+        send(node, bytes(SIZE), expiration=expiration)
+    assert bool(node.queue("q").line.log.backlog.segments) == is_paged_out
     correct_clock()
-    house.advance(50)
-    send(house, b"later", expiration=expiration)
-    house.advance(45)
-    assert house.queue("q").ready_count() == 31
-    house.advance(10)
-    assert house.queue("q").ready_count() == 1
-    house.advance(50)
-    assert house.queue("q").ready_count() == 0
+    node.advance(50)
+    send(node, b"later", expiration=expiration)
+    node.advance(45)
+    assert node.queue("q").ready_count() == 31
+    node.advance(10)
+    assert node.queue("q").ready_count() == 1
+    node.advance(50)
+    assert node.queue("q").ready_count() == 0
 
 
-def test_a_policy_that_is_applied_at_startup_is_not_a_lowered_ttl(house, ch, correct_clock):
+def test_a_policy_that_is_applied_at_startup_is_not_a_lowered_ttl(node, ch, correct_clock):
     ch.declare_queue("q", durable=True, arguments={"x-message-ttl": 500_000})
-    set_options(house, {"message-ttl": 100_000})
-    set_clock(house, YEAR_S)
-    send(house, b"first")
+    set_options(node, {"message-ttl": 100_000})
+    set_clock(node, YEAR_S)
+    send(node, b"first")
     correct_clock()
-    house.advance(105)
-    assert house.queue("q").ready_count() == 0
+    node.advance(105)
+    assert node.queue("q").ready_count() == 0
 
 
-def test_a_delay_that_began_in_the_future_ends(house, ch, correct_clock):
+def test_a_delay_that_began_in_the_future_ends(node, ch, correct_clock):
     arguments = {"x-delayed-type": "fanout"}
     ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)
     ch.declare_queue("q", durable=True)
     ch.bind("q", "x")
-    set_clock(house, YEAR_S)
-    send(house, b"first", "x", headers={"x-delay": 150_000})
+    set_clock(node, YEAR_S)
+    send(node, b"first", "x", headers={"x-delay": 150_000})
     correct_clock()
-    house.advance(20)
-    send(house, b"second", "x", headers={"x-delay": 150_000})
+    node.advance(20)
+    send(node, b"second", "x", headers={"x-delay": 150_000})
     for seconds, count in ((85, 0), (40, 0), (10, 1), (20, 2)):
-        house.advance(seconds)
-        assert house.queue("q").ready_count() == count
+        node.advance(seconds)
+        assert node.queue("q").ready_count() == count
 
 
-def test_an_id_from_the_future_is_forgotten(house, ch, correct_clock):
+def test_an_id_from_the_future_is_forgotten(node, ch, correct_clock):
     arguments = {"x-message-deduplication": True, "x-cache-ttl": 100_000}
     ch.declare_queue("q", durable=True, arguments=arguments)
-    set_clock(house, YEAR_S)
-    send(house, b"first", headers={"x-deduplication-header": "a"})
+    set_clock(node, YEAR_S)
+    send(node, b"first", headers={"x-deduplication-header": "a"})
     correct_clock()
-    house.advance(95)
-    send(house, b"duplicate", headers={"x-deduplication-header": "a"})
-    house.advance(10)
-    assert house.queue("q").deduplication.count() == 0
+    node.advance(95)
+    send(node, b"duplicate", headers={"x-deduplication-header": "a"})
+    node.advance(10)
+    assert node.queue("q").deduplication.count() == 0
     for body in (b"second", b"duplicate"):
-        send(house, body, headers={"x-deduplication-header": "a"})
-    assert house.channel().get_bodies("q") == [b"first", b"second"]
+        send(node, body, headers={"x-deduplication-header": "a"})
+    assert node.channel().get_bodies("q") == [b"first", b"second"]
 
 
 @pytest.mark.parametrize("ahead_s", [600, -YEAR_S])
 @pytest.mark.parametrize("lowered", ["never", "with a record", "by an older release"])
 def test_a_wrong_clock_does_not_shorten_earlier_deadlines(
-    house, ch, correct_clock, ahead_s, lowered
+    node, ch, correct_clock, ahead_s, lowered
 ):
     ch.declare_queue("q", durable=True, arguments={"x-message-deduplication": True})
-    set_options(house, {"message-ttl": 700_000, "cache-ttl": 700_000})
-    send(house, b"first", headers={"x-deduplication-header": "a"})
+    set_options(node, {"message-ttl": 700_000, "cache-ttl": 700_000})
+    send(node, b"first", headers={"x-deduplication-header": "a"})
     if lowered != "never":
-        set_options(house, {"message-ttl": 200_000, "cache-ttl": 200_000})
+        set_options(node, {"message-ttl": 200_000, "cache-ttl": 200_000})
     if lowered == "by an older release":
         # A crash before the next check of the clock leaves no record either.
-        house.restart(clean=False)
-    set_clock(house, ahead_s)
-    send(house, b"second", headers={"x-deduplication-header": "b"})
+        node.restart(clean=False)
+    set_clock(node, ahead_s)
+    send(node, b"second", headers={"x-deduplication-header": "b"})
     correct_clock()
-    house.advance(690)
-    send(house, b"duplicate", headers={"x-deduplication-header": "a"})
-    bodies = house.channel().get_bodies("q")
+    node.advance(690)
+    send(node, b"duplicate", headers={"x-deduplication-header": "a"})
+    bodies = node.channel().get_bodies("q")
     assert bodies[0] == b"first"
     assert b"duplicate" not in bodies
 

@@ -11,9 +11,10 @@ from amqbroker.queues.consumers import Consumer, Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consumer import ChannelConsumer
-from tests.core.house import House, items, make_channel, make_queue
-from tests.semantics.messages import Message
-from tests.semantics.peer import Channel
+from tests.support.factories import make_channel, make_queue
+from tests.support.messages import Message
+from tests.support.node import MemoryNode, items
+from tests.support.peer import Channel
 
 NOBODY_ELSE_TWICE = 2
 
@@ -198,14 +199,14 @@ def test_single_active_one_consumer_stays_until_it_goes(
         assert line.consumers.active_consumer is active
 
 
-def test_two_consumers_alternate_across_the_limit_of_a_turn(house: House, ch: Channel) -> None:
+def test_two_consumers_alternate_across_the_limit_of_a_turn(node: MemoryNode, ch: Channel) -> None:
     """Whose turn it is outlives the turn of the broker."""
     ch.declare_queue("q")
     tags = [ch.consume("q", tag, no_ack=True) for tag in ("a", "b")]
-    house.paused = True
+    node.paused = True
     for _ in range(9_000):
         ch.publish(b"", key="q")
-    house.paused = False
+    node.paused = False
     served = [item.method.consumer_tag for item in items(ch) if isinstance(item, Message)]  # type: ignore[attr-defined]
     assert served == tags * 4_500
 
@@ -250,10 +251,10 @@ class Guest(Consumer):
 @pytest.mark.skipif(
     not consumers.__file__.endswith(".py"), reason="a compiled class has no interpreted subclasses"
 )
-def test_a_queue_needs_no_channel_to_serve_somebody(house: House, ch: Channel) -> None:
+def test_a_queue_needs_no_channel_to_serve_somebody(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
-    house.is_unfinished = True
-    queue = house.queue("q")
+    node.is_unfinished = True
+    queue = node.queue("q")
     guest = Guest(queue, 2)
     queue.consumers.add(guest)
     for body in (b"1", b"2", b"3"):
@@ -262,8 +263,8 @@ def test_a_queue_needs_no_channel_to_serve_somebody(house: House, ch: Channel) -
     assert guest.told == ["blocked"]
     assert (queue.ready_count(), queue.unacked_count) == (1, 2)
     guest.give_back()
-    house.run()
+    node.run()
     assert [entry.message.body for entry in guest.taken] == [b"2", b"1"]
-    house.node.broker.change_rules(house.vhost(), queue, queue.rules)
+    node.broker.change_rules(node.vhost(), queue, queue.rules)
     ch.delete_queue("q")
     assert guest.told == ["blocked", "blocked", "other rules", "no queue"]

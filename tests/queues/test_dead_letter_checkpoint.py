@@ -9,10 +9,18 @@ from amqbroker.queues.dead_letter_checkpoint import (
     stored_record,
 )
 from amqbroker.queues.states import held_count
-from tests.cluster.nodes import MemoryCluster
-from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, ONE_AT_A_TIME, add_target, reject
-from tests.core.house import PERSISTENT, make_entry, make_queue
-from tests.semantics.peer import Peer
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.factories import make_entry, make_queue
+from tests.support.messages import PERSISTENT
+from tests.support.peer import Peer
+from tests.support.queues.dead_letters import (
+    AT_LEAST_ONCE,
+    BODIES,
+    FULL,
+    ONE_AT_A_TIME,
+    add_target,
+    reject,
+)
 
 QUORUM = {"x-queue-type": "quorum"}
 
@@ -35,14 +43,14 @@ def test_a_record_has_the_facts_it_was_made_from():
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_unroutable_dead_letters_are_not_delivered_after_a_restart(house, ch, clean):
+def test_unroutable_dead_letters_are_not_delivered_after_a_restart(node, ch, clean):
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     ch.fill("q", b"live", properties=PERSISTENT)
     for _ in range(2):
-        house.advance(1.0)
-        house.restart(clean=clean)
-    ch = house.channel()
+        node.advance(1.0)
+        node.restart(clean=clean)
+    ch = node.channel()
     assert ch.get_bodies("q") == [b"live"]
     add_target(ch)
     letters = [ch.must_get("dead", no_ack=True) for _ in BODIES]
@@ -50,40 +58,40 @@ def test_unroutable_dead_letters_are_not_delivered_after_a_restart(house, ch, cl
     assert {letter.properties.headers["x-first-death-reason"] for letter in letters} == {"rejected"}
 
 
-def test_restored_dead_letters_do_not_count_towards_the_length_limit(house, ch):
+def test_restored_dead_letters_do_not_count_towards_the_length_limit(node, ch):
     ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-max-length": 3})
     reject(ch, BODIES)
     ch.fill("q", b"live", properties=PERSISTENT)
-    house.restart(clean=True)
-    ch = house.channel()
+    node.restart(clean=True)
+    ch = node.channel()
     add_target(ch)
     assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"live"], BODIES)
 
 
 @pytest.mark.parametrize("arguments", [AT_LEAST_ONCE, {"x-dead-letter-exchange": "dlx"}])
-def test_a_clean_restart_repeats_no_copy(house, ch, arguments):
+def test_a_clean_restart_repeats_no_copy(node, ch, arguments):
     add_target(ch, "audit")
     add_target(ch, "small", ONE_AT_A_TIME)
     ch.declare_queue("q", durable=True, arguments={**arguments, "x-message-ttl": 100})
     ch.fill("q", *BODIES, properties=PERSISTENT)
     for _ in range(3):
-        house.advance(1.0)
-        house.restart(clean=True)
-    ch = house.channel()
+        node.advance(1.0)
+        node.restart(clean=True)
+    ch = node.channel()
     assert (ch.get_bodies("small"), ch.get_bodies("audit")) == (BODIES, BODIES)
-    house.advance(1.0)
-    assert stored_record(house.queue("q")) == b""
+    node.advance(1.0)
+    assert stored_record(node.queue("q")) == b""
 
 
-def test_the_record_is_deleted_with_its_queue(house, ch):
+def test_the_record_is_deleted_with_its_queue(node, ch):
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
-    queue = house.queue("q")
+    queue = node.queue("q")
     reject(ch, BODIES)
-    house.advance(1.0)
+    node.advance(1.0)
     assert stored_record(queue) != b""
     ch.delete_queue("q")
-    house.advance(1.0)
-    assert not [key for key in house.node.broker.journal.definitions if b"dead-letters" in key]
+    node.advance(1.0)
+    assert not [key for key in node.broker.journal.definitions if b"dead-letters" in key]
 
 
 def test_a_new_leader_continues_from_the_checkpoint():
@@ -121,7 +129,7 @@ def test_dead_letters_outlive_their_leader_and_a_remote_target():
     assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([], BODIES)
 
 
-def test_a_dead_letter_still_waits_for_its_target_if_a_restart_removes_the_route(house, ch):
+def test_a_dead_letter_still_waits_for_its_target_if_a_restart_removes_the_route(node, ch):
     ch.declare_exchange("dlx", "fanout", durable=False)
     for name, arguments in (("audit", {}), ("small", ONE_AT_A_TIME)):
         ch.declare_queue(name, durable=True, arguments=arguments)
@@ -129,7 +137,7 @@ def test_a_dead_letter_still_waits_for_its_target_if_a_restart_removes_the_route
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     for _ in range(2):
-        house.advance(1.0)
-        house.restart(clean=True)
-    ch = house.channel()
+        node.advance(1.0)
+        node.restart(clean=True)
+    ch = node.channel()
     assert (ch.get_bodies("small"), ch.get_bodies("audit")) == (BODIES, BODIES)

@@ -14,7 +14,7 @@ from amqbroker.message import Message
 from amqbroker.queues import dead_letters as subject
 from amqbroker.queues.dead_letters import DeadLetter, DeadLetterBuilder, Death, build_dead_letter
 from amqbroker.wire import properties
-from tests.wire.strategies import all_tables
+from tests.support.strategies import all_tables
 
 NOW = datetime(2024, 5, 6, 7, 8, 9, tzinfo=UTC)
 SECONDS = int(NOW.timestamp())

@@ -9,9 +9,9 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
 from amqbroker.queues.delays import round_delay
-from tests.core.house import House
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.paging import PagingNode
 
 
 def _delayed(ms: int) -> Basic.Properties:
@@ -31,9 +31,9 @@ def _ready(ch: Channel) -> int | None:
     return ch.declare_queue("q", passive=True).message_count
 
 
-def _waiting(house: House) -> dict[int, int]:
+def _waiting(node: MemoryNode) -> dict[int, int]:
     """How many messages wait, by the time to live of their queue."""
-    queues = house.node.broker.vhosts["/"].delay_queues
+    queues = node.broker.vhosts["/"].delay_queues
     return {ttl: int(queue.ready_count()) for (_, ttl), queue in queues.items()}
 
 
@@ -56,71 +56,71 @@ def test_the_queue_for_a_delay(delay: int, ttl: int) -> None:
 
 
 def test_a_delay_is_kept_to_the_millisecond_over_several_steps() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     _declare(ch)
     ch.publish(exchange="x", properties=_delayed(12_345))
     assert _ready(ch) == 0
-    assert _waiting(house) == {10_000: 1}
-    house.advance(12.3)
+    assert _waiting(node) == {10_000: 1}
+    node.advance(12.3)
     assert _ready(ch) == 0
-    house.advance(0.05)
+    node.advance(0.05)
     assert _ready(ch) == 1
-    assert set(_waiting(house).values()) == {0}
+    assert set(_waiting(node).values()) == {0}
 
 
 def test_many_wait_on_disk() -> None:
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     _declare(ch)
     bodies = [b"%04d" % number + bytes(500) for number in range(200)]
     for body in bodies:
         ch.publish(body, exchange="x", properties=_delayed(20_000))
     assert _ready(ch) == 0
-    (queue,) = house.node.broker.vhosts["/"].delay_queues.values()
+    (queue,) = node.broker.vhosts["/"].delay_queues.values()
     assert queue.line.ready.on_disk_count > 100
-    house.restart(clean=True)
-    ch = house.channel()
-    house.advance(21)
+    node.restart(clean=True)
+    ch = node.channel()
+    node.advance(21)
     assert ch.get_bodies("q") == bodies
 
 
 def test_what_a_full_queue_refuses_waits_for_room() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     _declare(ch, max_length=1, overflow="reject-publish")
     for body in (b"1", b"2"):
         ch.publish(body, exchange="x", properties=_delayed(1000))
-    house.advance(2)
+    node.advance(2)
     assert ch.must_get("q", no_ack=True).body == b"1"
-    house.advance(2)
+    node.advance(2)
     assert ch.get_bodies("q") == [b"2"]
 
 
 def test_delay_queues_are_hidden_from_clients_and_policies() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     _declare(ch)
     ch.publish(exchange="x", properties=_delayed(1000))
     assert _ready(ch) == 0
-    (queue,) = house.node.broker.vhosts["/"].delay_queues.values()
+    (queue,) = node.broker.vhosts["/"].delay_queues.values()
     ch.publish(key=queue.name, mandatory=True)
     assert ch.expect_return().method.reply_code == 312  # type: ignore[attr-defined]
     ch.fails(Basic.Get(queue=queue.name), 404)
     ch.fails(Queue.Purge(queue=queue.name), 404)
-    assert house.node.counts().queues == 1
+    assert node.node.counts().queues == 1
 
 
 def test_what_an_exchange_delays_goes_with_it_for_ever() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     _declare(ch)
     ch.publish(exchange="x", properties=_delayed(1000))
     assert _ready(ch) == 0
-    broker = house.node.broker
+    broker = node.broker
     broker.vhosts["/"].remove_exchange(broker.vhosts["/"].exchanges["x"])
-    house.run()
-    assert _waiting(house) == {}
-    house.restart(clean=True)
-    assert _waiting(house) == {}
-    assert house.node.broker.memory_bytes == 0
+    node.run()
+    assert _waiting(node) == {}
+    node.restart(clean=True)
+    assert _waiting(node) == {}
+    assert node.broker.memory_bytes == 0

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from amqbroker.message import VOLATILE
 from amqbroker.queues.entry import QueueEntry
-from tests.core.house import House, make_entry, make_queue
-from tests.semantics.peer import Channel
+from tests.support.factories import make_entry, make_queue
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_a_new_entry_is_ready_and_nobody_has_it() -> None:
@@ -17,15 +18,15 @@ def test_a_new_entry_is_ready_and_nobody_has_it() -> None:
     assert not entry.redelivered
 
 
-def test_an_entry_follows_its_message_out_and_back(house: House, ch: Channel) -> None:
+def test_an_entry_follows_its_message_out_and_back(node: MemoryNode, ch: Channel) -> None:
     """The same entry: it keeps its index, and forgets who had it."""
     ch.declare_queue("q")
     ch.fill("q", b"m")
-    entry = house.queue("q").line.ready.entries()[0]
+    entry = node.queue("q").line.ready.entries()[0]
     ch.qos(5, global_=True)
     ch.consume("q", "t")
     tag = ch.expect_delivery(b"m").tag
-    assert entry.consumer is house.core_channel(ch).consumers["t"]
+    assert entry.consumer is node.core_channel(ch).consumers["t"]
     assert (entry.delivery_tag, entry.outstanding, entry.counts_in_global_prefetch) == (
         tag,
         True,
@@ -33,7 +34,7 @@ def test_an_entry_follows_its_message_out_and_back(house: House, ch: Channel) ->
     )
     ch.cancel("t")
     ch.nack(tag)
-    assert house.queue("q").line.ready.entries() == [entry]
+    assert node.queue("q").line.ready.entries() == [entry]
     _assert_at_home(entry)
     assert entry.redelivered
 

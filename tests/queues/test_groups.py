@@ -17,48 +17,20 @@ from amqbroker.queues.rules import Rules
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.house import House, core, make_message
-from tests.queues.test_expiry import timers
-from tests.queues.test_paging_model import LateHouse, SmallHouse
-from tests.semantics.messages import Message as Delivery
-
-GROUPS = {"x-group-header": "customer"}
-
-
-def declare(ch, **arguments):
-    """The queue `q` with groups."""
-    arguments = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
-    ch.declare_queue("q", durable=True, arguments={**GROUPS, **arguments})
+from tests.queues.expiry import timers
+from tests.queues.groups import GROUPS, bodies, declare, publish
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
+from tests.support.factories import make_message
+from tests.support.node import MemoryNode
+from tests.support.queues.paging import LateDiskNode, PagingNode
 
 
-def publish(ch, *bodies):
-    """Messages whose key is what stands before the first digit."""
-    with ch.peer.one_write():
-        for body in bodies:
-            headers = {"customer": body.rstrip(b"0123456789").decode()}
-            properties = Basic.Properties(headers=headers, delivery_mode=2)
-            ch.publish(body, key="q", properties=properties)
-
-
-def bodies(ch):
-    """The deliveries that came, by their bodies; each with its tag."""
-    return {item.body: item.tag for _, item in taken(ch)}
-
-
-def taken(ch):
-    found = [(number, item) for number, item in ch.peer.waiting() if isinstance(item, Delivery)]
-    for number, _ in found:
-        ch.peer._inbox[number].popleft()
-    return found
-
-
-def test_each_group_has_one_unacked_message(house, ch):
+def test_each_group_has_one_unacked_message(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1", b"a3", b"b2", b"c1")
-    workers = [house.channel() for _ in range(3)]
+    workers = [node.channel() for _ in range(3)]
     for worker in workers:
         worker.qos(10)
         worker.consume("q")
@@ -71,7 +43,7 @@ def test_each_group_has_one_unacked_message(house, ch):
     assert [body for each in workers for body in bodies(each)] == [b"a2"]
 
 
-def test_a_consumer_with_a_large_prefetch_gets_the_next_one_after_the_ack(house, ch):
+def test_a_consumer_with_a_large_prefetch_gets_the_next_one_after_the_ack(node, ch):
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)])
     ch.consume("q")
@@ -81,7 +53,7 @@ def test_a_consumer_with_a_large_prefetch_gets_the_next_one_after_the_ack(house,
         ch.ack(message.tag)
 
 
-def test_group_limit_caps_unacked_messages(house, ch):
+def test_group_limit_caps_unacked_messages(node, ch):
     declare(ch, group_limit=2)
     publish(ch, b"a1", b"a2", b"a3", b"b1", b"a4")
     ch.consume("q")
@@ -93,25 +65,25 @@ def test_group_limit_caps_unacked_messages(house, ch):
     ch.expect_delivery(b"a3")
 
 
-def test_a_policy_can_only_lower_the_limit(house, ch):
+def test_a_policy_can_only_lower_the_limit(node, ch):
     declare(ch, group_limit=5)
     publish(ch, b"a1", b"a2", b"a3", b"a4")
     ch.qos(10)
     for limit in (1, 2):
         policy = Policy("p", "", ALL, 0, {"group-limit": limit})
-        set_policy(core(house.node), house.vhost(), policy, False)
-        house.run()
+        set_policy(node.broker, node.vhost(), policy, False)
+        node.run()
         if limit == 1:
             ch.consume("q")
         ch.expect_delivery(b"a%d" % limit)
         ch.expect_nothing()
-    clear_policy(core(house.node), house.vhost(), "p", False)
-    house.run()
+    clear_policy(node.broker, node.vhost(), "p", False)
+    node.run()
     assert list(bodies(ch)) == [b"a3", b"a4"]
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_message_that_returns_keeps_its_key(house, ch, waits):
+def test_a_message_that_returns_keeps_its_key(node, ch, waits):
     declare(ch, **({"delayed_retry_type": "all", "delayed_retry_min": 1000} if waits else {}))
     publish(ch, b"a1", b"a2", b"b1")
     ch.consume("q")
@@ -120,14 +92,14 @@ def test_a_message_that_returns_keeps_its_key(house, ch, waits):
     ch.reject(1)
     if waits:
         ch.expect_nothing()
-        house.advance(1.1)
+        node.advance(1.1)
     message = ch.expect_delivery(b"a1")
     ch.expect_nothing()
     ch.ack(message.tag)
     ch.expect_delivery(b"a2")
 
 
-def test_a_dead_letter_lets_the_next_one_go(house, ch):
+def test_a_dead_letter_lets_the_next_one_go(node, ch):
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead")
     ch.declare_queue("dead", durable=True)
     publish(ch, b"a1", b"a2")
@@ -137,7 +109,7 @@ def test_a_dead_letter_lets_the_next_one_go(house, ch):
     assert ch.get_bodies("dead") == [b"a1"]
 
 
-def test_messages_without_the_header_have_no_limit(house, ch):
+def test_messages_without_the_header_have_no_limit(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.publish(b"1", key="q")
@@ -146,14 +118,14 @@ def test_messages_without_the_header_have_no_limit(house, ch):
     assert list(bodies(ch)) == [b"a1", b"1", b"2"]
 
 
-def test_a_consumer_without_acks_gets_all_in_order(house, ch):
+def test_a_consumer_without_acks_gets_all_in_order(node, ch):
     declare(ch)
     publish(ch, b"a1", b"b1", b"a2", b"a3")
     ch.consume("q", no_ack=True)
     assert list(bodies(ch)) == [b"a1", b"b1", b"a2", b"a3"]
 
 
-def test_gets_respect_the_keys(house, ch):
+def test_gets_respect_the_keys(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1")
     first, second = ch.must_get("q"), ch.must_get("q")
@@ -164,12 +136,12 @@ def test_gets_respect_the_keys(house, ch):
     assert ch.must_get("q").body == b"a2"
 
 
-def test_parked_messages_count_and_are_purged(house, ch):
+def test_parked_messages_count_and_are_purged(node, ch):
     declare(ch, max_length=3)
     ch.consume("q")
     publish(ch, b"a0", b"a1", b"a2", b"a3")
     ch.expect_delivery(b"a0")
-    queue = house.queue("q")
+    queue = node.queue("q")
     assert (queue.ready_count(), queue.ready_bytes()) == (3, 6)
     ch.confirm()
     publish(ch, b"a4")
@@ -183,75 +155,75 @@ def test_parked_messages_count_and_are_purged(house, ch):
     ch.expect_delivery(b"a5")
 
 
-def test_expired_messages_do_not_stop_their_key(house, ch):
+def test_expired_messages_do_not_stop_their_key(node, ch):
     declare(ch, message_ttl=1000)
     publish(ch, b"a1", b"a2", b"a3")
     ch.consume("q")
     first = ch.expect_delivery(b"a1")
-    house.advance(0.5)
+    node.advance(0.5)
     publish(ch, b"a4")
-    house.advance(0.7)
+    node.advance(0.7)
     ch.ack(first.tag)
     ch.expect_delivery(b"a4")
 
 
-def test_what_has_expired_behind_a_parked_message_is_not_delivered(house, ch):
+def test_what_has_expired_behind_a_parked_message_is_not_delivered(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.publish(b"late", key="q", properties=Basic.Properties(expiration="100"))
-    house.advance(1.0)
+    node.advance(1.0)
     ch.consume("q")
     assert list(bodies(ch)) == [b"a1"]
-    assert house.queue("q").ready_count() == 1
+    assert node.queue("q").ready_count() == 1
 
 
 def test_parked_messages_leave_memory():
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     declare(ch)
     ch.consume("q")
     publish(ch, *[b"a%d" % number for number in range(60)])
-    house.advance(0.5)
-    assert core(house.node).memory.evicted_unacked_count > 50
+    node.advance(0.5)
+    assert node.broker.memory.evicted_unacked_count > 50
     for number in range(60):
         ch.ack(ch.expect_delivery(b"a%d" % number).tag)
 
 
-def test_a_message_that_was_out_before_there_were_groups_stops_its_key_while_it_waits(house, ch):
+def test_a_message_that_was_out_before_there_were_groups_stops_its_key_while_it_waits(node, ch):
     waits = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
     ch.declare_queue("q", durable=True, arguments=waits)
     publish(ch, b"a1", b"a2")
     tag = ch.must_get("q").tag
-    house.queue("q").set_rules(Rules(GROUPS | waits))
+    node.queue("q").set_rules(Rules(GROUPS | waits))
     ch.nack(tag)
     assert ch.get("q") is None
-    house.advance(1.1)
+    node.advance(1.1)
     assert ch.must_get("q").body == b"a1"
     assert ch.get("q") is None
 
 
-def test_a_key_with_a_long_backlog_stops_no_other(house, ch):
+def test_a_key_with_a_long_backlog_stops_no_other(node, ch):
     """Neither its consumers nor gets, nor other queues for long."""
     declare(ch)
     count = 5000
     publish(ch, *[b"a%d" % number for number in range(count)], b"b1", b"c1")
     assert [ch.must_get("q").body for _ in range(2)] == [b"a0", b"b1"]
     ch.nack(0, multiple=True)
-    house.queue("q").set_rules(Rules({}))
-    house.queue("q").set_rules(Rules(GROUPS))
-    house.paused = True
+    node.queue("q").set_rules(Rules({}))
+    node.queue("q").set_rules(Rules(GROUPS))
+    node.paused = True
     ch.send(Basic.Consume(queue="q", consumer_tag="c"))
-    house.hand_over()
-    house.node.end_turn(house.now)
-    groups = house.queue("q").groups
+    node.hand_over()
+    node.node.end_turn(node.now)
+    groups = node.queue("q").groups
     assert groups.blocked_count <= DELIVERIES_PER_TURN
-    house.paused = False
+    node.paused = False
     assert list(bodies(ch)) == [b"a0", b"b1", b"c1"]
     assert groups.blocked_count == count - 1
 
 
-def test_with_too_many_parked_messages_the_queue_looks_no_further(house, ch):
-    core(house.node).turn.waiting_per_queue_max = 3
+def test_with_too_many_parked_messages_the_queue_looks_no_further(node, ch):
+    node.broker.turn.waiting_per_queue_max = 3
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)], b"b1")
     ch.consume("q")
@@ -262,35 +234,35 @@ def test_with_too_many_parked_messages_the_queue_looks_no_further(house, ch):
 
 
 def test_a_message_whose_turn_comes_while_it_goes_to_disk_is_delivered_whole():
-    house = LateHouse()
-    memory = core(house.node).memory
+    node = LateDiskNode()
+    memory = node.broker.memory
     memory.bytes_max = 1 << 20
-    ch, worker = house.channel(), house.channel()
+    ch, worker = node.channel(), node.channel()
     declare(ch)
     worker.consume("q", "t")
     publish(ch, b"a1", b"a2", b"a3")
     tag = bodies(worker)[b"a1"]
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     memory.bytes_max = 0
-    house.advance(0.1)
+    node.advance(0.1)
     worker.cancel("t")
     worker.ack(tag)
-    house.disk_is_slow = False
-    house.advance(0.1)
+    node.disk_is_slow = False
+    node.advance(0.1)
     worker.consume("q")
     assert list(bodies(worker)) == [b"a2"]
 
 
-def test_a_deleted_queue_leaves_nothing(house, ch):
-    before = core(house.node).memory_bytes
+def test_a_deleted_queue_leaves_nothing(node, ch):
+    before = node.broker.memory_bytes
     declare(ch)
     publish(ch, b"a1", b"a2", b"a3")
     ch.consume("q")
     ch.expect_delivery(b"a1")
     ch.delete_queue("q")
     ch.ack(1)
-    house.run()
-    assert (core(house.node).memory_bytes, core(house.node).turn.blocked_groups) == (before, {})
+    node.run()
+    assert (node.broker.memory_bytes, node.broker.turn.blocked_groups) == (before, {})
 
 
 def test_keys_are_equal_by_value():
@@ -320,8 +292,8 @@ def test_any_order_of_events_keeps_each_key_in_order(seed):
     """Workers with any prefetch acknowledge, give back and disappear. With little memory messages
     come from disk meanwhile."""
     chance = random.Random(seed)
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     limit = 1 if seed < 6 else 3
     retries = {"delayed_retry_type": "all", "delayed_retry_min": 30} if seed % 2 else {}
     declare(ch, group_limit=limit, **retries)
@@ -338,7 +310,7 @@ def test_any_order_of_events_keeps_each_key_in_order(seed):
         if not any(left.values()):
             break
         while len(workers) < 4:
-            worker = house.channel()
+            worker = node.channel()
             worker.qos(chance.choice((1, 3, 10)))
             worker.consume("q")
             workers.append(worker)
@@ -350,7 +322,7 @@ def test_any_order_of_events_keeps_each_key_in_order(seed):
             out[body] = (worker, tag)
         mine = [body for body, (owner, _) in out.items() if owner is worker]
         if not mine:
-            house.advance(0.01)
+            node.advance(0.01)
             continue
         body = chance.choice(mine)
         _, tag = out.pop(body)
@@ -365,81 +337,81 @@ def test_any_order_of_events_keeps_each_key_in_order(seed):
                 out.pop(other, None)
             workers.remove(worker)
             worker.peer.drop()
-        house.run()
+        node.run()
     assert not any(left.values())
 
 
-def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(house, ch):
+def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(node, ch):
     declare(ch)
     publish(ch, b"a1", b"b1", b"a2", b"a3")
     ch.consume("q")
     found = bodies(ch)
-    session = Session(core(house.node), house.vhost())
+    session = Session(node.broker, node.vhost())
     for _ in range(3):
         session.get("q")
     assert [entry.message.body for entry in session.fetched_entries()] == [b"a2", b"a3"]
     ch.ack(found[b"a1"])
     ch.expect_nothing()
     session.close(ack=False)
-    house.run()
+    node.run()
     ch.ack(ch.expect_delivery(b"a2").tag)
     ch.expect_delivery(b"a3")
 
 
 @pytest.mark.parametrize("in_one_turn", [True, False])
-def test_earlier_messages_go_when_an_administrator_gives_later_ones_back(house, ch, in_one_turn):
+def test_earlier_messages_go_when_an_administrator_gives_later_ones_back(node, ch, in_one_turn):
     declare(ch, group_limit=2)
     publish(ch, b"a1", b"a2", b"a3", b"a4", b"a5")
     ch.consume("q")
     assert list(bodies(ch)) == [b"a1", b"a2"]
-    session = Session(core(house.node), house.vhost())
+    session = Session(node.broker, node.vhost())
     session.get("q")
     session.get("q")
-    house.paused = in_one_turn
+    node.paused = in_one_turn
     ch.send(Basic.Nack(0, multiple=True))
-    house.hand_over()
-    house.run()
+    node.hand_over()
+    node.run()
     assert bodies(ch) == {}
     session.close(ack=False)
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     assert list(bodies(ch)) == [b"a1", b"a2"]
 
 
-def test_administrators_get_messages_though_none_is_parked_any_more(house, ch):
+def test_administrators_get_messages_though_none_is_parked_any_more(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.consume("q", "t")
     ch.purge("q")
     ch.cancel("t")
     publish(ch, b"b1")
-    session = Session(core(house.node), house.vhost())
+    session = Session(node.broker, node.vhost())
     session.get("q")
     assert [entry.message.body for entry in session.fetched_entries()] == [b"b1"]
     session.close(ack=True)
 
 
-@pytest.mark.parametrize("make_house", [House, SmallHouse])
-def test_a_move_takes_what_it_selects_whoever_is_at_work(make_house):
-    house = make_house()
-    ch = house.channel()
+@pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
+def test_a_move_takes_what_it_selects_whoever_is_at_work(make_node):
+    node = make_node()
+    ch = node.channel()
     declare(ch)
     ch.declare_queue("other", durable=True)
     publish(ch, *[b"%s%d" % (key, number) for number in range(20) for key in (b"a", b"b")])
     ch.consume("q")
     assert list(bodies(ch)) == [b"a0", b"b0"]
-    house.advance(0.1)
+    node.advance(0.1)
     selection = Selection({"headers": {"customer": "b"}})
-    broker = core(house.node)
-    move = Move(broker, house.vhost(), house.queue("q"), house.queue("other"), selection)
+    broker = node.broker
+    move = Move(broker, node.vhost(), node.queue("q"), node.queue("other"), selection)
     for _ in range(100):
         if move.send_batch(7, 10) == 0 and not move.is_waiting:
             break
-        house.advance(0.01)
+        node.advance(0.01)
         assert not move.settle()
     move.end()
-    house.run()
-    assert house.channel().get_bodies("other") == [b"b%d" % number for number in range(1, 20)]
+    node.run()
+    assert node.channel().get_bodies("other") == [b"b%d" % number for number in range(1, 20)]
     tag = 1
     for number in range(1, 20):
         ch.expect_nothing()
@@ -447,15 +419,15 @@ def test_a_move_takes_what_it_selects_whoever_is_at_work(make_house):
         tag = ch.expect_delivery(b"a%d" % number).tag
 
 
-def test_a_queue_in_use_gets_groups_and_loses_them(house, ch):
+def test_a_queue_in_use_gets_groups_and_loses_them(node, ch):
     ch.declare_queue("q", durable=True)
     publish(ch, b"a1", b"a2", b"a3", b"b1")
-    queue = house.queue("q")
+    queue = node.queue("q")
     queue.set_rules(Rules(GROUPS))
     ch.consume("q")
     assert list(bodies(ch)) == [b"a1", b"b1"]
     queue.set_rules(Rules({}))
-    house.run()
+    node.run()
     assert list(bodies(ch)) == [b"a2", b"a3"]
     assert (queue.groups, queue.turn.blocked_groups) == (None, {})
     ch.ack(0, multiple=True)
@@ -494,23 +466,23 @@ def test_a_node_that_leads_a_queue_again_knows_nothing_of_the_last_time():
     assert (q.ready_count(), q.ready_bytes(), q.unacked_count) == (0, 0, 0)
 
 
-def test_the_order_of_a_group_survives_looks_of_administrators(house, ch):
+def test_the_order_of_a_group_survives_looks_of_administrators(node, ch):
     declare(ch, delayed_retry_type="all", delayed_retry_min=1000)
     publish(ch, b"a0", b"a1", b"a2")
     for count, wait_s in ((2, 1.1), (1, 0.0)):
-        session = Session(core(house.node), house.vhost())
+        session = Session(node.broker, node.vhost())
         for _ in range(count):
             session.get("q")
         session.close(ack=False)
-        house.advance(wait_s)
+        node.advance(wait_s)
     ch.consume("q")
     ch.expect_nothing()
-    house.advance(2.1)
+    node.advance(2.1)
     for body in (b"a0", b"a1", b"a2"):
         ch.ack(ch.expect_delivery(body).tag)
 
 
-def test_a_blocked_message_expires_on_time_wherever_it_is(house, ch):
+def test_a_blocked_message_expires_on_time_wherever_it_is(node, ch):
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead")
     ch.declare_queue("dead")
     publish(ch, b"a0", b"a1")
@@ -520,8 +492,8 @@ def test_a_blocked_message_expires_on_time_wherever_it_is(house, ch):
     ch.consume("q")
     tag = bodies(ch)[b"a0"]
     for body in (b"1000", b"2000"):
-        house.advance(1.01)
-        assert house.channel().get_bodies("dead") == [body]
+        node.advance(1.01)
+        assert node.channel().get_bodies("dead") == [body]
     ch.ack(tag)
     assert list(bodies(ch)) == [b"a1"]
 
@@ -529,43 +501,43 @@ def test_a_blocked_message_expires_on_time_wherever_it_is(house, ch):
 @pytest.mark.parametrize(
     ("keys", "fits"), [("aa", False), ("bb", False), ("bc", True), ("b", True)]
 )
-def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(house, ch, keys, fits):
+def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(node, ch, keys, fits):
     declare(ch, max_length=2)
     publish(ch, b"a0", b"a1")
     ch.consume("q")
     headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
     messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
-    assert has_capacity_for(house.queue("q"), messages, are_published=True) == fits
+    assert has_capacity_for(node.queue("q"), messages, are_published=True) == fits
 
 
 def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_disk():
-    house = LateHouse()
-    ch = house.channel()
+    node = LateDiskNode()
+    ch = node.channel()
     declare(ch, delayed_retry_type="all", delayed_retry_min=500)
     ch.publish(b"1", key="q", properties=Basic.Properties(delivery_mode=2))
     tag = ch.must_get("q").tag
-    house.advance(0.1)
-    assert core(house.node).memory.evicted_unacked_count == 1
+    node.advance(0.1)
+    assert node.broker.memory.evicted_unacked_count == 1
     ch.reject(tag)
     assert ch.get("q") is None
-    house.advance(0.6)
+    node.advance(0.6)
     assert ch.must_get("q").body == b"1"
 
 
 def test_it_also_waits_if_it_came_before_the_queue_had_groups():
-    house = LateHouse()
-    ch = house.channel()
+    node = LateDiskNode()
+    ch = node.channel()
     retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 500}
     ch.declare_queue("q", durable=True, arguments=retries)
     ch.fill("q", b"1", properties=Basic.Properties(delivery_mode=2))
-    change_queue(core(house.node), "/", "q", GROUPS)
+    change_queue(node.broker, "/", "q", GROUPS)
     tag = ch.must_get("q").tag
-    house.advance(0.1)
+    node.advance(0.1)
     ch.reject(tag)
     assert ch.get("q") is None
 
 
-def test_a_refused_dead_letter_does_not_block_its_group(house, ch):
+def test_a_refused_dead_letter_does_not_block_its_group(node, ch):
     """Otherwise the blocked messages would take the room that it waits for."""
     declare(ch, max_length=2, dead_letter_exchange="", dead_letter_routing_key="q")
     publish(ch, b"a0")
@@ -574,41 +546,41 @@ def test_a_refused_dead_letter_does_not_block_its_group(house, ch):
     ch.reject(tag, requeue=False)
     ch.consume("q")
     for body in (b"a1", b"a2", b"a0"):
-        house.advance(1.1)
+        node.advance(1.1)
         ch.ack(ch.expect_delivery(body).tag)
 
 
-def test_a_delayed_message_keeps_its_order_when_groups_are_turned_on(house, ch):
+def test_a_delayed_message_keeps_its_order_when_groups_are_turned_on(node, ch):
     retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}
     ch.declare_queue("q", durable=True, arguments=retries)
     publish(ch, b"a0", b"a1")
     ch.reject(ch.must_get("q").tag)
-    house.vhost().queues["q"].set_rules(Rules({**retries, **GROUPS}))
+    node.vhost().queues["q"].set_rules(Rules({**retries, **GROUPS}))
     ch.consume("q")
     assert list(bodies(ch)) == [b"a0"]
 
 
-def test_a_refused_publish_frees_no_slot_of_the_message_after_it(house, ch):
+def test_a_refused_publish_frees_no_slot_of_the_message_after_it(node, ch):
     limit = {"max_length": 1, "overflow": "reject-publish-dlx"}
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead", **limit)
     ch.declare_queue("dead", durable=True)
     publish(ch, b"b1")
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     with ch.peer.one_write():
         ch.publish(b"refused", key="q", properties=Basic.Properties(delivery_mode=2))
         ch.send(Basic.Consume(queue="q", consumer_tag="c"))
         ch.publish(b"a1", key="q", properties=Basic.Properties(headers={"customer": "a"}))
-    house.disk_is_slow = False
-    house.advance(0.2)
+    node.disk_is_slow = False
+    node.advance(0.2)
     publish(ch, b"a2")
     assert list(bodies(ch)) == [b"b1", b"a1"]
 
 
-def blocked(house):
-    return [entry.message.body for entry in house.queue("q").groups.held_entries()]
+def blocked(node):
+    return [entry.message.body for entry in node.queue("q").groups.held_entries()]
 
 
-def block_three(house, ch):
+def block_three(node, ch):
     """Deliver a1 and block a2 to a4, then cancel the consumer. Return the delivery tag of a1."""
     declare(ch)
     publish(ch, b"a1", b"a2", b"a3", b"a4")
@@ -619,67 +591,67 @@ def block_three(house, ch):
 
 
 @pytest.mark.parametrize("ack_first", [True, False])
-def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(house, ch, ack_first):
-    tag = block_three(house, ch)
-    groups = house.queue("q").groups
+def test_a_requeued_message_does_not_reserve_the_slot_of_an_older_blocked_one(node, ch, ack_first):
+    tag = block_three(node, ch)
+    groups = node.queue("q").groups
     # A filtered move takes a3 out of order, and requeues it if the target refuses it.
     later = groups.held_entries()[1]
     groups.take(later)
-    house.queue("q").add_unacked(later)
+    node.queue("q").add_unacked(later)
     if ack_first:
         ch.ack(tag)
-    house.queue("q").remove_unacked(later)
-    house.queue("q").make_ready([later])
+    node.queue("q").remove_unacked(later)
+    node.queue("q").make_ready([later])
     if not ack_first:
         ch.ack(tag)
-    assert blocked(house) == [b"a4"]
+    assert blocked(node) == [b"a4"]
 
 
-def test_a_free_slot_unblocks_a_message_although_a_later_one_is_ready(house, ch):
+def test_a_free_slot_unblocks_a_message_although_a_later_one_is_ready(node, ch):
     declare(ch, group_limit=3)
     publish(ch, b"a1", b"a2", b"b1", b"a3")
     first, second, other, third = (ch.get("q") for _ in range(4))
     ch.send(Basic.Nack(third.tag))
     ch.send(Basic.Nack(other.tag))
     ch.send(Basic.Nack(second.tag))
-    change_queue(core(house.node), "/", "q", {"x-group-limit": 1})
+    change_queue(node.broker, "/", "q", {"x-group-limit": 1})
     assert ch.get("q").body == b"b1"
-    assert blocked(house) == [b"a2"]
+    assert blocked(node) == [b"a2"]
     ch.ack(first.tag)
-    assert blocked(house) == []
+    assert blocked(node) == []
 
 
-def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(house, ch):
+def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(node, ch):
     declare(ch)
     publish(ch, b"a1")
-    queue = house.queue("q")
+    queue = node.queue("q")
     message = queue.line.ready.head().message
     ch.must_get("q")
     for _ in range(BLOCK_BATCH_SIZE + 10):
         queue.enqueue(message)
     assert not queue.groups.find_next()
-    assert len(blocked(house)) == BLOCK_BATCH_SIZE
+    assert len(blocked(node)) == BLOCK_BATCH_SIZE
 
 
-def test_a_group_keeps_its_limit_after_the_groups_were_reset(house, ch):
+def test_a_group_keeps_its_limit_after_the_groups_were_reset(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.nack(ch.must_get("q").tag)
-    house.queue("q").groups.release_entries()
+    node.queue("q").groups.release_entries()
     assert ch.must_get("q").body == b"a1"
     assert ch.get("q") is None
 
 
-def test_requeued_messages_that_expire_together_unblock_all_their_groups(house, ch):
+def test_requeued_messages_that_expire_together_unblock_all_their_groups(node, ch):
     declare(ch)
     for body, expiration in [(b"a1", "100"), (b"a2", None), (b"b1", "100"), (b"b2", None)]:
         properties = Basic.Properties(headers={"customer": chr(body[0])}, expiration=expiration)
         ch.publish(body, key="q", properties=properties)
-    worker = house.channel()
+    worker = node.channel()
     worker.consume("q")
     assert sorted(bodies(worker)) == [b"a1", b"b1"]
-    house.advance(0.2)
+    node.advance(0.2)
     worker.close()
-    house.advance(0.1)
-    found = core(house.node).vhosts["/"].queues["q"]
+    node.advance(0.1)
+    found = node.broker.vhosts["/"].queues["q"]
     assert (found.groups.blocked_count, found.ready_count()) == (0, 2)

@@ -4,53 +4,53 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
-from tests.queues.test_link_ids import declare, send, take
-from tests.queues.test_paging_model import SmallHouse
+from tests.queues.link_ids import declare, send, take
+from tests.support.queues.paging import PagingNode
 
 
 @pytest.mark.parametrize("headers", [None, {"h": 1}])
 @pytest.mark.parametrize("destination", [{"x-link-ids": True}, {}])
-def test_a_consumer_receives_the_published_properties(ch, house, headers, destination):
+def test_a_consumer_receives_the_published_properties(ch, node, headers, destination):
     declare(ch, "source")
     ch.declare_queue("q", arguments=destination)
     properties = Basic.Properties(content_type="a/b", headers=headers, message_id="m")
     ch.fill("source", b"1", b"2", properties=properties)
     ch.consume("q", no_ack=True)
-    send(house.channel(), "q", *take(house.channel(), "source", 2))
+    send(node.channel(), "q", *take(node.channel(), "source", 2))
     assert dict(ch.expect_delivery().properties) == dict(properties)
-    assert dict(house.channel().must_get("source").properties) == dict(properties)
+    assert dict(node.channel().must_get("source").properties) == dict(properties)
 
 
-def test_a_link_receives_the_id_but_no_bcc(ch, house):
+def test_a_link_receives_the_id_but_no_bcc(ch, node):
     declare(ch, "q")
     ch.publish(key="q", headers={"BCC": ["nobody"]})
-    [message] = take(house.channel(), "q")
+    [message] = take(node.channel(), "q")
     assert list(message.properties.headers) == ["x-link-id"]
 
 
-def test_peek_and_leases_show_no_id(ch, house):
+def test_peek_and_leases_show_no_id(ch, node):
     declare(ch, "q")
     ch.fill("q", b"1")
-    row = message_row(house.queue("q").line.ready.head().message, False, 0, 10)
+    row = message_row(node.queue("q").line.ready.head().message, False, 0, 10)
     assert dict(zip(MESSAGE_COLUMNS, row, strict=True))["properties"] == {}
 
 
-def test_a_delayed_exchange_keeps_the_id_hidden(ch, house):
+def test_a_delayed_exchange_keeps_the_id_hidden(ch, node):
     declare(ch, "source")
     ch.declare_queue("q")
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     ch.bind("q", "later")
     ch.publish(key="source", headers={"x-delay": 1000})
-    [message] = take(house.channel(), "source")
+    [message] = take(node.channel(), "source")
     ch.publish(exchange="later", properties=message.properties)
-    house.advance(2)
+    node.advance(2)
     assert list(ch.must_get("q").properties.headers) == ["x-delay"]
 
 
 def test_the_id_of_a_paged_out_message_stays_hidden():
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     declare(ch, "q")
     ch.fill("q", b"1", b"2", b"3", b"4")
-    assert house.queue("q").line.ready.on_disk_count > 0
+    assert node.queue("q").line.ready.on_disk_count > 0
     assert [ch.must_get("q").properties.headers for _ in range(4)] == [None] * 4

@@ -6,10 +6,12 @@ from pamqp.commands import Basic
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
 from amqbroker.store import backlog
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync, small_memory
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.interpreted import needs_interpreted
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
+from tests.support.cluster.replicas import declared, in_sync
+from tests.support.interpreted import needs_interpreted
+from tests.support.messages import PERSISTENT
 
 COUNT = 300
 TRANSIENT = Basic.Properties(delivery_mode=1)

@@ -8,14 +8,14 @@ from pamqp.commands import Queue, Tx
 
 from amqbroker.queues import reasons
 from amqbroker.queues.states import held_count
-from tests.core.house import PERSISTENT, core
+from tests.support.messages import PERSISTENT
 
 TO_DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 
 
-def counts(house, name="q"):
-    return house.queue(name).ledger.counts(reasons.ALL)
+def counts(node, name="q"):
+    return node.queue(name).ledger.counts(reasons.ALL)
 
 
 def publish(ch, count, **named):
@@ -23,36 +23,36 @@ def publish(ch, count, **named):
         ch.publish(b"m", key="q", **named)
 
 
-def test_acknowledgements_are_counted_in_every_mode(house, ch):
+def test_acknowledgements_are_counted_in_every_mode(node, ch):
     ch.declare_queue("q")
     publish(ch, 3)
     ch.ack(ch.must_get("q").tag)
     ch.must_get("q", no_ack=True)
-    house.channel().consume("q", no_ack=True)
+    node.channel().consume("q", no_ack=True)
     publish(ch, 1)
-    assert (house.queue("q").ledger.entered, counts(house)) == (4, {"acknowledged": 4})
+    assert (node.queue("q").ledger.entered, counts(node)) == (4, {"acknowledged": 4})
 
 
-def test_a_requeue_is_not_a_removal(house, ch):
+def test_a_requeue_is_not_a_removal(node, ch):
     ch.declare_queue("q")
     publish(ch, 1)
     ch.nack(ch.must_get("q").tag)
-    assert (held_count(house.queue("q")), counts(house)) == (1, {})
+    assert (held_count(node.queue("q")), counts(node)) == (1, {})
 
 
-def reject(house, ch):
+def reject(node, ch):
     ch.nack(ch.must_get("q").tag, requeue=False)
 
 
-def expire(house, ch):
-    house.advance(1)
+def expire(node, ch):
+    node.advance(1)
 
 
-def overflow(house, ch):
+def overflow(node, ch):
     publish(ch, 1)
 
 
-def requeue(house, ch):
+def requeue(node, ch):
     ch.reject(ch.must_get("q").tag, requeue=True)
 
 
@@ -69,108 +69,108 @@ DISCARDS = pytest.mark.parametrize(
 
 @DISCARDS
 def test_a_discard_without_a_dead_letter_exchange_names_its_cause(
-    house, ch, reason, arguments, discard
+    node, ch, reason, arguments, discard
 ):
     ch.declare_queue("q", durable=True, arguments=arguments)
     publish(ch, 1)
-    discard(house, ch)
-    assert counts(house) == {reason: 1}
+    discard(node, ch)
+    assert counts(node) == {reason: 1}
 
 
 @DISCARDS
 @pytest.mark.parametrize("has_target", [True, False])
-def test_a_dead_letter_counts_by_its_outcome(house, ch, reason, arguments, discard, has_target):
+def test_a_dead_letter_counts_by_its_outcome(node, ch, reason, arguments, discard, has_target):
     if has_target:
         ch.declare_queue("dead")
     ch.declare_queue("q", durable=True, arguments=arguments | TO_DEAD)
     publish(ch, 1)
-    discard(house, ch)
-    assert counts(house) == {"dead_lettered" if has_target else "no_dead_letter_target": 1}
+    discard(node, ch)
+    assert counts(node) == {"dead_lettered" if has_target else "no_dead_letter_target": 1}
 
 
-def test_a_cycle_is_counted_by_the_queue_that_closes_it(house, ch):
+def test_a_cycle_is_counted_by_the_queue_that_closes_it(node, ch):
     back = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     ch.declare_queue("q", arguments={"x-message-ttl": 0} | TO_DEAD)
     ch.declare_queue("dead", arguments={"x-message-ttl": 0} | back)
     publish(ch, 1)
-    house.advance(1)
-    assert (counts(house), counts(house, "dead")) == ({"dead_lettered": 1}, {"cycle": 1})
+    node.advance(1)
+    assert (counts(node), counts(node, "dead")) == ({"dead_lettered": 1}, {"cycle": 1})
 
 
-def test_a_refused_dead_letter_is_counted_by_both_queues(house, ch):
+def test_a_refused_dead_letter_is_counted_by_both_queues(node, ch):
     ch.declare_queue("dead", arguments=FULL)
     ch.declare_queue("q", arguments={"x-max-length": 0} | TO_DEAD)
     publish(ch, 1)
-    assert (counts(house), counts(house, "dead")) == ({"dead_letter_refused": 1}, {"refused": 1})
+    assert (counts(node), counts(node, "dead")) == ({"dead_letter_refused": 1}, {"refused": 1})
 
 
-def test_a_refused_message_does_not_enter(house, ch):
+def test_a_refused_message_does_not_enter(node, ch):
     ch.declare_queue("q", arguments=FULL)
     publish(ch, 2)
-    assert (house.queue("q").ledger.entered, counts(house)) == (0, {"refused": 2})
+    assert (node.queue("q").ledger.entered, counts(node)) == (0, {"refused": 2})
 
 
-def test_a_refused_message_enters_if_it_is_dead_lettered(house, ch):
+def test_a_refused_message_enters_if_it_is_dead_lettered(node, ch):
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments=FULL | {"x-overflow": "reject-publish-dlx"} | TO_DEAD)
     publish(ch, 1)
-    assert counts(house) == {"refused": 1, "dead_lettered": 1}
+    assert counts(node) == {"refused": 1, "dead_lettered": 1}
 
 
-def test_the_publishes_of_a_refused_commit_are_counted(house, ch):
+def test_the_publishes_of_a_refused_commit_are_counted(node, ch):
     ch.declare_queue("q", arguments=FULL)
     ch.call(Tx.Select(), Tx.SelectOk)
     publish(ch, 3)
     ch.send(Tx.Commit())
-    assert counts(house) == {"refused": 3}
+    assert counts(node) == {"refused": 3}
 
 
-def test_a_purge_counts_only_waiting_messages(house, ch):
+def test_a_purge_counts_only_waiting_messages(node, ch):
     ch.declare_queue("q")
     publish(ch, 3)
     ch.must_get("q")
     ch.call(Queue.Purge(queue="q"), Queue.PurgeOk)
-    assert (held_count(house.queue("q")), counts(house)) == (1, {"purged": 2})
+    assert (held_count(node.queue("q")), counts(node)) == (1, {"purged": 2})
 
 
 @pytest.mark.parametrize("queue_type", ["classic", "stream"])
-def test_the_node_counts_the_messages_of_a_deleted_queue(house, ch, queue_type):
+def test_the_node_counts_the_messages_of_a_deleted_queue(node, ch, queue_type):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": queue_type})
     publish(ch, 3)
     ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
-    assert core(house.node).turn.ledger.totals.count(reasons.QUEUE_DELETED) == 3
+    assert node.broker.turn.ledger.totals.count(reasons.QUEUE_DELETED) == 3
 
 
-def test_a_queue_that_expires_with_messages_is_logged(house, ch):
+def test_a_queue_that_expires_with_messages_is_logged(node, ch):
     for name in ("q", "empty"):
         ch.declare_queue(name, arguments={"x-expires": 1000})
     publish(ch, 2)
-    house.advance(2)
-    deleted = [line for line in house.log_lines if "deleted" in line]
+    node.advance(2)
+    deleted = [line for line in node.log_lines if "deleted" in line]
     assert deleted == ["queue 'q' in vhost '/' was deleted with 2 messages"]
 
 
-def test_a_forward_jump_of_the_clock_is_logged(house, ch):
-    house.clock_set_s += 3600
-    house.node.check_clock(house.now)
-    house.run()
-    assert any("jumped forward by 3600 s" in line for line in house.log_lines)
+def test_a_forward_jump_of_the_clock_is_logged(node, ch):
+    node.clock_set_s += 3600
+    node.node.check_clock(node.now)
+    node.run()
+    assert any("jumped forward by 3600 s" in line for line in node.log_lines)
 
 
-def test_retention_is_counted(house, ch):
+def test_retention_is_counted(node, ch):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "1s"})
     publish(ch, 3)
-    house.advance(5)
-    assert counts(house) == {"retention": 3}
+    node.advance(5)
+    assert counts(node) == {"retention": 3}
 
 
-def test_a_restart_opens_a_new_ledger_with_the_recovered_messages(house, ch):
+def test_a_restart_opens_a_new_ledger_with_the_recovered_messages(node, ch):
     ch.declare_queue("q", durable=True)
     publish(ch, 3, properties=PERSISTENT)
     ch.ack(ch.must_get("q").tag)
-    since_ms = house.queue("q").ledger.since_ms
-    house.advance(1)
-    house.restart(clean=False)
-    ledger = house.queue("q").ledger
-    assert (ledger.at_start, ledger.entered, counts(house)) == (2, 0, {})
+    since_ms = node.queue("q").ledger.since_ms
+    node.advance(1)
+    node.restart(clean=False)
+    ledger = node.queue("q").ledger
+    assert (ledger.at_start, ledger.entered, counts(node)) == (2, 0, {})
     assert ledger.since_ms > since_ms

@@ -6,8 +6,9 @@ from amqbroker.management.listing import QUEUES
 from amqbroker.message import PENDING
 from amqbroker.queues import reasons
 from amqbroker.store.journal import Journal
-from tests.core.house import House, core, make_message, make_queue
-from tests.semantics.peer import Channel
+from tests.support.factories import make_message, make_queue
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_a_line_without_a_log_waits_for_nothing() -> None:
@@ -39,29 +40,29 @@ def test_a_closed_line_gives_its_memory_back() -> None:
     assert (line.log, line.memory.bytes) == (None, 0)
 
 
-def test_operators_see_how_long_messages_wait(house: House, ch: Channel) -> None:
+def test_operators_see_how_long_messages_wait(node: MemoryNode, ch: Channel) -> None:
     """Also after some went that nobody got."""
     ch.declare_queue("q")
-    broker = core(house.node)
+    broker = node.broker
 
     def oldest_s() -> float:
-        house.queue("q").line.sample_arrivals(house.now, house.queue("q").line.first_index())
+        node.queue("q").line.sample_arrivals(node.now, node.queue("q").line.first_index())
         ((age,),) = QUEUES.rows(broker, ["oldest_message_s"])
         assert isinstance(age, float)
         return age
 
     ch.publish(b"1", key="q")
     assert oldest_s() == 0
-    house.advance(100)
+    node.advance(100)
     assert oldest_s() == 100
     ch.purge("q")
     ch.publish(b"2", key="q")
     assert oldest_s() == 0
-    house.advance(10)
+    node.advance(10)
     assert oldest_s() == 10
     ch.must_get("q")
     ch.publish(b"3", key="q")
-    house.advance(20)
+    node.advance(20)
     ch.must_get("q")
     assert (broker.turn.queueing_latency.seconds, sum(broker.turn.queueing_latency.counts)) == (
         20,

@@ -5,132 +5,114 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import clear_policy, set_policy
 from amqbroker.queues.link_ids import ENTRY_PREFIX, ID_BYTES
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_deduplication import kill_leader
-from tests.cluster.test_sessions import channel, queue
-from tests.core.house import PERSISTENT, core
-from tests.transfer.test_moves import DEAD, begin, carry_out
-
-LINK_IDS = {"x-link-ids": True}
-
-
-def declare(ch, *names, **arguments):
-    for name in names:
-        ch.declare_queue(name, durable=True, arguments={**LINK_IDS, **arguments})
-
-
-def take(ch, name, count=1, *, ack=False):
-    """Receive messages as a link does, and close the channel."""
-    ch.consume(name, no_ack=ack, arguments=LINK_IDS)
-    messages = [ch.expect_delivery() for _ in range(count)]
-    ch.close()
-    return messages
-
-
-def send(ch, name, *messages):
-    for message in messages:
-        ch.publish(message.body, key=name, properties=message.properties)
+from tests.queues.link_ids import declare, send, take
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import kill_leader
+from tests.support.messages import PERSISTENT
+from tests.support.queues.dead_letters import TO_DEAD
+from tests.support.queues.moves import begin, carry_out
 
 
 def ids(messages):
     return [bytes(message.properties.headers["x-link-id"]) for message in messages]
 
 
-def test_a_repeated_message_is_confirmed_and_dropped(ch, house):
+def test_a_repeated_message_is_confirmed_and_dropped(ch, node):
     declare(ch, "source", "q")
     ch.fill("source", b"same", b"same")
     ch.confirm()
     for _ in range(2):
-        send(ch, "q", *take(house.channel(), "source", 2))
+        send(ch, "q", *take(node.channel(), "source", 2))
     ch.expect_confirms(4)
     assert ch.get_bodies("q") == [b"same", b"same"]
-    assert house.queue("source").deduplication.count() == 0
+    assert node.queue("source").deduplication.count() == 0
 
 
-def test_both_ends_keep_their_ids_through_a_crash(ch, house):
+def test_both_ends_keep_their_ids_through_a_crash(ch, node):
     declare(ch, "source", "q")
     ch.fill("source", b"1", properties=PERSISTENT)
-    send(ch, "q", *take(house.channel(), "source"))
-    house.restart(clean=False)
-    ch = house.channel()
+    send(ch, "q", *take(node.channel(), "source"))
+    node.restart(clean=False)
+    ch = node.channel()
     ch.fill("source", b"2", properties=PERSISTENT)
-    send(ch, "q", *take(house.channel(), "source", 2))
+    send(ch, "q", *take(node.channel(), "source", 2))
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_link_ids_survive_a_policy_that_turns_deduplication_on(ch, house, restarts):
+def test_link_ids_survive_a_policy_that_turns_deduplication_on(ch, node, restarts):
     declare(ch, "source", "q")
     ch.fill("source", b"1", properties=PERSISTENT)
-    send(ch, "q", *take(house.channel(), "source"))
-    set_policy(core(house.node), "/", "p", "^q$", {"message-deduplication": True})
-    house.run()
-    send(ch, "q", *take(house.channel(), "source"))
+    send(ch, "q", *take(node.channel(), "source"))
+    set_policy(node.broker, "/", "p", "^q$", {"message-deduplication": True})
+    node.run()
+    send(ch, "q", *take(node.channel(), "source"))
     if restarts:
         # A start opens the queue's log of ids before it applies the policy.
-        house.restart(clean=False)
-        ch = house.channel()
+        node.restart(clean=False)
+        ch = node.channel()
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_a_message_can_pass_through_a_queue_twice(ch, house):
+def test_a_message_can_pass_through_a_queue_twice(ch, node):
     declare(ch, "a", "b")
     ch.fill("a", b"1")
     for source, destination in ("ab", "ba", "ab", "ba"):
-        send(ch, destination, *take(house.channel(), source, ack=True))
+        send(ch, destination, *take(node.channel(), source, ack=True))
     assert ch.get_bodies("a") == [b"1"]
 
 
-def test_copies_in_two_queues_have_different_ids(ch, house):
+def test_copies_in_two_queues_have_different_ids(ch, node):
     declare(ch, "source", "a", "b")
     ch.fill("source", b"1")
-    messages = take(house.channel(), "source")
+    messages = take(node.channel(), "source")
     send(ch, "a", *messages)
     send(ch, "b", *messages)
-    assert ids(take(house.channel(), "a")) != ids(take(house.channel(), "b"))
+    assert ids(take(node.channel(), "a")) != ids(take(node.channel(), "b"))
 
 
-def test_dead_letters_and_moved_messages_get_new_ids(ch, house):
+def test_dead_letters_and_moved_messages_get_new_ids(ch, node):
     declare(ch, "source", "dead")
-    declare(ch, "q", **DEAD)
+    declare(ch, "q", **TO_DEAD)
     ch.fill("source", b"1")
-    messages = take(house.channel(), "source")
+    messages = take(node.channel(), "source")
     send(ch, "q", *messages)
     send(ch, "dead", *messages)
     ch.reject(ch.must_get("q").tag, requeue=False)
     ch.wait_ready("dead", 2)
-    move = begin(house, "dead", "q")
-    carry_out(house, move)
+    move = begin(node, "dead", "q")
+    carry_out(node, move)
     move.end()
-    moved = take(house.channel(), "q", 2)
+    moved = take(node.channel(), "q", 2)
     assert len(set(ids(moved))) == 2
     assert moved[1].properties.headers["x-death"][0]["queue"] == "q"
 
 
-def test_a_dead_letter_crosses_a_link_once(ch, house):
+def test_a_dead_letter_crosses_a_link_once(ch, node):
     declare(ch, "dead", "other")
-    declare(ch, "q", **DEAD, **{"x-message-ttl": 0})
+    declare(ch, "q", **TO_DEAD, **{"x-message-ttl": 0})
     ch.publish(b"1", key="q")
-    send(ch, "other", *take(house.channel(), "dead") * 2)
+    send(ch, "other", *take(node.channel(), "dead") * 2)
     assert ch.get_bodies("other") == [b"1"]
 
 
-def test_a_publishers_id_takes_precedence(ch, house):
+def test_a_publishers_id_takes_precedence(ch, node):
     declare(ch, "source")
     declare(ch, "q", **{"x-message-deduplication": True})
     for body in (b"1", b"2"):
         ch.publish(body, key="source", headers={"x-deduplication-header": "same"})
     ch.publish(b"3", key="source")
-    send(ch, "q", *take(house.channel(), "source", 3) * 2)
+    send(ch, "q", *take(node.channel(), "source", 3) * 2)
     assert ch.get_bodies("q") == [b"1", b"3"]
 
 
-def test_ids_outlast_a_long_outage(ch, house):
+def test_ids_outlast_a_long_outage(ch, node):
     declare(ch, "source", "q")
     ch.fill("source", b"1")
-    send(ch, "q", *take(house.channel(), "source"))
-    house.advance(6 * 86_400)
-    send(ch, "q", *take(house.channel(), "source"))
+    send(ch, "q", *take(node.channel(), "source"))
+    node.advance(6 * 86_400)
+    send(ch, "q", *take(node.channel(), "source"))
     assert ch.get_bodies("q") == [b"1"]
 
 
@@ -141,25 +123,25 @@ def test_ids_outlast_a_long_outage(ch, house):
         {"data": bytearray(ENTRY_PREFIX + b"\1" * (1 + ID_BYTES))},
     ],
 )
-def test_other_headers_are_not_mistaken_for_an_id(ch, house, headers):
+def test_other_headers_are_not_mistaken_for_an_id(ch, node, headers):
     declare(ch, "q")
     for _ in range(2):
         ch.publish(key="q", headers=headers)
         assert ch.must_get("q", no_ack=True).properties.headers == headers
 
 
-def test_a_policy_adds_ids_and_they_stay_hidden_after_it_is_cleared(ch, house):
+def test_a_policy_adds_ids_and_they_stay_hidden_after_it_is_cleared(ch, node):
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"before", properties=PERSISTENT)
-    set_policy(core(house.node), "/", "p", "q", {"link-ids": True})
-    house.run()
+    set_policy(node.broker, "/", "p", "q", {"link-ids": True})
+    node.run()
     ch.fill("q", b"after", properties=PERSISTENT)
-    before, after = take(house.channel(), "q", 2)
+    before, after = take(node.channel(), "q", 2)
     assert (before.properties.headers, list(after.properties.headers)) == (None, ["x-link-id"])
-    clear_policy(core(house.node), "/", "p")
-    house.run()
-    house.restart(clean=True)
-    ch = house.channel()
+    clear_policy(node.broker, "/", "p")
+    node.run()
+    node.restart(clean=True)
+    ch = node.channel()
     assert [ch.must_get("q").properties.headers for _ in range(2)] == [None, None]
 
 

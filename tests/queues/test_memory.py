@@ -18,8 +18,10 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.turn import Turn
 from amqbroker.store.batch import Batch
 from amqbroker.store.segment_outbox import SEGMENT_MESSAGES_MAX, SEGMENT_SIZE_MAX, SegmentOutbox
-from tests.core.house import PERSISTENT, House, core, make_message, make_queue
-from tests.semantics.peer import Channel
+from tests.support.factories import make_message, make_queue
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def make_memory(bytes_max: int = 1 << 30) -> Memory:
@@ -139,25 +141,25 @@ def test_a_deleted_queue_does_not_go_to_disk() -> None:
     assert turn.memory.bytes == 0
 
 
-def test_the_head_stays_for_consumers(house: House, ch: Channel) -> None:
+def test_the_head_stays_for_consumers(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.qos(1)
     ch.consume("q")
     count = HEAD_MESSAGES_KEPT + 10
-    house.paused = True
+    node.paused = True
     for _ in range(count + 1):
         ch.publish(b"", key="q")
-    house.paused = False
-    house.run()
-    memory = core(house.node).memory
-    house.disk_is_slow = True
-    memory.spill(house.queue("q").line, 0)
-    house.run()
-    assert house.queue("q").line.ready.on_disk_count == 10
-    house.disk_is_slow = False
-    house.run()
-    memory.spill(house.queue("q").line, 0)
-    house.run()
+    node.paused = False
+    node.run()
+    memory = node.broker.memory
+    node.disk_is_slow = True
+    memory.spill(node.queue("q").line, 0)
+    node.run()
+    assert node.queue("q").line.ready.on_disk_count == 10
+    node.disk_is_slow = False
+    node.run()
+    memory.spill(node.queue("q").line, 0)
+    node.run()
     assert memory.spilling_lines == []
 
 
@@ -168,20 +170,20 @@ def test_without_memory_to_spare_reads_are_small() -> None:
     assert (memory.read_length(), memory.read_ahead_bytes()) == (SMALL_READ_BYTES, 0)
 
 
-def test_a_growing_backlog_is_written_once(house: House, ch: Channel) -> None:
+def test_a_growing_backlog_is_written_once(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     body = bytes(40_000)
     for _ in range(SEGMENT_SIZE_MAX // len(body) + 20):
         ch.publish(body, key="q", properties=PERSISTENT)
-    line = house.queue("q").line
+    line = node.queue("q").line
     assert line.ready.on_disk_count > 0
-    before = sum(map(len, house._disk.files.values()))
-    house.paused = True
+    before = sum(map(len, node._disk.files.values()))
+    node.paused = True
     for _ in range(100):
         ch.publish(body, key="q", properties=PERSISTENT)
-    house.paused = False
-    house.run()
-    assert sum(map(len, house._disk.files.values())) - before < 2 * len(body)
+    node.paused = False
+    node.run()
+    assert sum(map(len, node._disk.files.values())) - before < 2 * len(body)
     # What was in memory went before it.
     assert line.ready.tail_count() == 0
 
@@ -235,17 +237,17 @@ def test_a_tail_that_was_not_written_at_once_goes_in_pieces() -> None:
 
 @pytest.mark.parametrize("is_broken", [False, True])
 def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
-    house: House, ch: Channel, is_broken: bool
+    node: MemoryNode, ch: Channel, is_broken: bool
 ) -> None:
     """And nobody waits for a disk that is broken."""
     ch.declare_queue("q", durable=True)
     body = bytes(40_000)
     for _ in range(SEGMENT_SIZE_MAX // len(body) + 20):
         ch.publish(body, key="q", properties=PERSISTENT)
-    line = house.queue("q").line
-    journal = core(house.node).journal
-    memory = core(house.node).memory
-    house.disk_is_slow = True
+    line = node.queue("q").line
+    journal = node.broker.journal
+    memory = node.broker.memory
+    node.disk_is_slow = True
     # The first one is in the batch that is being written, the others wait for the next one.
     for _ in range(1 + EAGER_SPILL_BYTES // len(body) * 3):
         ch.publish(body, key="q", properties=PERSISTENT)
@@ -254,90 +256,96 @@ def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
     assert len(journal.appended) * len(body) <= EAGER_SPILL_BYTES
     assert memory.next_batch_bytes > 2 * EAGER_SPILL_BYTES
     if is_broken:
-        house.break_disk()
-    house.disk_is_slow = False
-    house.run()
+        node.break_disk()
+    node.disk_is_slow = False
+    node.run()
     assert (memory.writing_bytes, memory.next_batch_bytes) == (0, 0)
     assert is_broken or memory.bytes == line.ready.tail_cost()
 
 
-def test_messages_of_a_queue_that_is_nearly_read_stay_in_memory(house: House, ch: Channel) -> None:
+def test_messages_of_a_queue_that_is_nearly_read_stay_in_memory(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.qos(1)
     for _ in range(100):
         ch.publish(bytes(40_000), key="q")
-    memory = core(house.node).memory
-    line = house.queue("q").line
+    memory = node.broker.memory
+    line = node.queue("q").line
     memory.spill(line, 0)
-    house.run()
+    node.run()
     ch.consume("q")
     for _ in range(100):
         ch.publish(bytes(40_000), key="q")
     assert line.ready.tail_count() == 100
 
 
-def test_publishers_wait_while_messages_are_on_their_way_to_disk(house: House, ch: Channel) -> None:
+def test_publishers_wait_while_messages_are_on_their_way_to_disk(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
-    memory = core(house.node).memory
+    memory = node.broker.memory
     memory.bytes_max = 1000
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.publish(bytes(2000), key="q")
     assert memory.writing_bytes > 2000
-    assert house.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
     ch.publish(b"later", key="q")
-    assert house.queue("q").ready_count() == 1
-    house.disk_is_slow = False
-    house.run()
-    assert house.queue("q").ready_count() == 2
+    assert node.queue("q").ready_count() == 1
+    node.disk_is_slow = False
+    node.run()
+    assert node.queue("q").ready_count() == 2
     assert memory.writing_bytes == 0
-    assert not house.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert not node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
 
 
-def test_nobody_waits_for_what_cannot_go_to_disk(house: House, ch: Channel) -> None:
+def test_nobody_waits_for_what_cannot_go_to_disk(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.consume("q")
-    core(house.node).memory.bytes_max = 1000
+    node.broker.memory.bytes_max = 1000
     for _ in range(10):
         ch.publish(bytes(2000), key="q")
-    assert not house.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
-    assert house.queue("q").unacked_count == 10
+    assert not node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert node.queue("q").unacked_count == 10
 
 
-def test_what_the_disk_refuses_is_delivered_from_memory(house: House, ch: Channel) -> None:
+def test_what_the_disk_refuses_is_delivered_from_memory(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
-    memory = core(house.node).memory
+    memory = node.broker.memory
     bodies = [b"%d" % number for number in range(9)]
     for body in bodies[:3]:
         ch.publish(body, key="q")
     memory.bytes_max = 0
-    house.advance(0.1)
+    node.advance(0.1)
     ch.publish(bodies[3], key="q")
-    house.disk_is_slow = True
-    house.paused = True
+    node.disk_is_slow = True
+    node.paused = True
     for body in bodies[4:]:
         ch.publish(body, key="q")
-    house.paused = False
-    house.run()
-    line = house.queue("q").line
+    node.paused = False
+    node.run()
+    line = node.queue("q").line
     assert line.ready.on_disk_count == 9
     assert memory.writing_bytes > 0
-    house.break_disk()
-    house.disk_is_slow = False
-    other = house.channel()
+    node.break_disk()
+    node.disk_is_slow = False
+    other = node.channel()
     assert other.get_bodies("q") == bodies
     assert other.declare_queue("q", passive=True).message_count == 0
 
 
-def test_what_is_purged_on_its_way_to_disk_does_not_come_back(house: House, ch: Channel) -> None:
+def test_what_is_purged_on_its_way_to_disk_does_not_come_back(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
-    memory = core(house.node).memory
+    memory = node.broker.memory
     memory.bytes_max = 0
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.publish(b"m", key="q")
-    other = house.channel()
+    other = node.channel()
     assert other.purge("q") == 1
-    house.break_disk()
-    house.disk_is_slow = False
+    node.break_disk()
+    node.disk_is_slow = False
     assert other.get("q") is None
     assert memory.writing_bytes == 0
 

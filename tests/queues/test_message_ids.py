@@ -9,10 +9,7 @@ from pamqp.commands import Basic, Queue
 from amqbroker.message import Message
 from amqbroker.queues.message_ids import NUMBER_TYPES, encode_in_other_widths
 from amqbroker.wire.properties import with_first_entries
-from tests.core.conftest import ch, house
-from tests.queues.test_deduplication import HEADER, declare, ids_of, publish
-
-__all__ = ["ch", "house"]
+from tests.queues.deduplicated import HEADER, declare, ids_of, publish
 
 SEVENS = [
     *(b"b\7", b"B\7", b"s\0\7", b"u\0\7", b"I\0\0\0\7", b"i\0\0\0\7"),
@@ -31,23 +28,23 @@ def array(*values):
     return b"A" + struct.pack(">I", len(items)) + items
 
 
-def accepted(house, *values):
+def accepted(node, *values):
     """Enqueue a message with each of these ids, and count those that come in."""
-    queue = house.queue("q")
+    queue = node.queue("q")
     before = queue.ready_count()
     for value in values:
         queue.enqueue(with_id(value))
-    house.run()
+    node.run()
     return queue.ready_count() - before
 
 
 @pytest.mark.parametrize("value", [None, "", bytearray(), [], {}])
-def test_a_null_or_empty_header_is_no_id(ch, house, value):
+def test_a_null_or_empty_header_is_no_id(ch, node, value):
     declare(ch)
     for _ in range(3):
         publish(ch, value)
     assert len(ch.get_bodies("q")) == 3
-    assert ids_of(house).count() == 0
+    assert ids_of(node).count() == 0
 
 
 @pytest.mark.parametrize("value", [0, False, 0.0, " "])
@@ -60,44 +57,44 @@ def test_zero_and_false_are_ids(ch, value):
 
 @pytest.mark.parametrize("first", SEVENS)
 @pytest.mark.parametrize("restarts", [False, True])
-def test_numbers_are_equal_whatever_their_width(ch, house, first, restarts):
+def test_numbers_are_equal_whatever_their_width(ch, node, first, restarts):
     declare(ch)
-    assert accepted(house, first, array(first)) == 2
+    assert accepted(node, first, array(first)) == 2
     if restarts:
-        house.restart(clean=False)
-    assert accepted(house, *SEVENS, *[array(each) for each in SEVENS]) == 0
+        node.restart(clean=False)
+    assert accepted(node, *SEVENS, *[array(each) for each in SEVENS]) == 0
 
 
-def test_different_numbers_with_the_same_bits_are_different(ch, house):
+def test_different_numbers_with_the_same_bits_are_different(ch, node):
     declare(ch)
-    assert accepted(house, b"b\xff", b"B\xff", b"s\xff\xff", b"u\xff\xff", b"s\0\xff") == 3
+    assert accepted(node, b"b\xff", b"B\xff", b"s\xff\xff", b"u\xff\xff", b"s\0\xff") == 3
 
 
-def test_floating_point_numbers_are_equal_only_if_they_are_exactly(ch, house):
+def test_floating_point_numbers_are_equal_only_if_they_are_exactly(ch, node):
     declare(ch)
     singles = [b"f" + struct.pack(">f", each) for each in (0.5, 0.1)]
     doubles = [b"d" + struct.pack(">d", each) for each in (0.5, 0.1, 1e300)]
-    assert accepted(house, *singles, *doubles) == 4
+    assert accepted(node, *singles, *doubles) == 4
     assert encode_in_other_widths(b"b\7", b"fd") == []
     assert encode_in_other_widths(b"b\7", NUMBER_TYPES) == SEVENS[1:]
 
 
 @pytest.mark.parametrize("value", [b"s\0\7", b"S\0\0\0\1a", array(b"s\0\7")])
-def test_ids_that_release_0_3_has_stored_still_match(ch, house, value):
+def test_ids_that_release_0_3_has_stored_still_match(ch, node, value):
     declare(ch)
-    deadline = house.queue("q").turn.wall_ms() + 5000
+    deadline = node.queue("q").turn.wall_ms() + 5000
     record = struct.pack(">qqB", deadline, 0, 0) + blake2b(value, digest_size=15).digest()
-    ids_of(house).add_records(record)
-    assert accepted(house, value) == 0
-    house.restart(clean=True)
-    assert accepted(house, value) == 0
+    ids_of(node).add_records(record)
+    assert accepted(node, value) == 0
+    node.restart(clean=True)
+    assert accepted(node, value) == 0
 
 
-def test_asking_about_a_message_changes_nothing(ch, house):
+def test_asking_about_a_message_changes_nothing(ch, node):
     declare(ch)
-    seen = ids_of(house)
+    seen = ids_of(node)
     assert not seen.is_duplicate(with_id(SEVENS[0]))
-    assert accepted(house, SEVENS[0]) == 1
+    assert accepted(node, SEVENS[0]) == 1
     assert seen.is_duplicate(with_id(SEVENS[1]))
     assert seen.dropped_count == 0
     assert len({seen.id_of(with_id(each)) for each in SEVENS}) == 1
@@ -105,20 +102,20 @@ def test_asking_about_a_message_changes_nothing(ch, house):
     assert seen.id_of(with_id(b"V")) == b""
 
 
-def test_dropped_duplicates_are_logged_once_a_minute(ch, house):
+def test_dropped_duplicates_are_logged_once_a_minute(ch, node):
     declare(ch, **{"x-cache-ttl": 600_000})
     ch.confirm()
     for second in range(1, 100):
         publish(ch, "a")
         ch.expect(Basic.Ack)
-        house.advance(1)
-        lines = [line for line in house.log_lines if "dropped a duplicate" in line]
+        node.advance(1)
+        lines = [line for line in node.log_lines if "dropped a duplicate" in line]
         assert len(lines) == (second > 1) + (second > 61)
     assert "queue 'q' in vhost '/' dropped a duplicate (61 so far)" in lines[1]
     assert f"the same '{HEADER}' less than 600000 ms ago" in lines[1]
 
 
-def test_several_headers_make_one_id(ch, house):
+def test_several_headers_make_one_id(ch, node):
     """Celery's retry has the id of its task, and counts up another header."""
     declare(ch, **{HEADER: ["id", "retries"]})
     for round_ in range(2):
@@ -126,8 +123,8 @@ def test_several_headers_make_one_id(ch, house):
             properties = Basic.Properties(headers={"retries": retries, "id": task}, delivery_mode=2)
             ch.publish(key="q", properties=properties)
         assert len(ch.get_bodies("q")) == (0 if round_ else 4)
-        house.restart(clean=True)
-        ch = house.channel()
+        node.restart(clean=True)
+        ch = node.channel()
 
 
 @pytest.mark.parametrize("headers", [{"retries": 0}, {"id": None, "retries": 0}, {"id": "a"}])

@@ -9,48 +9,32 @@ from pamqp.common import FieldTable
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.memory import SMALL_READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
-from tests.core.house import PERSISTENT, House, core
-from tests.core.test_page_out import press
-from tests.semantics.peer import Channel
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.paging import COUNT, numbers, press, rejected
 
-COUNT = 600
 FILES_MAX = 10
 
 
-def rejected(house: House, ch: Channel, arguments: FieldTable | None = None) -> list[int]:
-    """The tags of messages that are out for delivery, and only on disk."""
-    ch.declare_queue("dead", durable=True)
-    dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-    ch.declare_queue("q", durable=True, arguments={**dies, **(arguments or {})})
-    for number in range(COUNT):
-        ch.publish(b"%d " % number + bytes(1000), key="q", properties=PERSISTENT)
-    tags = [ch.must_get("q").tag for _ in range(COUNT)]
-    press(house)
-    assert core(house.node).memory.evicted_unacked_count == COUNT
-    return tags
-
-
-def numbers(ch: Channel, name: str = "dead") -> list[int]:
-    """What is in a queue."""
-    return [int(body.split(b" ")[0]) for body in ch.get_bodies(name)]
-
-
-def test_what_is_rejected_is_read_and_sent_on(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
+def test_what_is_rejected_is_read_and_sent_on(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.advance(0.1)
+    node.advance(0.1)
     message = ch.must_get("dead")
     deaths = message.headers["x-death"]
     assert isinstance(deaths, list)
     assert isinstance(deaths[0], dict)
     assert (deaths[0]["reason"], deaths[0]["queue"]) == ("rejected", "q")
     assert numbers(ch) == list(range(1, COUNT))
-    house.advance(0.1)
-    house.restart(clean=False)
-    assert house.queue("q").ready_count() == 0
+    node.advance(0.1)
+    node.restart(clean=False)
+    assert node.queue("q").ready_count() == 0
 
 
-def test_transient_messages_leave_no_file_when_they_are_sent_on(house: House, ch: Channel) -> None:
+def test_transient_messages_leave_no_file_when_they_are_sent_on(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("dead")
     ch.declare_queue(
         "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -58,144 +42,145 @@ def test_transient_messages_leave_no_file_when_they_are_sent_on(house: House, ch
     for number in range(60):
         ch.publish(b"%d " % number + bytes(1000), key="q")
     tags = [ch.must_get("q").tag for _ in range(60)]
-    core(house.node).memory.segment_messages_min = 2
-    press(house)
-    assert house._disk.segments
+    node.broker.memory.segment_messages_min = 2
+    press(node)
+    assert node._disk.segments
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.advance(0.1)
+    node.advance(0.1)
     assert numbers(ch) == list(range(60))
-    house.advance(1.0)
-    assert house._disk.segments == {}
+    node.advance(1.0)
+    assert node._disk.segments == {}
 
 
-def test_dead_letters_keep_the_order_of_their_rejects(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
-    core(house.node).memory.bytes_max = 1 << 30
+def test_dead_letters_keep_the_order_of_their_rejects(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
+    node.broker.memory.bytes_max = 1 << 30
     ch.publish(b"1000 ", key="q", properties=PERSISTENT)
     fresh = ch.must_get("q").tag
-    house.paused = True
+    node.paused = True
     for tag in (tags[500], fresh, tags[3]):
         ch.reject(tag, requeue=False)
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     assert numbers(ch) == [500, 1000, 3]
 
 
-def test_more_than_a_delivery_limit_allows(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch, {"x-queue-type": "quorum", "x-delivery-limit": 0})
+def test_more_than_a_delivery_limit_allows(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch, {"x-queue-type": "quorum", "x-delivery-limit": 0})
     ch.nack(tags[4], multiple=True)
     assert numbers(ch) == [0, 1, 2, 3, 4]
 
 
-def test_until_they_are_sent_on_a_crash_brings_them_back(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
-    house.paused = True
+def test_until_they_are_sent_on_a_crash_brings_them_back(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
+    node.paused = True
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.hand_over()
-    house.node.end_turn(house.now)
-    assert house.queue("q").loading_dead_letters()
-    house.paused = False
-    house.restart(clean=False)
-    assert house.queue("q").ready_count() == COUNT
+    node.hand_over()
+    node.node.end_turn(node.now)
+    assert node.queue("q").loading_dead_letters()
+    node.paused = False
+    node.restart(clean=False)
+    assert node.queue("q").ready_count() == COUNT
 
 
-def reject_all_and_delete(house: House, ch: Channel, tags: list[int]) -> None:
+def reject_all_and_delete(node: MemoryNode, ch: Channel, tags: list[int]) -> None:
     """Delete `q` before the first of its dead letters has been read from disk."""
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.nack(tags[-1], multiple=True, requeue=False)
     ch.send(Queue.Delete(queue="q"))
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Queue.DeleteOk)
-    house.advance(0.1)
+    node.advance(0.1)
 
 
-def assert_nothing_is_left(house: House) -> None:
-    house.advance(1.0)
-    memory = core(house.node).memory
-    assert (memory.evicted_unacked_count, memory.bytes, house._disk.segments) == (0, 0, {})
+def assert_nothing_is_left(node: MemoryNode) -> None:
+    node.advance(1.0)
+    memory = node.broker.memory
+    assert (memory.evicted_unacked_count, memory.bytes, node._disk.segments) == (0, 0, {})
 
 
-def test_a_deleted_queue_still_sends_its_dead_letters(house: House, ch: Channel) -> None:
-    reject_all_and_delete(house, ch, rejected(house, ch))
+def test_a_deleted_queue_still_sends_its_dead_letters(node: MemoryNode, ch: Channel) -> None:
+    reject_all_and_delete(node, ch, rejected(node, ch))
     assert numbers(ch) == list(range(COUNT))
-    assert_nothing_is_left(house)
+    assert_nothing_is_left(node)
 
 
-def delete_while_the_target_is_full(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
+def delete_while_the_target_is_full(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
     limit: FieldTable = {"x-max-length": 5, "x-overflow": "reject-publish"}
-    change_queue(core(house.node), "/", "dead", limit)
-    core(house.node).dead_letters.blocked_max = 10
-    reject_all_and_delete(house, ch, tags)
-    assert core(house.node).memory.evicted_unacked_count > 0
+    change_queue(node.broker, "/", "dead", limit)
+    node.broker.dead_letters.blocked_max = 10
+    reject_all_and_delete(node, ch, tags)
+    assert node.broker.memory.evicted_unacked_count > 0
 
 
 def test_a_deleted_queue_keeps_its_segments_while_the_target_is_full(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
-    delete_while_the_target_is_full(house, ch)
+    delete_while_the_target_is_full(node, ch)
     assert numbers(ch) == list(range(COUNT))
-    assert_nothing_is_left(house)
+    assert_nothing_is_left(node)
 
 
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_restart_removes_the_segments_that_a_deleted_queue_kept(
-    house: House, ch: Channel, clean: bool
+    node: MemoryNode, ch: Channel, clean: bool
 ) -> None:
-    delete_while_the_target_is_full(house, ch)
-    house.restart(clean=clean)
-    assert numbers(house.channel()) == list(range(5))
-    assert_nothing_is_left(house)
+    delete_while_the_target_is_full(node, ch)
+    node.restart(clean=clean)
+    assert numbers(node.channel()) == list(range(5))
+    assert_nothing_is_left(node)
 
 
-def test_what_is_damaged_is_said_and_left_out(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
-    (name,) = house._disk.segments
-    data = bytearray(house._disk.segments[name])
+def test_what_is_damaged_is_said_and_left_out(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
+    (name,) = node._disk.segments
+    data = bytearray(node._disk.segments[name])
     place = data.index(b"100 " + bytes(1000))
     data[place] ^= 1
-    house._disk.segments[name] = bytes(data)
+    node._disk.segments[name] = bytes(data)
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.advance(0.1)
+    node.advance(0.1)
     found = numbers(ch)
     assert 0 < COUNT - len(found) < 50
     assert 100 not in found
-    assert core(house.node).turn.damage.lost_message_count == COUNT - len(found)
+    assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
 
 
-def test_what_is_not_in_a_file_that_is_too_short_is_lost(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
-    (name,) = house._disk.segments
-    data = bytes(house._disk.segments[name])
-    house._disk.segments[name] = bytearray(data[: data.index(b"400 " + bytes(1000))])
+def test_what_is_not_in_a_file_that_is_too_short_is_lost(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
+    (name,) = node._disk.segments
+    data = bytes(node._disk.segments[name])
+    node._disk.segments[name] = bytearray(data[: data.index(b"400 " + bytes(1000))])
     ch.nack(tags[-1], multiple=True, requeue=False)
-    house.advance(0.1)
+    node.advance(0.1)
     found = numbers(ch)
     assert found == list(range(len(found)))
     assert 350 < len(found) <= 400
-    assert core(house.node).turn.damage.lost_message_count == COUNT - len(found)
+    assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
 
 
-def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(house: House, ch: Channel) -> None:
-    tags = rejected(house, ch)
+def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(node: MemoryNode, ch: Channel) -> None:
+    tags = rejected(node, ch)
     ch.publish(b"600 ", key="q")
     last = ch.must_get("q").tag
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.nack(last, multiple=True, requeue=False)
-    house.run()
+    node.run()
     assert len(tags) == COUNT
-    node = house.node
     for _ in range(READ_ATTEMPTS_MAX):
-        (request,) = node.take_reads()
-        node.messages_read(request, None, "Input/output error", house.now)
-        house.advance(READ_RETRY_DELAY_S)
-    house.disk_is_slow = False
-    house.advance(0.1)
+        (request,) = node.node.take_reads()
+        node.node.messages_read(request, None, "Input/output error", node.now)
+        node.advance(READ_RETRY_DELAY_S)
+    node.disk_is_slow = False
+    node.advance(0.1)
     assert numbers(ch) == list(range(1, COUNT + 1))
-    assert core(node).turn.damage.lost_message_count == 1
+    assert node.broker.turn.damage.lost_message_count == 1
 
 
-def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(house: House, ch: Channel) -> None:
+def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(
+    node: MemoryNode, ch: Channel
+) -> None:
     """It takes two reads."""
     ch.declare_queue("dead")
     ch.declare_queue(
@@ -203,46 +188,46 @@ def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(house: House, ch
     )
     ch.publish(bytes(2 * SMALL_READ_BYTES), key="q")
     tag = ch.must_get("q").tag
-    memory = core(house.node).memory
+    memory = node.broker.memory
     memory.bytes_max = 0
     memory.segment_messages_min = 1
-    house.disk_is_slow = True
-    press(house)
-    house.break_disk()
-    house.disk_is_slow = False
+    node.disk_is_slow = True
+    press(node)
+    node.break_disk()
+    node.disk_is_slow = False
     assert memory.evicted_unacked_count == 1
-    house.paused = True
+    node.paused = True
     ch.reject(tag, requeue=False)
-    house.settle()
-    house.paused = False
-    house.run()
-    assert house.queue("dead").ready_count() == 1
+    node.settle()
+    node.paused = False
+    node.run()
+    assert node.queue("dead").ready_count() == 1
 
 
 def test_one_that_waits_behind_those_on_disk_keeps_no_journal_file(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     """While a full queue refuses them all."""
-    house.is_unfinished = True
+    node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch.declare_queue("full", durable=True, arguments=full)
-    tags = rejected(house, ch, {"x-dead-letter-routing-key": "full"})
-    broker = core(house.node)
+    tags = rejected(node, ch, {"x-dead-letter-routing-key": "full"})
+    broker = node.broker
     broker.memory.bytes_max = 1 << 30
     broker.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     in_memory = ch.must_get("q").tag
-    house.paused = True
+    node.paused = True
     for tag in (*tags[:100], in_memory):
         ch.reject(tag, requeue=False)
-    house.paused = False
-    house.run()
-    assert house.queue("q").loading_dead_letters()
+    node.paused = False
+    node.run()
+    assert node.queue("q").loading_dead_letters()
     broker.journal.file_bytes_max = 20_000
     ch.declare_queue("other", durable=True)
     for _ in range(60):
         for _ in range(20):
             ch.publish(bytes(1000), key="other", properties=PERSISTENT)
         ch.get_bodies("other")
-        house.advance(1)
+        node.advance(1)
     assert len(broker.journal._files) < FILES_MAX

@@ -12,17 +12,10 @@ from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
 from amqbroker.queues.rules import Rules
 from amqbroker.queues.turn import Turn
-from tests.core.house import (
-    PERSISTENT,
-    House,
-    core,
-    items,
-    make_entry,
-    make_message,
-    make_queue,
-)
-from tests.semantics.messages import Message
-from tests.semantics.peer import Channel
+from tests.support.factories import make_entry, make_message, make_queue
+from tests.support.messages import PERSISTENT, Message
+from tests.support.node import MemoryNode, items
+from tests.support.peer import Channel
 
 
 def test_a_queue_is_looked_at_once_a_turn_however_often_it_was_woken() -> None:
@@ -54,25 +47,27 @@ def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
 @pytest.mark.parametrize("no_ack", [True, False])
 @pytest.mark.parametrize("durable", [True, False])
 def test_a_consumer_that_waits_gets_a_message_at_once(
-    house: House, ch: Channel, no_ack: bool, durable: bool
+    node: MemoryNode, ch: Channel, no_ack: bool, durable: bool
 ) -> None:
     """What its publisher asks behind it, in the same turn, finds the queue empty."""
     ch.declare_queue("q", durable=durable)
-    worker = house.channel()
+    worker = node.channel()
     worker.consume("q", no_ack=no_ack)
-    house.paused = True
+    node.paused = True
     ch.publish(b"m", key="q", properties=PERSISTENT)
     ch.send(commands.Queue.Declare(queue="q", passive=True))
-    house.paused = False
+    node.paused = False
     assert ch.expect(commands.Queue.DeclareOk).message_count == 0
     message = worker.expect_delivery(b"m")
-    assert house.queue("q").unacked_count == (0 if no_ack else 1)
+    assert node.queue("q").unacked_count == (0 if no_ack else 1)
     if not no_ack:
         worker.reject(message.tag)
         assert worker.expect_delivery(b"m").redelivered
 
 
-def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(house: House, ch: Channel) -> None:
+def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(
+    node: MemoryNode, ch: Channel
+) -> None:
     """Whatever comes to another one just when there is room again."""
     for name in ("a", "b"):
         ch.declare_queue(name)
@@ -83,30 +78,30 @@ def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(house: House, ch
     ch.publish(b"a2", key="a")
     delivery = ch.expect_delivery(b"a1")
     for body, expected in ((b"b1", b"b1"), (b"b2", b"a2"), (b"b3", b"b2")):
-        house.paused = True
+        node.paused = True
         ch.ack(delivery.tag)
         ch.publish(body, key="b")
-        house.paused = False
+        node.paused = False
         delivery = ch.expect_delivery(expected)
 
 
-def test_a_queue_sends_so_much_in_one_turn_and_no_more(house: House, ch: Channel) -> None:
+def test_a_queue_sends_so_much_in_one_turn_and_no_more(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
-    house.paused = True
+    node.paused = True
     for _ in range(DELIVERIES_PER_TURN + 5):
         ch.publish(b"", key="q")
-    house.paused = False
-    house.run()
-    house.core_client(ch.peer).output_size_max = 1 << 30
-    house.paused = True
+    node.paused = False
+    node.run()
+    node.core_client(ch.peer).output_size_max = 1 << 30
+    node.paused = True
     ch.send(Basic.Consume(queue="q", consumer_tag="t", no_ack=True))
-    house.hand_over()
-    house.node.end_turn(house.now)
-    assert house.queue("q").line.ready.count == 5
-    assert house.node.has_work()
-    house.node.end_turn(house.now)
-    assert house.queue("q").line.ready.count == 0
-    assert not house.node.has_work()
+    node.hand_over()
+    node.node.end_turn(node.now)
+    assert node.queue("q").line.ready.count == 5
+    assert node.node.has_work()
+    node.node.end_turn(node.now)
+    assert node.queue("q").line.ready.count == 0
+    assert not node.node.has_work()
 
 
 def test_a_queue_that_sent_all_in_one_turn_is_done() -> None:
@@ -118,7 +113,7 @@ def test_a_queue_that_sent_all_in_one_turn_is_done() -> None:
 
 @pytest.mark.parametrize("global_limit", [True, False])
 def test_queues_that_share_a_limit_take_turns(
-    house: House, ch: Channel, global_limit: bool
+    node: MemoryNode, ch: Channel, global_limit: bool
 ) -> None:
     """A channel's prefetch, or the output buffer of a connection that reads slowly."""
     names = ["a", "b", "c"]
@@ -128,12 +123,12 @@ def test_queues_that_share_a_limit_take_turns(
     if global_limit:
         ch.qos(2, global_=True)
     else:
-        house.core_client(ch.peer).output_size_max = 5_000
+        node.core_client(ch.peer).output_size_max = 5_000
     for name in names:
         ch.send(Basic.Consume(queue=name, consumer_tag=name))
     counts = dict.fromkeys(names, 0)
     for _ in range(15):
-        for item in _read(house, ch, global_limit):
+        for item in _read(node, ch, global_limit):
             counts[str(item.method.consumer_tag)] += 1  # type: ignore[attr-defined]
             if global_limit:
                 ch.ack(item.tag)
@@ -141,32 +136,34 @@ def test_queues_that_share_a_limit_take_turns(
     assert max(counts.values()) - min(counts.values()) <= 8, counts
 
 
-def test_queues_that_share_an_output_buffer_take_turns_while_messages_come(house: House) -> None:
+def test_queues_that_share_an_output_buffer_take_turns_while_messages_come(
+    node: MemoryNode,
+) -> None:
     """Those whose messages are read first do not get all the room."""
-    consumer = house.channel()
-    house.core_client(consumer.peer).output_size_max = 5_000
-    publishers = {name: house.channel() for name in "abcd"}
+    consumer = node.channel()
+    node.core_client(consumer.peer).output_size_max = 5_000
+    publishers = {name: node.channel() for name in "abcd"}
     for name in publishers:
         consumer.declare_queue(name)
         consumer.consume(name, tag=name)
     counts = dict.fromkeys(publishers, 0)
     for _ in range(40):
-        house.paused = True
+        node.paused = True
         for name, publisher in publishers.items():
             for _ in range(4):
                 publisher.publish(b"x" * 1000, key=name)
-        for item in _read(house, consumer, False):
+        for item in _read(node, consumer, False):
             counts[str(item.method.consumer_tag)] += 1  # type: ignore[attr-defined]
     assert max(counts.values()) - min(counts.values()) <= 10, counts
 
 
-def _read(house: House, ch: Channel, everything: bool) -> list[Message]:
+def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
     """Deliveries: all that come, or those of one look at the socket."""
     if everything:
         return [item for item in items(ch) if isinstance(item, Message)]
-    house.paused = True
-    house.settle()
-    house.take_output(ch.peer)
+    node.paused = True
+    node.settle()
+    node.take_output(ch.peer)
     return [item for item in items(ch) if isinstance(item, Message)]
 
 
@@ -198,51 +195,51 @@ def test_a_deleted_queue_takes_nothing_back() -> None:
     assert queue.line.ready.count == 0
 
 
-def test_purge_settles_only_what_is_ready(house: House, ch: Channel) -> None:
+def test_purge_settles_only_what_is_ready(node: MemoryNode, ch: Channel) -> None:
     """After a restart what was out is there, what was purged is not."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"0", b"1", b"2", properties=PERSISTENT)
     ch.must_get("q")
     assert ch.purge("q") == 2
-    house.advance(1.0)
-    house.restart(clean=False)
-    assert house.channel().get_bodies("q") == [b"0"]
+    node.advance(1.0)
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q") == [b"0"]
 
 
 def test_only_persistent_messages_in_durable_queues_reach_the_journal(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     for name, durable in (("durable", True), ("transient", False)):
         ch.declare_queue(name, durable=durable)
         ch.fill(name, b"m", properties=PERSISTENT)
         ch.fill(name, b"m")
     states = {
-        name: [entry.state != VOLATILE for entry in house.queue(name).line.ready.entries()]
+        name: [entry.state != VOLATILE for entry in node.queue(name).line.ready.entries()]
         for name in ("durable", "transient")
     }
     assert states == {"durable": [True, False], "transient": [False, False]}
 
 
 def test_a_message_that_is_settled_before_its_batch_is_never_written(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
-    worker = house.channel()
+    worker = node.channel()
     worker.consume("q", no_ack=True)
-    house.paused = True
+    node.paused = True
     ch.publish(b"m", key="q", properties=PERSISTENT)
-    house.hand_over()
-    assert [entry.state for entry in core(house.node).journal.appended] == [SETTLED]
-    house.paused = False
+    node.hand_over()
+    assert [entry.state for entry in node.broker.journal.appended] == [SETTLED]
+    node.paused = False
     worker.expect_delivery(b"m")
-    house.restart(clean=False)
-    assert house.channel().get_bodies("q") == []
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q") == []
 
 
-def test_outstanding_messages_are_counted(house: House, ch: Channel) -> None:
+def test_outstanding_messages_are_counted(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2", b"3")
-    queue = house.queue("q")
+    queue = node.queue("q")
     tags = [ch.must_get("q").tag for _ in range(3)]
     ch.must_get("q", no_ack=True)
     assert queue.unacked_count == 3

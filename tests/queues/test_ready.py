@@ -9,7 +9,7 @@ import pytest
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.ready import COMPACT_MIN, ReadyList
-from tests.core.house import make_entry, make_queue
+from tests.support.factories import make_entry, make_queue
 
 STEPS = (
     *("append", "append", "take", "take", "take", "back", "back one", "pick"),

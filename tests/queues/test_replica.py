@@ -12,8 +12,10 @@ from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.replica import Replica
 from amqbroker.queues.states import held_count
 from amqbroker.sessions.leader_changes import release_queue
-from tests.core.house import PERSISTENT, core, make_message
-from tests.queues.test_paging_model import SmallHouse
+from tests.support.factories import make_message
+from tests.support.messages import PERSISTENT
+from tests.support.node import core
+from tests.support.queues.paging import PagingNode
 
 TERM = 1 << TERM_BITS
 QUORUM = {"x-queue-type": "quorum"}
@@ -23,15 +25,15 @@ class Mirror:
     """A node with a copy of "q", and what is to be in it: bodies and deliveries by index."""
 
     def __init__(self) -> None:
-        self.house = SmallHouse()
-        self.house.channel().declare_queue("q", durable=True, arguments=QUORUM)
+        self.node = PagingNode()
+        self.node.channel().declare_queue("q", durable=True, arguments=QUORUM)
         self.expected: dict[int, tuple[bytes, int]] = {}
         self.follow()
 
     def follow(self) -> None:
         """The node leads the queue no more, or has started and leads it not yet."""
-        queue = self.house.queue("q")
-        self.memory = core(self.house.node).memory
+        queue = self.node.queue("q")
+        self.memory = core(self.node.node).memory
         self.memory.replica_journal_bytes_max = 1000
         self.line = queue.line
         self.line.stores_transient = True
@@ -75,8 +77,8 @@ class Mirror:
 
     def restart(self) -> None:
         """The process dies, some time after the last change."""
-        self.house.advance(1.0)
-        self.house.restart(clean=False)
+        self.node.advance(1.0)
+        self.node.restart(clean=False)
         self.follow()
 
     def lead(self, held: list[int], done: int = 0) -> list[int]:
@@ -94,7 +96,7 @@ class Mirror:
 
     def messages(self) -> list[tuple[bytes, int]]:
         """All that a client gets. All but new ones are marked."""
-        ch = self.house.channel()
+        ch = self.node.channel()
         got = []
         while (message := ch.get("q", no_ack=True)) is not None:
             assert message.method.redelivered != message.body.startswith(b"new")
@@ -128,7 +130,7 @@ def test_a_new_leader_has_what_its_copy_was_told(
         elif step == "count":
             mirror.count(place)
         elif step == "write":
-            mirror.house.advance(0.1)
+            mirror.node.advance(0.1)
         else:
             mirror.restart()
         assert mirror.memory.bytes - mirror.memory.writing_bytes == mirror.copied_bytes()
@@ -139,7 +141,7 @@ def test_a_new_leader_has_what_its_copy_was_told(
     assert mirror.lead(held + held, done=2) == known
     assert mirror.memory.evicted_unacked_count == 0
     new = [b"new %d" % number for number in range(len(held))]
-    mirror.house.channel().fill("q", *new, properties=PERSISTENT)
+    mirror.node.channel().fill("q", *new, properties=PERSISTENT)
     expected = [mirror.expected[each] for each in sorted(mirror.expected)]
     assert mirror.messages() == expected + [(body, 0) for body in new]
     mirror.restart()
@@ -154,7 +156,7 @@ def test_older_messages_come_behind_new_ones_and_find_their_places() -> None:
         mirror.copy.caught_up_to = index
         mirror.put(index)
         if index % 3 == 0:
-            mirror.house.advance(0.1)
+            mirror.node.advance(0.1)
         assert mirror.indexes() == sorted(mirror.expected)
         assert mirror.copied_bytes() <= mirror.memory.replica_journal_bytes_max
     assert mirror.lead([]) == []
@@ -186,7 +188,7 @@ def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
     mirror = Mirror()
     mirror.put(0)
     mirror.lead([])
-    mirror.house.channel().publish(b"new", key="q")
+    mirror.node.channel().publish(b"new", key="q")
     assert mirror.indexes() == [0, TERM]
     assert not mirror.copy.missed_ranges([(0, 0)])
     assert mirror.copy.missed_ranges([(1, 1)])
@@ -198,9 +200,9 @@ def test_messages_of_two_terms_go_to_disk_together() -> None:
     mirror.put(1)
     mirror.lead([])
     for body in (b"new 1", b"new 2"):
-        mirror.house.queue("q").publish(make_message(body), 0, 0)
-    mirror.house.advance(0.1)
-    assert mirror.house.queue("q").line.ready.on_disk_count == 4
+        mirror.node.queue("q").publish(make_message(body), 0, 0)
+    mirror.node.advance(0.1)
+    assert mirror.node.queue("q").line.ready.on_disk_count == 4
     assert mirror.messages() == [(b"0", 0), (b"1", 0), (b"new 1", 0), (b"new 2", 0)]
 
 
@@ -209,14 +211,14 @@ def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> N
     mirror = Mirror()
     for index in range(20):
         mirror.put(index)
-        mirror.house.advance(0.1)
+        mirror.node.advance(0.1)
     mirror.lead([])
     mirror.memory.bytes_max = bytes_max
-    ch = mirror.house.channel()
+    ch = mirror.node.channel()
     tags = [ch.must_get("q").tag for _ in range(6)]
     ch.nack(tags[2])
-    queue = mirror.house.queue("q")
-    held = release_queue(core(mirror.house.node), queue)
+    queue = mirror.node.queue("q")
+    held = release_queue(core(mirror.node.node), queue)
     assert len(held) == 5
     queue.step_down()
     mirror.copy.step_down(held)
@@ -228,10 +230,10 @@ def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> N
 def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
     mirror = Mirror()
     mirror.lead([])
-    ch = mirror.house.channel()
+    ch = mirror.node.channel()
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
     tag = ch.must_get("q").tag
-    held = mirror.house.core_channel(ch).held_entries()
+    held = mirror.node.core_channel(ch).held_entries()
     copy = Replica(mirror.line)
     assert mirror.line.log is not None
     mirror.line.log.observer = copy
@@ -246,11 +248,11 @@ def test_a_node_that_is_to_have_no_copy_has_nothing_left_of_it() -> None:
     mirror = Mirror()
     for index in range(20):
         mirror.put(index)
-        mirror.house.advance(0.1)
-    assert mirror.house._disk.segments
+        mirror.node.advance(0.1)
+    assert mirror.node._disk.segments
     mirror.copy.clear()
-    mirror.house.advance(1.0)
-    assert mirror.house._disk.segments == {}
+    mirror.node.advance(1.0)
+    assert mirror.node._disk.segments == {}
     assert mirror.memory.bytes == 0
     mirror.restart()
     assert mirror.indexes() == []
@@ -262,12 +264,12 @@ def test_a_message_that_comes_again_stays_in_the_journal() -> None:
         mirror.put(index)
         assert mirror.copy.journal_bytes == mirror.copied_bytes()
     mirror.copy.move_to_segments(0)
-    mirror.house.advance(0.1)
+    mirror.node.advance(0.1)
     mirror.drop(1, 1)
-    mirror.house.advance(0.1)
+    mirror.node.advance(0.1)
     mirror.put(1)
     mirror.copy.move_to_segments(0)
-    mirror.house.advance(0.1)
+    mirror.node.advance(0.1)
     assert sorted(mirror.copy.entries) == [1]
     assert mirror.copy.journal_bytes == mirror.copied_bytes()
     mirror.lead([])

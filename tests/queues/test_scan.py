@@ -10,33 +10,22 @@ from pamqp.commands import Basic
 from amqbroker.management.session import Session
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, STATES
 from amqbroker.queues.states import bytes_in, count_in
-from tests.core.at_end import check_accounts
-from tests.core.house import House, core
-from tests.queues.test_groups import GROUPS, bodies, declare, publish
-from tests.queues.test_paging_model import LateHouse, SmallHouse
-from tests.transfer.test_moves import begin, carry_out
+from tests.queues.groups import GROUPS, bodies, declare, publish
+from tests.support.end_checks import check_accounts
+from tests.support.node import MemoryNode, core
+from tests.support.queues.moves import begin, carry_out, finish
+from tests.support.queues.paging import LateDiskNode, PagingNode
 
 DELAYS = {"delayed_retry_type": "all", "delayed_retry_min": 10_000}
 
 
-def finish(house, move):
-    """Carry a move out to its end."""
-    for _ in range(1000):
-        if move.is_done:
-            break
-        carry_out(house, move)
-    assert move.is_done
-    move.end()
-    house.run()
+def counts(node):
+    return [count_in(node.queue("q"), state) for state in (READY, BLOCKED, DELAYED)]
 
 
-def counts(house):
-    return [count_in(house.queue("q"), state) for state in (READY, BLOCKED, DELAYED)]
-
-
-def fail_first_of_each_group(house, **arguments):
+def fail_first_of_each_group(node, **arguments):
     """Leave a1 and b1 delayed, a2 and b2 blocked, and c1 ready."""
-    ch = house.channel()
+    ch = node.channel()
     declare(ch, **DELAYS)
     ch.declare_queue("other", durable=True, arguments=arguments)
     publish(ch, b"a1", b"b1", b"a2", b"b2")
@@ -44,103 +33,103 @@ def fail_first_of_each_group(house, **arguments):
         ch.nack(ch.must_get("q").tag)
     assert ch.get("q") is None
     publish(ch, b"c1")
-    house.advance(1.0)
-    assert counts(house) == [1, 2, 2]
+    node.advance(1.0)
+    assert counts(node) == [1, 2, 2]
     return ch
 
 
-@pytest.mark.parametrize("make_house", [House, SmallHouse])
-def test_messages_of_all_states_move_in_their_order(make_house):
-    house = make_house()
-    ch = fail_first_of_each_group(house)
-    move = begin(house, "q", "other")
+@pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
+def test_messages_of_all_states_move_in_their_order(make_node):
+    node = make_node()
+    ch = fail_first_of_each_group(node)
+    move = begin(node, "q", "other")
     assert move.remaining_count == 5
-    finish(house, move)
-    assert (move.moved_count, move.remaining_count, counts(house)) == (5, 0, [0, 0, 0])
+    finish(node, move)
+    assert (move.moved_count, move.remaining_count, counts(node)) == (5, 0, [0, 0, 0])
     assert ch.get_bodies("other") == [b"a1", b"b1", b"a2", b"b2", b"c1"]
 
 
-@pytest.mark.parametrize("make_house", [House, SmallHouse])
-def test_messages_that_are_not_selected_keep_their_state_and_their_delay(make_house):
-    house = make_house()
-    ch = fail_first_of_each_group(house)
-    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
-    assert (ch.get_bodies("other"), counts(house)) == ([b"b1", b"b2"], [1, 1, 1])
-    house.advance(8.9)
-    assert counts(house) == [1, 1, 1]
-    house.advance(0.2)
+@pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
+def test_messages_that_are_not_selected_keep_their_state_and_their_delay(make_node):
+    node = make_node()
+    ch = fail_first_of_each_group(node)
+    finish(node, begin(node, "q", "other", headers={"customer": "b"}))
+    assert (ch.get_bodies("other"), counts(node)) == ([b"b1", b"b2"], [1, 1, 1])
+    node.advance(8.9)
+    assert counts(node) == [1, 1, 1]
+    node.advance(0.2)
     assert ch.get_bodies("q") == [b"a1", b"a2", b"c1"]
 
 
-def test_a_refused_message_keeps_its_delay_and_is_tried_again(house):
-    ch = fail_first_of_each_group(house, **{"x-max-length": 1, "x-overflow": "reject-publish"})
-    move = begin(house, "q", "other")
-    assert carry_out(house, move) == 4
-    assert (move.remaining_count, counts(house)[2]) == (4, 1)
+def test_a_refused_message_keeps_its_delay_and_is_tried_again(node):
+    ch = fail_first_of_each_group(node, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+    move = begin(node, "q", "other")
+    assert carry_out(node, move) == 4
+    assert (move.remaining_count, counts(node)[2]) == (4, 1)
     assert ch.get_bodies("other") == [b"a1"]
-    assert carry_out(house, move) == 3
+    assert carry_out(node, move) == 3
     assert ch.get_bodies("other") == [b"b1"]
     move.end()
 
 
-def test_a_delayed_message_that_was_refused_is_due_at_its_time(house):
-    fail_first_of_each_group(house, **{"x-max-length": 0, "x-overflow": "reject-publish"})
-    move = begin(house, "q", "other")
-    carry_out(house, move)
+def test_a_delayed_message_that_was_refused_is_due_at_its_time(node):
+    fail_first_of_each_group(node, **{"x-max-length": 0, "x-overflow": "reject-publish"})
+    move = begin(node, "q", "other")
+    carry_out(node, move)
     move.end()
-    house.advance(8.9)
-    assert counts(house)[2] == 2
-    house.advance(0.2)
-    assert counts(house)[2] == 0
+    node.advance(8.9)
+    assert counts(node)[2] == 2
+    node.advance(0.2)
+    assert counts(node)[2] == 0
 
 
-def test_messages_that_come_later_stay(house, ch):
+def test_messages_that_come_later_stay(node, ch):
     ch.declare_queue("q", arguments={"x-max-priority": 2})
     ch.declare_queue("other")
     for body, priority in ((b"low", 0), (b"middle", 1)):
         ch.publish(body, key="q", properties=Basic.Properties(priority=priority))
-    move = begin(house, "q", "other")
+    move = begin(node, "q", "other")
     for priority in range(3):
         ch.publish(b"%d" % priority, key="q", properties=Basic.Properties(priority=priority))
-    finish(house, move)
+    finish(node, move)
     assert ch.get_bodies("other") == [b"middle", b"low"]
     assert ch.get_bodies("q") == [b"2", b"1", b"0"]
 
 
-def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(house, ch):
+def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(node, ch):
     declare(ch)
     ch.declare_queue("other")
     publish(ch, b"a0", b"b0", *[b"a1"] * 20, b"b1", *[b"a2"] * 500)
     ch.consume("q")
-    turn = core(house.node).turn
-    move = begin(house, "q", "other", headers={"customer": "b"})
+    turn = node.broker.turn
+    move = begin(node, "q", "other", headers={"customer": "b"})
     before = turn.work
     assert move.send_batch(1, 1000) == 21
     assert turn.work - before < 30
-    assert counts(house) == [0, 520, 0]
-    house.run()
+    assert counts(node) == [0, 520, 0]
+    node.run()
     move.end()
 
 
 def test_a_message_that_cannot_be_read_stays_and_is_reported():
-    house = SmallHouse()
-    fail_first_of_each_group(house)
-    for name, data in list(house._disk.segments.items()):
-        house._disk.segments[name] = type(data)(len(data))
-    move = begin(house, "q", "other", headers={"customer": "b"})
+    node = PagingNode()
+    fail_first_of_each_group(node)
+    for name, data in list(node._disk.segments.items()):
+        node._disk.segments[name] = type(data)(len(data))
+    move = begin(node, "q", "other", headers={"customer": "b"})
     while move.scan.unreadable_count < 2:
         move.send_batch(1, 1)
-        house.run()
+        node.run()
     assert "2 messages are unreadable" in move.warning()
-    assert counts(house)[2] == 2
+    assert counts(node)[2] == 2
     move.end()
 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
     chance = random.Random(seed)
-    house = (House, SmallHouse, LateHouse)[seed % 3]()
-    ch, worker = house.channel(), house.channel()
+    node = (MemoryNode, PagingNode, LateDiskNode)[seed % 3]()
+    ch, worker = node.channel(), node.channel()
     has_groups = seed % 4 != 0
     if has_groups:
         declare(ch, delayed_retry_type="all", delayed_retry_min=30)
@@ -151,7 +140,7 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
     publish(ch, *sent)
     worker.qos(2 if has_groups else 1)
     worker.consume("q")
-    move = begin(house, "q", "other", headers={"customer": "b"})
+    move = begin(node, "q", "other", headers={"customer": "b"})
     out, done = {}, []
     for _ in range(5000):
         out |= bodies(worker)
@@ -159,7 +148,7 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
             break
         if chance.random() < 0.5:
             move.send_batch(chance.randint(1, 2), chance.randint(1, 20))
-            house.advance(0.001)
+            node.advance(0.001)
             assert not move.settle()
         elif out:
             body = chance.choice(list(out))
@@ -168,7 +157,7 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
             else:
                 worker.ack(out.pop(body))
                 done.append(body)
-        house.advance(0.005)
+        node.advance(0.005)
     move.end()
     moved = ch.get_bodies("other")
     assert sorted(done + moved) == sorted(sent)
@@ -184,8 +173,8 @@ class Mix:
 
     def __init__(self, seed):
         self.chance = random.Random(seed)
-        self.house = house = (House, SmallHouse, LateHouse)[seed % 3]()
-        self.ch, self.worker = house.channel(), house.channel()
+        self.node = node = (MemoryNode, PagingNode, LateDiskNode)[seed % 3]()
+        self.ch, self.worker = node.channel(), node.channel()
         dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
         retries = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 30}
         self.ch.declare_queue("q", durable=True, arguments={**GROUPS, **dead, **retries})
@@ -193,7 +182,7 @@ class Mix:
         small = {"x-max-length": 3, "x-overflow": "reject-publish"}
         self.ch.declare_queue("other", durable=True, arguments={**small, **dead})
         if seed % 2:
-            core(house.node).turn.blocked_quota.count_max = 4
+            node.broker.turn.blocked_quota.count_max = 4
         self.worker.consume("q")
         self.sent, self.done, self.moved, self.out = [], [], [], {}
         self.move = None
@@ -218,9 +207,9 @@ class Mix:
 
     def move_some(self):
         where = self.chance.choice(({}, {"headers": {"customer": "b"}}))
-        self.move = self.move or begin(self.house, "q", "other", **where)
+        self.move = self.move or begin(self.node, "q", "other", **where)
         self.move.send_batch(self.chance.randint(1, 3), self.chance.randint(1, 9))
-        self.house.advance(0.001)
+        self.node.advance(0.001)
         self.move.settle()
         if self.move.is_done or self.chance.random() < 0.2:
             self.end_move()
@@ -232,51 +221,51 @@ class Mix:
         self.moved += self.ch.get_bodies("other")
 
     def look(self):
-        session = Session(core(self.house.node), self.house.vhost())
+        session = Session(core(self.node.node), self.node.vhost())
         for _ in range(self.chance.randint(1, 3)):
             session.get("q")
-            self.house.run()
+            self.node.run()
         session.close(ack=False)
 
 
 @pytest.mark.parametrize("seed", range(6))
 def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(seed):
     mix = Mix(seed)
-    house, queue = mix.house, mix.house.queue("q")
+    node, queue = mix.node, mix.node.queue("q")
     for _ in range(200):
         mix.chance.choices((mix.publish, mix.work, mix.move_some, mix.look), (5, 4, 3, 1))[0]()
-        house.advance(0.01)
+        node.advance(0.01)
     mix.end_move()
     for _ in range(2000):
         if queue.waiting_count() + queue.unacked_count > 0:
             mix.work()
-            house.advance(0.01)
-    house.advance(1.0)
+            node.advance(0.01)
+    node.advance(1.0)
     assert sorted(mix.done + mix.moved + mix.ch.get_bodies("dead")) == sorted(mix.sent)
     for key in b"abc":
         done = [body for body in mix.done if body[0] == key]
         assert done == sorted(done)
-    house.advance(1.0)
-    check_accounts(core(house.node))
+    node.advance(1.0)
+    check_accounts(node.broker)
     assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
     assert (queue.groups._groups_by_key, queue.turn.blocked_quota.count) == ({}, 0)
 
 
 def test_a_finished_move_leaves_no_message_set_aside():
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     for name in ("q", "other"):
         ch.declare_queue(name, durable=True)
     publish(ch, b"a1", b"b1")
-    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
-    queue = house.queue("q")
+    finish(node, begin(node, "q", "other", headers={"customer": "b"}))
+    queue = node.queue("q")
     assert (queue.skipped, queue.line.ready.count) == (None, 1)
 
 
-def test_skipped_messages_rejoin_the_ready_list_when_the_move_ends(house, ch):
+def test_skipped_messages_rejoin_the_ready_list_when_the_move_ends(node, ch):
     ch.declare_queue("q")
     ch.declare_queue("other")
     publish(ch, b"a1", b"b1", b"a2")
-    finish(house, begin(house, "q", "other", headers={"customer": "b"}))
+    finish(node, begin(node, "q", "other", headers={"customer": "b"}))
     # The ready list can be paged out without keeping an entry for each message.
-    assert house.queue("q").line.ready.count == 2
+    assert node.queue("q").line.ready.count == 2

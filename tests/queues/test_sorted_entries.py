@@ -12,7 +12,7 @@ from amqbroker.queues.sorted_entries import (
     CHUNK_MAX,
     SortedEntries,
 )
-from tests.core.house import make_entry, make_message, make_queue
+from tests.support.factories import make_entry, make_message, make_queue
 
 KEYS = {
     BY_DELIVERY_ORDER: lambda entry: (-entry.queue_id, entry.index),

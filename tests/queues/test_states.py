@@ -16,12 +16,11 @@ from amqbroker.queues.state_names import (
     UNACKNOWLEDGED,
 )
 from amqbroker.sessions.sampling import SamplingPass
-from tests.core.house import House, core
-from tests.queues.test_groups import declare, publish
-from tests.queues.test_paging_model import SmallHouse
-from tests.queues.test_retries import policy
-from tests.queues.test_scan import finish
-from tests.transfer.test_moves import begin
+from tests.queues.groups import declare, publish
+from tests.queues.retries import policy
+from tests.support.node import MemoryNode, core
+from tests.support.queues.moves import begin, finish
+from tests.support.queues.paging import PagingNode
 
 BODY = b"the message"
 TTL_S, DELAY_S = 100, 1000
@@ -33,17 +32,17 @@ class Scene:
     """A queue with one message in the given state. A blocked one waits for an earlier message that
     a client has, which `others` counts."""
 
-    def __init__(self, house, state, **arguments):
-        self.house, self.state = house, state
-        self.ch = ch = house.channel()
+    def __init__(self, node, state, **arguments):
+        self.node, self.state = node, state
+        self.ch = ch = node.channel()
         self.others = int(state == BLOCKED)
         ch.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
         ch.declare_queue("other", durable=True)
         if state == DEAD_LETTERING:
             arguments |= {"dead_letter_exchange": "", "dead_letter_routing_key": "full"}
         declare(ch, **arguments)
-        policy(house, delayed_retry_type="all", delayed_retry_min=DELAY_S * 1000)
-        self.queue = house.queue("q")
+        policy(node, delayed_retry_type="all", delayed_retry_min=DELAY_S * 1000)
+        self.queue = node.queue("q")
         if state == BLOCKED:
             self.publish(b"")
             ch.must_get("q")
@@ -54,7 +53,7 @@ class Scene:
             tag = ch.must_get("q").tag
             if state != UNACKNOWLEDGED:
                 ch.nack(tag, requeue=state == DELAYED)
-        house.advance(0.1)
+        node.advance(0.1)
         assert self.state_now() == state
 
     def publish(self, body):
@@ -77,18 +76,18 @@ class Scene:
         return self.ch.purge("q")
 
     def move(self):
-        move = begin(self.house, "q", "other")
-        finish(self.house, move)
+        move = begin(self.node, "q", "other")
+        finish(self.node, move)
         assert self.ch.get_bodies("other") == [BODY] * move.moved_count
         return move.moved_count
 
     def move_others(self):
-        finish(self.house, begin(self.house, "q", "other", routing_key="none"))
+        finish(self.node, begin(self.node, "q", "other", routing_key="none"))
 
     def get(self):
-        session = Session(core(self.house.node), self.house.vhost())
+        session = Session(core(self.node.node), self.node.vhost())
         session.get("q")
-        self.house.run()
+        self.node.run()
         count = len(session.fetched_entries())
         session.close(ack=True)
         return count
@@ -97,11 +96,11 @@ class Scene:
         return states.retry_now(self.queue)
 
     def shorter_delay(self):
-        policy(self.house, delayed_retry_type="all", delayed_retry_min=1000)
-        self.house.advance(0.01)
+        policy(self.node, delayed_retry_type="all", delayed_retry_min=1000)
+        self.node.advance(0.01)
 
     def expiry(self):
-        self.house.advance(TTL_S + 1)
+        self.node.advance(TTL_S + 1)
 
 
 # The state of the message afterwards, for each of STATES.
@@ -118,34 +117,34 @@ EFFECTS = {
 
 def on_disk():
     """A node that keeps no message in memory."""
-    house = SmallHouse()
-    core(house.node).memory.segment_messages_min = 1
-    return house
+    node = PagingNode()
+    node.broker.memory.segment_messages_min = 1
+    return node
 
 
 each_state = pytest.mark.parametrize("state", STATES)
-each_house = pytest.mark.parametrize("make_house", [House, on_disk])
+each_node = pytest.mark.parametrize("make_node", [MemoryNode, on_disk])
 
 
-@each_house
+@each_node
 @each_state
 @pytest.mark.parametrize("operation", EFFECTS)
-def test_an_operation_has_its_effect_on_each_state(operation, state, make_house):
-    scene = Scene(make_house(), state, message_ttl=TTL_S * 1000)
+def test_an_operation_has_its_effect_on_each_state(operation, state, make_node):
+    scene = Scene(make_node(), state, message_ttl=TTL_S * 1000)
     effect = EFFECTS[operation][STATES.index(state)]
     reported = getattr(scene, operation)()
-    scene.house.run()
+    scene.node.run()
     assert scene.state_now() == (state if effect == SAME else effect)
     assert reported in (None, int(effect != SAME))
 
 
 @each_state
 def test_delete_reports_the_waiting_messages_and_if_empty_refuses_them(state):
-    scene = Scene(House(), state)
+    scene = Scene(MemoryNode(), state)
     is_waiting = state in (READY, BLOCKED, DELAYED)
     is_empty = state == UNACKNOWLEDGED
     if not is_empty:
-        other = scene.house.channel()
+        other = scene.node.channel()
         other.send(Queue.Delete(queue="q", if_empty=True))
         other.expect_channel_close(406)
     scene.ch.send(Queue.Delete(queue="q", if_empty=is_empty))
@@ -154,20 +153,20 @@ def test_delete_reports_the_waiting_messages_and_if_empty_refuses_them(state):
 
 @each_state
 def test_a_length_limit_counts_ready_and_blocked_messages(state):
-    scene = Scene(House(), state, max_length=1)
+    scene = Scene(MemoryNode(), state, max_length=1)
     scene.ch.confirm()
     scene.publish(b"next")
     scene.ch.expect(Basic.Nack if state in (READY, BLOCKED) else Basic.Ack)
 
 
-@each_house
+@each_node
 @each_state
-def test_peek_shows_the_message_in_its_state_only(state, make_house):
-    scene = Scene(make_house(), state)
+def test_peek_shows_the_message_in_its_state_only(state, make_node):
+    scene = Scene(make_node(), state)
     for asked in (*STATES, None):
         peek = Peek(scene.queue, 10, asked)
         while (piece := peek.next_piece()) is not None:
-            peek.piece_read(scene.house._disk.read_at(piece.name, piece.offset, piece.length))
+            peek.piece_read(scene.node._disk.read_at(piece.name, piece.offset, piece.length))
         is_shown = asked == state or (asked is None and state in (READY, BLOCKED))
         assert [seen.message.body for seen in peek.messages()].count(BODY) == is_shown, asked
     assert scene.state_now() == state
@@ -175,34 +174,34 @@ def test_peek_shows_the_message_in_its_state_only(state, make_house):
 
 @each_state
 def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
-    scene = Scene(House(), state)
+    scene = Scene(MemoryNode(), state)
     for _ in range(3):
-        sampling = SamplingPass(core(scene.house.node))
+        sampling = SamplingPass(core(scene.node.node))
         while sampling.step():
             pass
-        scene.house.advance(20)
-    core(scene.house.node).now = scene.house.now
+        scene.node.advance(20)
+    core(scene.node.node).now = scene.node.now
     ages = {each: round(states.oldest_age_s(scene.queue, each)) for each in STATES}
     old = [state, UNACKNOWLEDGED] if scene.others else [state]
     assert ages == {each: 60 * (each in old) for each in STATES}
 
 
-@each_house
+@each_node
 @each_state
-def test_a_restart_makes_the_message_ready_and_keeps_its_mark(state, make_house):
-    house = make_house()
-    Scene(house, state)
-    house.restart(clean=True)
-    ch = house.channel()
+def test_a_restart_makes_the_message_ready_and_keeps_its_mark(state, make_node):
+    node = make_node()
+    Scene(node, state)
+    node.restart(clean=True)
+    ch = node.channel()
     if state == BLOCKED:
         ch.ack(ch.must_get("q").tag)
     message = ch.must_get("q")
     assert (message.body, message.method.redelivered) == (BODY, state not in (READY, BLOCKED))
 
 
-def test_blocked_groups_are_listed_with_their_keys(house, ch):
+def test_blocked_groups_are_listed_with_their_keys(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1", b"b2", b"b3", b"c1")
     ch.consume("q")
-    assert states.blocked_groups(house.queue("q"), 5) == [("b", 2), ("a", 1)]
-    assert states.blocked_groups(house.queue("q"), 1) == [("b", 2)]
+    assert states.blocked_groups(node.queue("q"), 5) == [("b", 2), ("a", 1)]
+    assert states.blocked_groups(node.queue("q"), 1) == [("b", 2)]

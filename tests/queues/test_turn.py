@@ -5,8 +5,8 @@ from __future__ import annotations
 from pamqp.commands import Basic
 
 from amqbroker.queues.turn import Turn
-from tests.core.house import House, core
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_a_new_turn_has_nothing_to_do() -> None:
@@ -19,20 +19,20 @@ def test_a_new_turn_has_nothing_to_do() -> None:
     )
 
 
-def test_whoever_has_something_to_do_is_listed_once(house: House, ch: Channel) -> None:
+def test_whoever_has_something_to_do_is_listed_once(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.confirm()
-    house.paused = True
+    node.paused = True
     for _ in range(3):
         ch.publish(key="q")
         ch.send(Basic.Qos(prefetch_count=1))
-    house.hand_over()
-    broker = core(house.node)
+    node.hand_over()
+    broker = node.broker
     assert [queue.name for queue in broker.turn.scheduled_queues] == ["q"]
     assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
-    assert broker.clients_with_output == [house.core_client(ch.peer)]
-    house.paused = False
-    house.run()
+    assert broker.clients_with_output == [node.core_client(ch.peer)]
+    node.paused = False
+    node.run()
     assert (
         broker.turn.scheduled_queues,
         broker.channels_to_confirm,

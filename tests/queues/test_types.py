@@ -14,7 +14,7 @@ from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.policies import Policy
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE, TYPES, QueueType, register, type_of
-from tests.core.house import House, core
+from tests.support.node import MemoryNode
 
 LEDGER: Any = {"x-queue-type": "ledger"}
 
@@ -48,15 +48,15 @@ def ledger() -> Iterator[LedgerType]:
 
 
 def test_a_third_type_creates_its_queues_at_declaration_and_recovery(ledger: LedgerType) -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q", durable=True, arguments=LEDGER | {"x-max-age": "7D"})
-    assert ledger.created == [house.queue("q")]
+    assert ledger.created == [node.queue("q")]
     ch.fill("q", b"transient")
-    house.restart(clean=True)
-    assert ledger.created[1:] == [house.queue("q")]
-    assert house.queue("q").type is ledger
-    assert house.channel().get_bodies("q") == [b"transient"]
+    node.restart(clean=True)
+    assert ledger.created[1:] == [node.queue("q")]
+    assert node.queue("q").type is ledger
+    assert node.channel().get_bodies("q") == [b"transient"]
 
 
 @pytest.mark.usefixtures("ledger")
@@ -78,12 +78,12 @@ def test_a_third_type_restricts_declarations(
     name: str, durable: bool, arguments: dict[str, int], error: str
 ) -> None:
     declare = QueueMethods.Declare(queue=name, durable=durable, arguments=LEDGER | arguments)
-    House().channel().fails(declare, 406, f"PRECONDITION_FAILED - {error}")
+    MemoryNode().channel().fails(declare, 406, f"PRECONDITION_FAILED - {error}")
 
 
 @pytest.mark.usefixtures("ledger")
 def test_a_third_type_has_its_own_consumer_arguments() -> None:
-    ch = House().channel()
+    ch = MemoryNode().channel()
     ch.declare_queue("q", durable=True, arguments=LEDGER)
     ch.consume("q", arguments={"x-stream-offset": "first"})
     ch.fails(
@@ -102,13 +102,13 @@ def test_policies_match_a_third_type_by_target_and_keys(ledger: LedgerType) -> N
 
 @pytest.mark.usefixtures("ledger")
 def test_change_queue_converts_only_between_convertible_types() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.declare_queue("l", durable=True, arguments=LEDGER)
-    broker = core(house.node)
+    broker = node.broker
     change_queue(broker, "/", "q", {"x-queue-type": "quorum"})
-    assert house.queue("q").type is QUORUM_TYPE
+    assert node.queue("q").type is QUORUM_TYPE
     change_queue(broker, "/", "l", {"x-max-length": 1})
     for name, wanted in (("q", "ledger"), ("l", "quorum")):
         with pytest.raises(ManagementError, match=f"cannot change from .* to {wanted}"):

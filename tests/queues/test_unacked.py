@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from amqbroker.message import evicted_message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import COMPACT_MIN, UnackedDeliveries
-from tests.core.house import make_entry, make_queue
+from tests.support.factories import make_entry, make_queue
 
 # A step: how many are added first, what is done, and a number that picks a tag.
 STEPS = st.lists(

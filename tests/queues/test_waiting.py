@@ -10,20 +10,20 @@ from amqbroker.queues.waiting import (
     WATERMARK_DIVISOR,
     Quota,
 )
-from tests.core.house import core, make_queue
-from tests.queues.test_groups import GROUPS, bodies
-from tests.queues.test_retries import WAITING
+from tests.queues.groups import GROUPS, bodies
+from tests.queues.retries import WAITING
+from tests.support.factories import make_queue
 
 
-def allow(house, count):
+def allow(node, count):
     """Set the memory watermark so that so many messages may be blocked, and so many delayed."""
-    house.node.limit_memory(count * WAITING_ENTRY_BYTES * WATERMARK_DIVISOR, 1 << 27)
-    core(house.node).alarms.memory_watermark = 1 << 40
+    node.node.limit_memory(count * WAITING_ENTRY_BYTES * WATERMARK_DIVISOR, 1 << 27)
+    node.broker.alarms.memory_watermark = 1 << 40
 
 
-def block(house, name, count):
+def block(node, name, count):
     """Give a consumer a queue with so many messages behind `a0`, and then `b0`."""
-    ch = house.channel()
+    ch = node.channel()
     ch.declare_queue(name, arguments=GROUPS)
     with ch.peer.one_write():
         for body in [*[b"a%d" % number for number in range(count + 1)], b"b0"]:
@@ -33,21 +33,21 @@ def block(house, name, count):
     return ch
 
 
-def test_all_queues_together_block_no_more_than_the_node_allows(house, ch):
-    allow(house, 10)
-    first, second = block(house, "first", 8), block(house, "second", 8)
-    assert [count_in(house.queue(name), BLOCKED) for name in ("first", "second")] == [8, 2]
+def test_all_queues_together_block_no_more_than_the_node_allows(node, ch):
+    allow(node, 10)
+    first, second = block(node, "first", 8), block(node, "second", 8)
+    assert [count_in(node.queue(name), BLOCKED) for name in ("first", "second")] == [8, 2]
     assert [list(bodies(first)), list(bodies(second))] == [[b"a0", b"b0"], [b"a0"]]
-    assert sum("until these groups make progress" in line for line in house.log_lines) == 1
+    assert sum("until these groups make progress" in line for line in node.log_lines) == 1
     ch.purge("first")
     assert list(bodies(second)) == [b"b0"]
     ch.delete_queue("second")
-    assert core(house.node).turn.blocked_quota.count == 0
+    assert node.broker.turn.blocked_quota.count == 0
 
 
-def test_a_queue_that_may_block_nothing_goes_on_in_order(house):
-    allow(house, 0)
-    ch = block(house, "q", 2)
+def test_a_queue_that_may_block_nothing_goes_on_in_order(node):
+    allow(node, 0)
+    ch = block(node, "q", 2)
     for body in (b"a0", b"a1"):
         found = bodies(ch)
         assert list(found) == [body]
@@ -55,15 +55,15 @@ def test_a_queue_that_may_block_nothing_goes_on_in_order(house):
     assert list(bodies(ch)) == [b"a2", b"b0"]
 
 
-def test_a_long_backlog_leaves_room_for_short_ones(house):
-    allow(house, SMALL_BACKLOG_MAX * 5 // 4)
-    long, short = block(house, "long", SMALL_BACKLOG_MAX + 10), block(house, "short", 5)
-    assert count_in(house.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX
+def test_a_long_backlog_leaves_room_for_short_ones(node):
+    allow(node, SMALL_BACKLOG_MAX * 5 // 4)
+    long, short = block(node, "long", SMALL_BACKLOG_MAX + 10), block(node, "short", 5)
+    assert count_in(node.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX
     assert [list(bodies(long)), list(bodies(short))] == [[b"a0"], [b"a0", b"b0"]]
 
 
-def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(house, ch):
-    allow(house, 4)
+def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(node, ch):
+    allow(node, 4)
     for name, count in (("first", 3), ("second", 1)):
         ch.declare_queue(name, arguments=WAITING)
         ch.fill(name, *[b"m"] * 5)
@@ -72,17 +72,17 @@ def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(hou
     assert ch.get("second") is None
     ch.purge("first")
     assert ch.must_get("second").body == b"m"
-    assert count_in(house.queue("second"), DELAYED) == 1
-    house.advance(1.1)
-    assert core(house.node).turn.delayed_quota.count == 0
+    assert count_in(node.queue("second"), DELAYED) == 1
+    node.advance(1.1)
+    assert node.broker.turn.delayed_quota.count == 0
 
 
-def test_a_higher_memory_watermark_resumes_a_stopped_queue(house):
-    allow(house, 2)
-    ch = block(house, "q", 5)
+def test_a_higher_memory_watermark_resumes_a_stopped_queue(node):
+    allow(node, 2)
+    ch = block(node, "q", 5)
     assert list(bodies(ch)) == [b"a0"]
-    allow(house, 10)
-    house.run()
+    allow(node, 10)
+    node.run()
     assert list(bodies(ch)) == [b"b0"]
 
 

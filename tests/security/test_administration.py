@@ -18,10 +18,10 @@ from amqbroker.management import users, vhosts
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs
-from tests.admin.commands.test_queues import ask, error_of
-from tests.core.house import House, core
-from tests.semantics.peer import PROTOCOL_HEADER, Peer
-from tests.server.process import broker_process
+from tests.support.admin.control import ask, error_of
+from tests.support.node import MemoryNode, core
+from tests.support.peer import PROTOCOL_HEADER, Peer
+from tests.support.process import broker_process
 
 SALT = "c29tZXNhbHRzb21lc2FsdA"
 DIGEST = "A" * 43
@@ -44,7 +44,7 @@ def crafted(memory: int, passes: int, lanes: int = 1) -> str:
     ],
 )
 def test_an_expensive_password_hash_is_rejected(stored: str) -> None:
-    broker = core(House().node)
+    broker = core(MemoryNode().node)
     with pytest.raises(ManagementError, match="argon2id"):
         users.add_user(broker, "ann", stored)
     with pytest.raises(ManagementError, match="argon2id"):
@@ -115,24 +115,24 @@ def test_names_cannot_forge_log_entries(log_format: str) -> None:
     before = (logger.handlers[:], logger.level, logger.propagate)
     logs.configure("info", log_format, stream)
     try:
-        house = House()
+        node = MemoryNode()
         name = (
             "x\r\n2026-01-01T00:00:00.000Z INFO amqbroker user 'root' was added\x1b[2J\x9b2J\u2028"
         )
-        users.add_user(core(house.node), name, None)
-        vhosts.add_vhost(core(house.node), name, description=name)
-        house.run()
-        peer = Peer(house.transport())
+        users.add_user(node.broker, name, None)
+        vhosts.add_vhost(node.broker, name, description=name)
+        node.run()
+        peer = Peer(node.transport())
         peer.greet()
         peer.log_in(name, "wrong", properties={"connection_name": name, "product": name})
         peer.expect(Connection.Close)
-        for line in house.log_lines:
+        for line in node.log_lines:
             logger.info(line)
         lines = stream.getvalue().split("\n")
     finally:
         logger.handlers[:], logger.level, logger.propagate = before[0], before[1], before[2]
-    assert len(lines) == len(house.log_lines) + 1
-    assert len(house.log_lines) >= 3
+    assert len(lines) == len(node.log_lines) + 1
+    assert len(node.log_lines) >= 3
     for line in lines[:-1]:
         assert "was added\\" in line or "root" not in line
         assert line.isprintable()
@@ -140,44 +140,44 @@ def test_names_cannot_forge_log_entries(log_format: str) -> None:
 
 def test_concurrent_declares_respect_the_queue_limit() -> None:
     """All in one read, so that they are carried out in one turn."""
-    house = House()
-    vhosts.set_vhost_limits(core(house.node), "/", {"max-queues": 3})
-    peers = [house.connect() for _ in range(4)]
+    node = MemoryNode()
+    vhosts.set_vhost_limits(node.broker, "/", {"max-queues": 3})
+    peers = [node.connect() for _ in range(4)]
     channels = [peer.open_channel() for peer in peers]
-    house.paused = True
+    node.paused = True
     for number, ch in enumerate(channels):
         declares = [Queue.Declare(queue=f"q{number}-{each}") for each in range(3)]
         ch.peer.send_raw(b"".join(frame.marshal(declare, ch.number) for declare in declares))
-    house.paused = False
-    house.run()
-    assert len(house.vhost().queues) == 3
+    node.paused = False
+    node.run()
+    assert len(node.vhost().queues) == 3
 
 
 def test_concurrent_opens_respect_connection_and_channel_limits() -> None:
-    house = House()
-    broker = core(house.node)
+    node = MemoryNode()
+    broker = node.broker
     vhosts.set_vhost_limits(broker, "other", {"max-connections": 3})
     users.set_user_limits(broker, "guest", {"max-connections": 2, "max-channels": 3})
     for user, vhost, let_in in (("stranger", "other", 3), ("guest", "/", 2)):
         peers = []
         for _ in range(6):
-            peer = Peer(house.transport())
+            peer = Peer(node.transport())
             peer.greet(PROTOCOL_HEADER)
             peer.log_in(user, "guest" if user == "guest" else f"{user}-pw")
             peer.expect(Connection.Tune)
             peers.append(peer)
-        house.paused = True
+        node.paused = True
         for peer in peers:
             opened = (Connection.TuneOk(100, 131_072, 0), Connection.Open(vhost))
             peer.send_raw(b"".join(frame.marshal(each, 0) for each in opened))
-        house.paused = False
-        house.run()
+        node.paused = False
+        node.run()
         assert sum(client.vhost_name == vhost for client in broker.clients.values()) == let_in
-    house.paused = True
+    node.paused = True
     peers[0].expect(Connection.OpenOk)
     peers[0].send_raw(b"".join(frame.marshal(ChannelClass.Open(), each) for each in range(1, 9)))
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     for number in range(1, 4):
         peers[0].expect(ChannelClass.OpenOk, number)
     assert peers[0].expect(Connection.Close).reply_code == 530

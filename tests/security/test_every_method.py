@@ -3,142 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from typing import NamedTuple
 
 import pytest
 from pamqp import base
-from pamqp.commands import Basic, Exchange, Queue
+from pamqp.commands import Basic, Queue
 
-from amqbroker.auth.passwords import rabbit_hash
-from amqbroker.core.broker import Broker
-from amqbroker.management import users
 from amqbroker.sessions.handlers import HANDLERS
-from tests.core.house import House, core
-from tests.semantics import wire
-from tests.semantics.peer import Channel
-
-CONFIGURE, WRITE, READ = "configure", "write", "read"
-PERMISSIONS = (CONFIGURE, WRITE, READ)
-
-
-class Need(NamedTuple):
-    """A permission, and on what."""
-
-    permission: str
-    kind: str
-    name: str
-
-
-class Case(NamedTuple):
-    """A method, what it needs, and what it is answered with: nothing for a publish."""
-
-    method: Callable[[], base.Frame]
-    needs: tuple[Need, ...]
-    answer: type[base.Frame] | None
-
-
-def q(permission: str, name: str = "q") -> Need:
-    return Need(permission, "queue", name)
-
-
-def x(permission: str, name: str = "x") -> Need:
-    return Need(permission, "exchange", name)
-
-
-CASES = {
-    "exchange.declare": Case(
-        lambda: Exchange.Declare(exchange="new", exchange_type="fanout"),
-        (x(CONFIGURE, "new"),),
-        Exchange.DeclareOk,
-    ),
-    "exchange.declare, there": Case(
-        lambda: Exchange.Declare(exchange="x", exchange_type="topic"),
-        (x(CONFIGURE),),
-        Exchange.DeclareOk,
-    ),
-    "exchange.declare, alternate": Case(
-        lambda: Exchange.Declare(
-            exchange="new", exchange_type="fanout", arguments={"alternate-exchange": "d"}
-        ),
-        (x(CONFIGURE, "new"), x(READ, "new"), x(WRITE, "d")),
-        Exchange.DeclareOk,
-    ),
-    "exchange.declare, partitions": Case(
-        lambda: Exchange.Declare(
-            exchange="new", exchange_type="x-consistent-hash", arguments={"x-partitions": 1}
-        ),
-        (x(CONFIGURE, "new"), x(READ, "new"), q(CONFIGURE, "new-0"), q(WRITE, "new-0")),
-        Exchange.DeclareOk,
-    ),
-    "exchange.declare, partitions with dead letters": Case(
-        lambda: Exchange.Declare(
-            exchange="new",
-            exchange_type="x-consistent-hash",
-            arguments={
-                "x-partitions": 1,
-                "x-partition-arguments": {"x-dead-letter-exchange": "d"},
-            },
-        ),
-        (
-            *(x(CONFIGURE, "new"), x(READ, "new"), q(CONFIGURE, "new-0"), q(WRITE, "new-0")),
-            *(q(READ, "new-0"), x(WRITE, "d")),
-        ),
-        Exchange.DeclareOk,
-    ),
-    "exchange.delete, partitions": Case(
-        lambda: Exchange.Delete(exchange="p"),
-        (x(CONFIGURE, "p"), q(CONFIGURE, "p-0")),
-        Exchange.DeleteOk,
-    ),
-    "exchange.delete": Case(
-        lambda: Exchange.Delete(exchange="x"), (x(CONFIGURE),), Exchange.DeleteOk
-    ),
-    "exchange.bind": Case(
-        lambda: Exchange.Bind(destination="d", source="x", routing_key="new"),
-        (x(WRITE, "d"), x(READ)),
-        Exchange.BindOk,
-    ),
-    "exchange.unbind": Case(
-        lambda: Exchange.Unbind(destination="d", source="x", routing_key="k"),
-        (x(WRITE, "d"), x(READ)),
-        Exchange.UnbindOk,
-    ),
-    "queue.declare": Case(
-        lambda: Queue.Declare(queue="new"), (q(CONFIGURE, "new"),), Queue.DeclareOk
-    ),
-    "queue.declare, there": Case(
-        lambda: Queue.Declare(queue="q"), (q(CONFIGURE),), Queue.DeclareOk
-    ),
-    "queue.declare, dead letters": Case(
-        lambda: Queue.Declare(queue="new", arguments={"x-dead-letter-exchange": "d"}),
-        (q(CONFIGURE, "new"), q(READ, "new"), x(WRITE, "d")),
-        Queue.DeclareOk,
-    ),
-    "queue.declare, dead letters to the default exchange": Case(
-        lambda: Queue.Declare(queue="new", arguments={"x-dead-letter-exchange": ""}),
-        (q(CONFIGURE, "new"), q(READ, "new"), x(WRITE, "amq.default")),
-        Queue.DeclareOk,
-    ),
-    "queue.bind": Case(
-        lambda: Queue.Bind(queue="q", exchange="x", routing_key="new"),
-        (q(WRITE), x(READ)),
-        Queue.BindOk,
-    ),
-    "queue.unbind": Case(
-        lambda: Queue.Unbind(queue="q", exchange="x", routing_key="k"),
-        (q(WRITE), x(READ)),
-        Queue.UnbindOk,
-    ),
-    "queue.purge": Case(lambda: Queue.Purge(queue="q"), (q(READ),), Queue.PurgeOk),
-    "queue.delete": Case(lambda: Queue.Delete(queue="q"), (q(CONFIGURE),), Queue.DeleteOk),
-    "basic.consume": Case(lambda: Basic.Consume(queue="q"), (q(READ),), Basic.ConsumeOk),
-    "basic.get": Case(lambda: Basic.Get(queue="q"), (q(READ),), None),
-    "basic.publish": Case(lambda: Basic.Publish(exchange="x", routing_key="k"), (x(WRITE),), None),
-    "basic.publish, default exchange": Case(
-        lambda: Basic.Publish(routing_key="q"), (x(WRITE, "amq.default"),), None
-    ),
-}
+from tests.support import wire
+from tests.support.auth.method_permissions import CASES, PERMISSIONS, Attempt, Need, send
 
 # They act on what the channel has, or on nothing that has a name.
 FREE = {
@@ -157,57 +29,9 @@ DENIALS = [
 ]
 
 
-class Attempt:
-    """`ann`, and a virtual host that she would like to change."""
-
-    def __init__(self) -> None:
-        self.house = House()
-        owner = self.house.channel()
-        owner.declare_queue("q")
-        owner.declare_exchange("x", "topic")
-        owner.declare_exchange("d")
-        owner.declare_exchange("p", "x-consistent-hash", arguments={"x-partitions": 1})
-        owner.bind("q", "x", "k")
-        owner.bind_exchange("d", "x", "k")
-        owner.fill("q", b"1", b"2")
-        users.add_user(self.broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
-        users.set_permissions(self.broker, "/", "ann", "", "", "")
-
-    @property
-    def broker(self) -> Broker:
-        return core(self.house.node)
-
-    def allow(self, patterns: dict[str, str]) -> Channel:
-        """A channel of ann with these permissions."""
-        users.set_permissions(self.broker, "/", "ann", *(patterns[each] for each in PERMISSIONS))
-        return self.house.connect("ann").open_channel()
-
-    def state(self) -> object:
-        """All that a method could change."""
-        vhost = self.house.vhost()
-        return (
-            {
-                name: (queue.ready_count(), queue.unacked_count, len(queue.consumers.all))
-                for name, queue in vhost.queues.items()
-            },
-            {
-                name: [(binding.destination.name, binding.key) for binding in exchange.bindings()]
-                for name, exchange in vhost.exchanges.items()
-            },
-        )
-
-
 @pytest.fixture
 def attempt() -> Attempt:
     return Attempt()
-
-
-def send(ch: Channel, method: base.Frame) -> None:
-    """A method, with a content if it has one."""
-    if isinstance(method, Basic.Publish):
-        ch.publish(b"m", exchange=method.exchange, key=method.routing_key)
-    else:
-        ch.send(method)
 
 
 def test_the_table_is_complete() -> None:

@@ -16,8 +16,8 @@ from amqbroker.auth.passwords import hash_password, rabbit_hash, verify
 from amqbroker.core.broker import Broker
 from amqbroker.management import users
 from amqbroker.node import PeerInfo
-from tests.core.house import House, core
-from tests.semantics.peer import Peer
+from tests.support.node import MemoryNode
+from tests.support.peer import Peer
 
 AFAR = ("192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1", "128.0.0.1", "not an address")
 REFUSED = (
@@ -31,39 +31,39 @@ START_OK = frame.marshal(
 
 
 @pytest.fixture
-def house() -> House:
-    return House()
+def node() -> MemoryNode:
+    return MemoryNode()
 
 
 @pytest.fixture
-def broker(house: House) -> Broker:
+def broker(node: MemoryNode) -> Broker:
     """With one user for each way to keep a password, and one without."""
-    broker = core(house.node)
+    broker = node.broker
     users.add_user(broker, "argon", hash_password(b"argon-pw", bytes(16)))
     users.add_user(broker, "rabbit", rabbit_hash(b"rabbit-pw", b"salt"))
     users.add_user(broker, "nopassword", None)
     return broker
 
 
-def log_in(house: House, user: str, password: str, host: str = "127.0.0.1") -> Peer:
+def log_in(node: MemoryNode, user: str, password: str, host: str = "127.0.0.1") -> Peer:
     """A peer that has tried."""
-    peer = Peer(house.transport(host))
+    peer = Peer(node.transport(host))
     peer.greet()
     peer.log_in(user, password)
     return peer
 
 
 @pytest.mark.parametrize("host", AFAR)
-def test_remote_guest_login_is_rejected(house: House, host: str) -> None:
+def test_remote_guest_login_is_rejected(node: MemoryNode, host: str) -> None:
     """Also once the password was right from here."""
-    house.connect()
-    log_in(house, "guest", "guest", host).expect_connection_close(403, REFUSED)
+    node.connect()
+    log_in(node, "guest", "guest", host).expect_connection_close(403, REFUSED)
 
 
 @pytest.mark.parametrize("host", AFAR)
-def test_remote_guest_certificate_login_is_rejected(house: House, host: str) -> None:
+def test_remote_guest_certificate_login_is_rejected(node: MemoryNode, host: str) -> None:
     tls = TlsPeer("TLSv1.3", "TLS_AES_256_GCM_SHA384", True, "guest", 0.1, 60.0)
-    peer = Peer(house.transport(host, ("EXTERNAL",), tls))
+    peer = Peer(node.transport(host, ("EXTERNAL",), tls))
     peer.greet()
     peer.start_ok("EXTERNAL", "")
     assert peer.expect(Connection.Close).reply_code == 403
@@ -79,75 +79,77 @@ def test_remote_guest_certificate_login_is_rejected(house: House, host: str) -> 
         *((name, "argon-pw") for name in ("", "ARGON", "argon ", " argon", "argon\n")),
     ],
 )
-def test_a_wrong_name_or_password(house: House, broker: Broker, user: str, password: str) -> None:
-    log_in(house, user, password).expect_connection_close(403, REFUSED)
+def test_a_wrong_name_or_password(
+    node: MemoryNode, broker: Broker, user: str, password: str
+) -> None:
+    log_in(node, user, password).expect_connection_close(403, REFUSED)
     assert broker.open_connections == 0
 
 
-def test_stored_hash_is_rejected_as_password(house: House, broker: Broker) -> None:
+def test_stored_hash_is_rejected_as_password(node: MemoryNode, broker: Broker) -> None:
     """Who has read the data folder cannot log in with what is there."""
     for name in ("argon", "rabbit"):
         stored = broker.users.password_hash(name)
         assert stored is not None
-        log_in(house, name, stored).expect_connection_close(403, REFUSED)
+        log_in(node, name, stored).expect_connection_close(403, REFUSED)
 
 
-def test_deleted_user_cannot_log_in(house: House, broker: Broker) -> None:
+def test_deleted_user_cannot_log_in(node: MemoryNode, broker: Broker) -> None:
     users.set_permissions(broker, "/", "argon", ".*", ".*", ".*")
-    house.connect("argon").close()
+    node.connect("argon").close()
     users.delete_user(broker, "argon")
-    log_in(house, "argon", "argon-pw").expect_connection_close(403, REFUSED)
+    log_in(node, "argon", "argon-pw").expect_connection_close(403, REFUSED)
 
 
 @pytest.mark.parametrize("change", ["deleted", "password"])
 def test_login_fails_if_user_changes_during_password_check(
-    house: House, broker: Broker, change: str
+    node: MemoryNode, broker: Broker, change: str
 ) -> None:
-    house.paused = True
-    peer = Peer(house.transport())
-    house.paused = False
+    node.paused = True
+    peer = Peer(node.transport())
+    node.paused = False
     peer.greet()
-    house.paused = True
+    node.paused = True
     peer.log_in("argon", "argon-pw")
-    house.hand_over()
-    (check,) = house.node.take_password_checks(1)
+    node.hand_over()
+    (check,) = node.node.take_password_checks(1)
     if change == "deleted":
         users.delete_user(broker, "argon")
     else:
         users.change_password(broker, "argon", rabbit_hash(b"new", b"salt"))
-    house.node.password_checked(check, True, house.now)
-    house.paused = False
+    node.node.password_checked(check, True, node.now)
+    node.paused = False
     if change == "deleted":
         peer.expect_connection_close(403, REFUSED)
     # The old password was right when it was asked for; from now on it is not.
-    log_in(house, "argon", "argon-pw").expect_connection_close(403, REFUSED)
+    log_in(node, "argon", "argon-pw").expect_connection_close(403, REFUSED)
 
 
-def test_no_method_but_start_ok_before_the_login(house: House) -> None:
+def test_no_method_but_start_ok_before_the_login(node: MemoryNode) -> None:
     for method in (
         Connection.TuneOk(2047, 131072, 0),
         Connection.Open("/"),
         Basic.Publish(routing_key="q"),
     ):
-        peer = Peer(house.transport())
+        peer = Peer(node.transport())
         peer.greet()
         peer.send(0 if isinstance(method, Connection.TuneOk | Connection.Open) else 1, method)
         # A publish is nothing until its content is there: that one ends with the handshake's time.
-        house.advance(10.1)
+        node.advance(10.1)
         peer.expect_dropped()
-    assert core(house.node).open_connections == 0
+    assert node.broker.open_connections == 0
 
 
-def test_methods_pipelined_after_a_wrong_password_are_ignored(house: House) -> None:
-    peer = Peer(house.transport())
+def test_methods_pipelined_after_a_wrong_password_are_ignored(node: MemoryNode) -> None:
+    peer = Peer(node.transport())
     peer.greet()
-    house.paused = True
+    node.paused = True
     peer.log_in("guest", "wrong")
     peer.send(0, Connection.TuneOk(2047, 131072, 0))
     peer.send(0, Connection.Open("/"))
-    house.paused = False
+    node.paused = False
     peer.expect_connection_close(403, REFUSED)
-    assert core(house.node).open_connections == 0
+    assert node.broker.open_connections == 0
 
 
 # What it costs.
@@ -180,39 +182,38 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Work:
 @pytest.mark.parametrize("user", ["argon", "rabbit", "nopassword", "nobody", "guest"])
 @pytest.mark.parametrize("host", ["127.0.0.1", "192.0.2.1"])
 def test_hashing_cost_does_not_reveal_whether_a_user_exists(
-    house: House, broker: Broker, user: str, host: str, work: Work
+    node: MemoryNode, broker: Broker, user: str, host: str, work: Work
 ) -> None:
     """One hash of one cost, whoever it is and wherever from; counted, for times tell nothing on a
     machine that others use."""
     work.done.clear()
-    log_in(house, user, "wrong", host).expect_connection_close(403, REFUSED)
+    log_in(node, user, "wrong", host).expect_connection_close(403, REFUSED)
     assert work.done == [(passwords.MEMORY_KIB, passwords.PASSES)]
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "127.0.0.1"])
-def test_login_flood_does_not_starve_other_addresses(house: House, host: str) -> None:
+def test_login_flood_does_not_starve_other_addresses(node: MemoryNode, host: str) -> None:
     """Those who are logged in are served at once, others after one check of each address and user;
     the thousand wait."""
-    ch = house.channel()
+    ch = node.channel()
     ch.declare_queue("q")
-    node = house.node
-    other = Peer(house.transport("192.0.2.2"))
+    other = Peer(node.transport("192.0.2.2"))
     other.greet()
-    house.paused = True
+    node.paused = True
     for number in range(10_000, 10_000 + LOGINS):
-        node.client_connected(number, PeerInfo(host, 1, "127.0.0.1", 5672), house.now)
-        node.client_received(number, b"AMQP\x00\x00\x09\x01" + START_OK, house.now)
+        node.node.client_connected(number, PeerInfo(host, 1, "127.0.0.1", 5672), node.now)
+        node.node.client_received(number, b"AMQP\x00\x00\x09\x01" + START_OK, node.now)
     other.log_in("alice", "alice-pw")
-    house.hand_over()
-    node.end_turn(house.now)
+    node.hand_over()
+    node.node.end_turn(node.now)
     # A turn does no hash work of its own, and gives out no more than is asked for.
-    (first,) = node.take_password_checks(1)
+    (first,) = node.node.take_password_checks(1)
     assert first.connection_id >= 10_000
     ch.send(Queue.Purge(queue="q"))
-    house.hand_over()
-    assert house.take_output(ch.peer) > 0
-    (second,) = node.take_password_checks(1)
+    node.hand_over()
+    assert node.take_output(ch.peer) > 0
+    (second,) = node.node.take_password_checks(1)
     assert second.password == b"alice-pw"
-    node.password_checked(second, verify(second.stored_hash, second.password), house.now)
-    node.end_turn(house.now)
-    assert core(node).clients[second.connection_id].user.name == "alice"
+    node.node.password_checked(second, verify(second.stored_hash, second.password), node.now)
+    node.node.end_turn(node.now)
+    assert node.broker.clients[second.connection_id].user.name == "alice"

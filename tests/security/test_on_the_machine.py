@@ -16,9 +16,9 @@ from pamqp import frame
 from pamqp.commands import Connection
 
 from amqbroker.store.disk import SOCKET_NAME
-from tests.semantics.peer import PROTOCOL_HEADER, Peer
-from tests.semantics.transports import SocketTransport
-from tests.server.process import BrokerProcess, broker_process
+from tests.support.peer import PROTOCOL_HEADER, Peer
+from tests.support.process import BrokerProcess, broker_process
+from tests.support.transports import SocketTransport
 
 ROOT = Path(__file__).parents[2]
 NOBODY = 65_534

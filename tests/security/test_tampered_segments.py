@@ -8,15 +8,14 @@ import pytest
 
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
 from amqbroker.store.keyring import TAMPERED_BLOCK
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync, small_memory
-from tests.core.house import House, core
-from tests.queues.test_page_in import COUNT, numbers, rejected
-from tests.queues.test_paging import fill, segment_of
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.transports import NodeBroker
-from tests.store import keys
+from tests.support.cluster import at_rest
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
+from tests.support.cluster.replicas import declared, in_sync
+from tests.support.node import MemoryNode
+from tests.support.queues.paging import COUNT, PagingNode, fill, numbers, rejected, segment_of
+from tests.support.store import keys
+from tests.support.transports import NodeBroker
 
 # Longer than the retries after which an unreadable segment counts as lost.
 LONG_S = (READ_ATTEMPTS_MAX + 5) * READ_RETRY_DELAY_S
@@ -37,61 +36,61 @@ def tamper(node: NodeBroker, name: str, block: int) -> Callable[[], None]:
 
 @pytest.mark.parametrize("read_bytes", [1, 1 << 20], ids=["own-read", "shared-read"])
 def test_a_tampered_segment_stops_only_its_queue(read_bytes: int) -> None:
-    house = SmallHouse()
-    channel = house.channel()
+    node = PagingNode()
+    channel = node.channel()
     fill(channel, b"1", b"2", b"3", b"4")
     fill(channel, b"other", queue="other")
-    core(house.node).memory.read_bytes = read_bytes
-    core(house.node).memory.bytes_max = 1 << 30
-    restore = tamper(house, segment_of(house), 1)
+    node.broker.memory.read_bytes = read_bytes
+    node.broker.memory.bytes_max = 1 << 30
+    restore = tamper(node, segment_of(node), 1)
     assert channel.get_bodies("q") == [b"1"]
     assert channel.get_bodies("other") == [b"other"]
-    house.advance(LONG_S)
-    assert house.queue("q").ready_count() == 3
-    assert len([line for line in house.log_lines if TAMPERED_BLOCK in line]) == 1
+    node.advance(LONG_S)
+    assert node.queue("q").ready_count() == 3
+    assert len([line for line in node.log_lines if TAMPERED_BLOCK in line]) == 1
     restore()
-    house.advance(READ_RETRY_DELAY_S)
+    node.advance(READ_RETRY_DELAY_S)
     assert channel.get_bodies("q") == [b"2", b"3", b"4"]
 
 
 @pytest.mark.parametrize("position", [0, 10, 50], ids=["marker", "header", "records"])
 def test_one_flipped_byte_stops_a_queue_until_damage_may_be_skipped(position: int) -> None:
-    house = SmallHouse()
-    channel = house.channel()
+    node = PagingNode()
+    channel = node.channel()
     fill(channel, b"1", b"2", b"3")
-    segments, name = house._disk.segments, segment_of(house)
+    segments, name = node._disk.segments, segment_of(node)
     segments[name][keys.blocks_of(bytes(segments[name]))[1][0] + position] ^= 1
     assert channel.get_bodies("q") == [b"1"]
-    house.advance(LONG_S)
-    assert house.queue("q").ready_count() == 2
-    assert len([line for line in house.log_lines if "encryption.on_damage" in line]) == 1
-    core(house.node).journal.format.keyring.skips_damage = True
-    house.advance(READ_RETRY_DELAY_S)
+    node.advance(LONG_S)
+    assert node.queue("q").ready_count() == 2
+    assert len([line for line in node.log_lines if "encryption.on_damage" in line]) == 1
+    node.broker.journal.format.keyring.skips_damage = True
+    node.advance(READ_RETRY_DELAY_S)
     assert channel.get_bodies("q") == [b"3"]
 
 
 def test_a_purge_restarts_a_queue_with_a_tampered_segment() -> None:
-    house = SmallHouse()
-    channel = house.channel()
+    node = PagingNode()
+    channel = node.channel()
     fill(channel, b"1", b"2")
-    tamper(house, segment_of(house), 0)
+    tamper(node, segment_of(node), 0)
     assert channel.get("q") is None
     assert channel.purge("q") == 2
     fill(channel, b"3")
-    house.advance(LONG_S)
+    node.advance(LONG_S)
     assert channel.get_bodies("q") == [b"3"]
 
 
 def test_dead_letters_wait_for_a_tampered_segment() -> None:
-    house = House()
-    channel = house.channel()
-    tags = rejected(house, channel)
-    restore = tamper(house, segment_of(house), 1)
+    node = MemoryNode()
+    channel = node.channel()
+    tags = rejected(node, channel)
+    restore = tamper(node, segment_of(node), 1)
     channel.nack(tags[-1], multiple=True, requeue=False)
-    house.advance(LONG_S)
-    assert house.queue("dead").ready_count() < COUNT
+    node.advance(LONG_S)
+    assert node.queue("dead").ready_count() < COUNT
     restore()
-    house.advance(READ_RETRY_DELAY_S)
+    node.advance(READ_RETRY_DELAY_S)
     assert numbers(channel) == list(range(COUNT))
 
 

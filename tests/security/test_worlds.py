@@ -8,36 +8,36 @@ from pamqp.commands import Basic, Connection, Exchange, Queue
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.core.broker import Broker
 from amqbroker.management import users, vhosts
-from tests.core.house import House, core
-from tests.semantics.peer import Channel, Peer
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel, Peer
 
 
 @pytest.fixture
-def house() -> House:
+def node() -> MemoryNode:
     """With a queue, an exchange and a secret message in `/`."""
-    house = House()
-    owner = house.channel()
+    node = MemoryNode()
+    owner = node.channel()
     owner.declare_queue("q")
     owner.declare_exchange("x", "fanout")
     owner.bind("q", "x")
     owner.fill("q", b"secret")
-    return house
+    return node
 
 
 @pytest.fixture
-def broker(house: House) -> Broker:
-    return core(house.node)
+def broker(node: MemoryNode) -> Broker:
+    return node.broker
 
 
 @pytest.fixture
-def stranger(house: House) -> Channel:
+def stranger(node: MemoryNode) -> Channel:
     """Who may do everything in `other`, and enter no other virtual host."""
-    return house.connect("stranger", "other").open_channel()
+    return node.connect("stranger", "other").open_channel()
 
 
-def test_opening_a_vhost_needs_permission(house: House) -> None:
+def test_opening_a_vhost_needs_permission(node: MemoryNode) -> None:
     for name in ("/", "/other", "other/", "OTHER", "other\0", "", "*", ".*"):
-        peer = Peer(house.transport())
+        peer = Peer(node.transport())
         peer.greet()
         peer.log_in("stranger", "stranger-pw")
         peer.tune_ok()
@@ -59,38 +59,38 @@ def test_opening_a_vhost_needs_permission(house: House) -> None:
     ids=lambda method: str(method.name),
 )
 def test_a_queue_in_another_vhost_is_not_found(
-    stranger: Channel, method: Basic.Get, house: House
+    stranger: Channel, method: Basic.Get, node: MemoryNode
 ) -> None:
     close = stranger.fails(method, 404)
     assert "in vhost 'other'" in close.reply_text
-    assert house.queue("q").ready_count() == 1
+    assert node.queue("q").ready_count() == 1
 
 
-def test_a_publish_stays_in_its_vhost(house: House, stranger: Channel) -> None:
+def test_a_publish_stays_in_its_vhost(node: MemoryNode, stranger: Channel) -> None:
     stranger.publish(b"m", key="q")
     stranger.expect_nothing()
     stranger.publish(b"m", exchange="x")
     stranger.expect_channel_close(404)
-    assert house.queue("q").ready_count() == 1
+    assert node.queue("q").ready_count() == 1
 
 
-def test_deletion_does_not_affect_other_vhosts(house: House, stranger: Channel) -> None:
+def test_deletion_does_not_affect_other_vhosts(node: MemoryNode, stranger: Channel) -> None:
     assert stranger.delete_queue("q") == 0
     stranger.call(Exchange.Delete(exchange="x"), Exchange.DeleteOk)
-    assert house.queue("q").ready_count() == 1
-    assert "x" in house.vhost().exchanges
+    assert node.queue("q").ready_count() == 1
+    assert "x" in node.vhost().exchanges
 
 
-def test_a_dead_letter_stays_in_its_vhost(house: House, stranger: Channel) -> None:
+def test_a_dead_letter_stays_in_its_vhost(node: MemoryNode, stranger: Channel) -> None:
     stranger.declare_queue("mine", arguments={"x-dead-letter-exchange": "x", "x-message-ttl": 0})
     stranger.publish(b"m", key="mine")
-    house.advance(1.0)
-    assert house.queue("q").ready_count() == 1
+    node.advance(1.0)
+    assert node.queue("q").ready_count() == 1
 
 
-def test_exclusive_queue_is_locked_to_other_connections(house: House) -> None:
-    house.channel().declare_queue("mine", exclusive=True)
-    thief = house.channel()
+def test_exclusive_queue_is_locked_to_other_connections(node: MemoryNode) -> None:
+    node.channel().declare_queue("mine", exclusive=True)
+    thief = node.channel()
     for method in (
         Queue.Declare(queue="mine", exclusive=True),
         Queue.Declare(queue="mine", passive=True),
@@ -103,42 +103,42 @@ def test_exclusive_queue_is_locked_to_other_connections(house: House) -> None:
         thief.fails(method, 405)
 
 
-def test_delivery_tag_of_another_channel_is_rejected(house: House) -> None:
+def test_delivery_tag_of_another_channel_is_rejected(node: MemoryNode) -> None:
     """Delivery tags are a channel's own."""
-    owner = house.channel()
+    owner = node.channel()
     delivered = owner.must_get("q")
     thief = owner.peer.channel(9)
     thief.open()
     thief.send(Basic.Ack(delivered.tag))
     thief.expect_channel_close(406)
-    assert house.queue("q").unacked_count == 1
+    assert node.queue("q").unacked_count == 1
 
 
-def test_forged_user_id_is_rejected(house: House, broker: Broker) -> None:
+def test_forged_user_id_is_rejected(node: MemoryNode, broker: Broker) -> None:
     """A message says who published it, or nothing."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
-    ch = house.connect("ann").open_channel()
+    ch = node.connect("ann").open_channel()
     ch.publish(b"m", key="q", properties=Basic.Properties(user_id="guest"))
     ch.expect_channel_close(406)
 
 
-def test_a_reply_address_cannot_be_guessed(house: House) -> None:
-    requester = house.channel()
+def test_a_reply_address_cannot_be_guessed(node: MemoryNode) -> None:
+    requester = node.channel()
     requester.consume("amq.rabbitmq.reply-to", no_ack=True)
-    thief = house.channel()
+    thief = node.channel()
     for key in ("amq.rabbitmq.reply-to", "amq.rabbitmq.reply-to.", "amq.rabbitmq.reply-to.1"):
         thief.publish(b"m", key=key)
     thief.expect_nothing()
     requester.expect_nothing()
 
 
-def test_wildcards_do_not_bypass_topic_permissions(house: House, broker: Broker) -> None:
+def test_wildcards_do_not_bypass_topic_permissions(node: MemoryNode, broker: Broker) -> None:
     """Who may read `news.` can bind to nothing wider."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
     users.set_topic_permissions(broker, "/", "ann", "amq.topic", "^$", r"^news\.[^.#*]+$")
-    ch = house.connect("ann").open_channel()
+    ch = node.connect("ann").open_channel()
     ch.declare_queue("mine")
     ch.declare_exchange("relay", "topic")
     for key in ("#", "*.*", "news.#", "news.*", "#.secret", "", "news", "xnews.a"):
@@ -150,11 +150,11 @@ def test_wildcards_do_not_bypass_topic_permissions(house: House, broker: Broker)
     ch.bind("mine", "amq.topic", "news.today")
 
 
-def test_recreated_user_and_vhost_inherit_no_permissions(house: House, broker: Broker) -> None:
+def test_recreated_user_and_vhost_inherit_no_permissions(node: MemoryNode, broker: Broker) -> None:
     """Who takes a name that was free again gets nothing of what went with it."""
     vhosts.delete_vhost(broker, "other")
     vhosts.add_vhost(broker, "other")
-    peer = Peer(house.transport())
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in("stranger", "stranger-pw")
     peer.tune_ok()

@@ -19,12 +19,11 @@ from pamqp import commands
 from pamqp.common import FieldTable
 
 from amqbroker.core.broker import Broker as CoreBroker
-from tests.cluster.nodes import MemoryCluster
-from tests.core.at_end import check_end
-
-from . import wire
-from .peer import Channel, Peer
-from .transports import Broker, NodeBroker, SocketBroker
+from tests.support import wire
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.end_checks import check_end
+from tests.support.peer import Channel, Peer
+from tests.support.transports import Broker, NodeBroker, SocketBroker
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -14,10 +14,10 @@ from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.core.broker import Broker
 from amqbroker.management import users, vhosts
+from tests.support.peer import Channel, Peer
 
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel, Peer
 
 
 def _broker(bench: Bench) -> Broker:

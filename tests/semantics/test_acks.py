@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 
 def _filled(bench: Bench, count: int) -> tuple[Channel, str]:

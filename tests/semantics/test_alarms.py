@@ -8,10 +8,11 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.heartbeat import Heartbeat
 
+from tests.support.peer import CAPABILITIES, Channel
+from tests.support.transports import NodeTransport
+
 from .conftest import Bench
 from .marks import fact, one_node
-from .peer import CAPABILITIES, Channel
-from .transports import NodeTransport
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 

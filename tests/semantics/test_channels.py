@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pamqp import commands
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 
 @fact(67, 2)

@@ -8,7 +8,8 @@ import pytest
 from pamqp import base
 from pamqp.commands import Basic, Channel, Connection, Exchange, Queue
 
-from . import wire
+from tests.support import wire
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import CAPABILITIES, Peer
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import CAPABILITIES, Peer
 
 REFUSED = (
     "ACCESS_REFUSED - Login was refused using authentication mechanism {}. "

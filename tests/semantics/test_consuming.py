@@ -12,10 +12,11 @@ import pytest
 from pamqp.base import Frame
 from pamqp.commands import Basic, Queue
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import CAPABILITIES, Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import CAPABILITIES, Channel
 
 
 @fact(161)

@@ -8,10 +8,11 @@ import pytest
 from pamqp.commands import Basic
 from pamqp.common import FieldTable, FieldValue
 
+from tests.support.messages import Message
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .messages import Message
-from .peer import Channel
 
 
 def _deaths(message: Message) -> list[FieldTable]:

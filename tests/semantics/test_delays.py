@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Confirm, Exchange, Tx
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 pytestmark = differs_on_reference("the exchange type is a plug-in there")
 

@@ -8,9 +8,10 @@ import pytest
 from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 
 def _limited(bench: Bench, limit: int | None) -> tuple[Channel, str]:

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 
 from pamqp.commands import Basic, Exchange
 
-from tests.core.house import core
+from tests.support.messages import Message
+from tests.support.node import core
+from tests.support.peer import Channel
 
 from .conftest import Bench
 from .marks import fact, one_node
-from .messages import Message
-from .peer import Channel
 
 EVENTS = "amq.rabbitmq.event"
 

@@ -6,10 +6,11 @@ import pytest
 from pamqp import commands
 from pamqp.commands import Exchange, Queue
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 ON_DEFAULT = "ACCESS_REFUSED - operation not permitted on the default exchange"
 

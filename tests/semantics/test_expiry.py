@@ -6,10 +6,10 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.management.policies import set_policy
+from tests.support.peer import Channel
 
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 
 def _expiring(ms: int, **others: int) -> Basic.Properties:

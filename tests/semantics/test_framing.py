@@ -9,10 +9,11 @@ import struct
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 
 @fact(54)

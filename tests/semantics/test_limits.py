@@ -11,11 +11,11 @@ from pamqp.commands import Basic, Tx
 from pamqp.common import FieldTable
 
 from amqbroker.management.policies import set_policy
+from tests.support import wire
+from tests.support.peer import Channel
 
-from . import wire
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 

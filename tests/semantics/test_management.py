@@ -5,8 +5,8 @@ from urllib.request import urlopen
 import pytest
 
 from amqbroker.testing import broker
-from tests.api.client import Api
 from tests.semantics.marks import fact
+from tests.support.admin.api import Api
 
 
 @pytest.fixture

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Connection
 
+from tests.support.peer import CAPABILITIES
+
 from .conftest import Bench
 from .marks import fact
-from .peer import CAPABILITIES
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 

@@ -7,9 +7,10 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 
 def _alice(bench: Bench) -> Channel:

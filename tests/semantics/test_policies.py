@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from amqbroker.management import policies
+from tests.support.peer import Channel
 
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 
 def _set(bench: Bench, name: str, pattern: str, priority: int = 0, **settings: object) -> None:

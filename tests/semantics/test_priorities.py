@@ -5,9 +5,10 @@ from __future__ import annotations
 from pamqp.commands import Basic, Queue
 from pamqp.common import FieldTable
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 
 def _publish(ch: Channel, queue: str, *messages: tuple[bytes, int | None], mode: int = 1) -> None:

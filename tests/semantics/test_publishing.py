@@ -7,10 +7,11 @@ import struct
 import pytest
 from pamqp.commands import Basic, Exchange
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 Properties = Basic.Properties
 

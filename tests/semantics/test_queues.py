@@ -8,10 +8,11 @@ import pytest
 from pamqp.commands import Basic, Queue
 from pamqp.common import FieldTable, FieldValue
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 LOCKED = (
     "RESOURCE_LOCKED - cannot obtain exclusive access to locked queue '{}' in vhost '/'. It could "

@@ -6,9 +6,10 @@ import pytest
 from pamqp.commands import Basic, Queue
 from pamqp.common import FieldTable
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 QUORUM: FieldTable = {"x-queue-type": "quorum"}
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pamqp.commands import Basic, Queue, Tx
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 PSEUDO = "amq.rabbitmq.reply-to"
 PASSIVE = 1

@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Connection, Exchange
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 STOPPED = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"

@@ -9,10 +9,11 @@ import pytest
 from pamqp.commands import Basic, Exchange, Queue
 from pamqp.common import FieldTable
 
-from . import wire
+from tests.support import wire
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .peer import Channel
 
 
 def _queue(bench: Bench, ch: Channel, exchange: str, *keys: str) -> str:

@@ -7,7 +7,8 @@ from pamqp import heartbeat
 from pamqp.commands import Channel as ChannelClass
 from pamqp.commands import Connection, Queue
 
-from . import wire
+from tests.support import wire
+
 from .conftest import Bench
 from .marks import fact
 

@@ -13,10 +13,10 @@ from pamqp.commands import Basic, Confirm, Queue, Tx
 
 from amqbroker.management import policies
 from amqbroker.management.errors import ManagementError
+from tests.support.transports import WALL_AT_ZERO
 
 from .conftest import Bench
 from .marks import differs_on_reference, fact
-from .transports import WALL_AT_ZERO
 
 OFFSET = "x-stream-offset"
 FILTER = "x-stream-filter"

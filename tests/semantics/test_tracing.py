@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from pamqp.commands import Basic
 
+from tests.support.peer import Channel
+
 from .conftest import Bench
 from .marks import fact
-from .peer import Channel
 
 TRACE = "amq.rabbitmq.trace"
 

@@ -1,43 +1,25 @@
 """Listeners with the PROXY protocol, with and without TLS, on both event loops."""
 
-import socket
-
 import pytest
 
 from amqbroker import extras
 from amqbroker.config import ConfigError, load
 from amqbroker.server.listeners import StartConfigError
 from amqbroker.testing import broker, cluster
-from tests.api.client import Api
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
+from tests.server.proxy_protocol import (
+    BALANCER,
+    LISTENERS,
+    LOCAL,
+    UNKNOWN,
+    connect,
+    version_1,
+    version_2,
+)
+from tests.support.admin.api import Api
+from tests.support.auth.certificates import LOOPS, Authority, running
 
-from .certificates import LOOPS, Authority, running
-from .test_proxy_protocol import LOCAL, UNKNOWN, version_1, version_2
-
-BALANCER = "127.0.0.2"
-LISTENERS = [{"address": "127.0.0.1:0", "proxy_protocol": [BALANCER, "2001:db8::/32"]}]
 EVERYTHING = {"/": {"configure": ".*", "write": ".*", "read": ".*"}}
 USERS = [{"name": name, "password": name, "permissions": EVERYTHING} for name in ("guest", "ann")]
-
-
-class Transport(SocketTransport):
-    """A transport for a socket that is already connected."""
-
-    def __init__(self, connected):
-        self.closed = False
-        self._socket = connected
-
-
-def connect(port, header, source=BALANCER, tls=None):
-    """Connect from `source`, send the header byte by byte, and then start TLS if requested."""
-    connected = socket.create_connection(("127.0.0.1", port), 10, (source, 0))
-    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    for byte in header:
-        connected.sendall(bytes([byte]))
-    if tls is not None:
-        connected = tls.wrap_socket(connected, server_hostname="localhost")
-    return Peer(Transport(connected))
 
 
 @pytest.fixture(scope="module")

@@ -7,8 +7,8 @@ import hmac
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from amqbroker.store.records import FILE_HEADER_BYTES, journal_name
-from tests.store.keys import blocks_of, make_key
-from tests.store.test_keyring import filled_disk
+from tests.support.store.filled import filled_disk
+from tests.support.store.keys import blocks_of, make_key
 
 
 def test_a_block_decrypts_as_specified() -> None:

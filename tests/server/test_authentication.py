@@ -13,8 +13,8 @@ from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import UserStore
 from amqbroker.server.authentication import authenticate
 from amqbroker.testing import broker
-from tests.api.client import Api
-from tests.auth.directory import Directory
+from tests.support.admin.api import Api
+from tests.support.auth.directory import Directory
 
 
 @pytest.fixture(scope="module")

@@ -16,11 +16,10 @@ from collections.abc import Iterator
 import pytest
 from pamqp import commands, frame
 
-from tests.semantics import wire
-from tests.semantics.peer import PROTOCOL_HEADER, Channel, Peer
-from tests.semantics.transports import SocketTransport
-
-from .process import BrokerProcess, broker_process, wait_until
+from tests.support import wire
+from tests.support.peer import PROTOCOL_HEADER, Channel, Peer
+from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.transports import SocketTransport
 
 HANDSHAKE_TIMEOUT_S = 1
 MIB = 1024 * 1024

@@ -16,11 +16,10 @@ from amqbroker.node import PeerInfo
 from amqbroker.server.acceptor import Acceptor
 from amqbroker.server.cluster.handshake import PeerHandshake
 from amqbroker.server.runner import Runner
-from tests.core.house import House
-
-from .certificates import LOOPS, Authority
-from .cluster.test_peers import Node, are_linked, until
-from .test_runner import read_nothing
+from tests.server.cluster.linked_nodes import Node, are_linked, until
+from tests.server.empty_files import read_nothing
+from tests.support.auth.certificates import LOOPS, Authority
+from tests.support.node import MemoryNode
 
 ITERATIONS = 12
 
@@ -109,7 +108,7 @@ def test_a_peer_whose_handshake_completes_as_the_attempt_times_out_is_unregister
 
 def test_a_client_that_is_accepted_as_its_listener_closes_is_unregistered(run):
     async def test():
-        runner = Runner(House().node, lambda *_: None, read_nothing, lambda *_: None)
+        runner = Runner(MemoryNode().node, lambda *_: None, read_nothing, lambda *_: None)
         with socket.create_server(("127.0.0.1", 0)) as server:
             for iterations in range(ITERATIONS):
                 with socket.create_connection(server.getsockname()):

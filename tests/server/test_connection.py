@@ -14,13 +14,12 @@ from amqbroker.server.connection import SLICE_BYTES, Connection
 from amqbroker.server.linger import LINGER_ZERO
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
-from tests.core.house import House, core
-from tests.semantics import wire
-from tests.semantics.peer import PROTOCOL_HEADER
-from tests.semantics.transports import SocketTransport
-
-from .process import BrokerProcess, broker_process, wait_until
-from .test_runner import read_nothing
+from tests.server.empty_files import read_nothing
+from tests.support import wire
+from tests.support.node import MemoryNode
+from tests.support.peer import PROTOCOL_HEADER
+from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.transports import SocketTransport
 
 
 @pytest.fixture(scope="module")
@@ -185,15 +184,15 @@ def test_throttled_publishes_outlive_their_socket(
 
 def test_a_reset_socket_is_not_processed_in_one_callback() -> None:
     """Its receive buffer can hold enough commands to stall all other clients for seconds."""
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q")
-    queue = core(house.node).vhosts["/"].queues["q"]
+    queue = node.broker.vhosts["/"].queues["q"]
     message = wire.publish(1, "", "q") + wire.header(1, 100) + wire.body(1, bytes(100))
     count = 3 * SLICE_BYTES // 2 // len(message)
 
     async def test() -> None:
-        runner = Runner(house.node, lambda *_: None, read_nothing, lambda *_: None)
+        runner = Runner(node.node, lambda *_: None, read_nothing, lambda *_: None)
         runner.set_next_connection_id(100)
         connection = Connection(runner)
         near, far = socket.socketpair()
@@ -202,7 +201,7 @@ def test_a_reset_socket_is_not_processed_in_one_callback() -> None:
             lambda: ClientProtocol(connection), near
         )
         # Attach the socket to the client that has logged in.
-        connection.id = house.core_client(ch.peer).id
+        connection.id = node.core_client(ch.peer).id
         runner.connections[connection.id] = connection
         with far:
             far.sendall(message * count)

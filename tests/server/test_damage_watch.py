@@ -5,7 +5,7 @@ import signal
 import pytest
 from pamqp import commands
 
-from .process import broker_process
+from tests.support.process import broker_process
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 

@@ -6,9 +6,8 @@ import signal
 import pytest
 
 from amqbroker.store.disk import SOCKET_NAME
-from tests.cluster.real_zookeeper import is_installed
-from tests.cluster.test_sessions import PERSISTENT
-from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401 (fixtures)
+from tests.support.cluster.zookeeper import is_installed
+from tests.support.messages import PERSISTENT
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
 
@@ -31,7 +30,7 @@ def publish(node, queue, body):
     ch.expect_confirms(1)
 
 
-def test_a_node_whose_files_were_deleted_joins_again_after_a_crash(cluster):  # noqa: F811 (fixture)
+def test_a_node_whose_files_were_deleted_joins_again_after_a_crash(cluster):
     first, _, third = cluster.start_all("abc")
     publish(first, "before", b"1")
     third.stop()

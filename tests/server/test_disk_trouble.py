@@ -21,10 +21,9 @@ from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
 from amqbroker.queues.memory import LARGE_TAIL_BYTES_MAX
 from amqbroker.testing import Broker, broker
-from tests.semantics.peer import Channel, Peer
-from tests.semantics.transports import SocketTransport
-
-from .process import BrokerProcess, broker_process, wait_until
+from tests.support.peer import Channel, Peer
+from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.transports import SocketTransport
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 BODY_BYTES = 10_000

@@ -12,8 +12,8 @@ import pika
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import AMQPError
 
-from tests.semantics.peer import Channel
-from tests.server.process import BrokerProcess, broker_process, wait_until
+from tests.support.peer import Channel
+from tests.support.process import BrokerProcess, broker_process, wait_until
 
 COUNT = 60
 ID = "x-deduplication-header"

@@ -18,15 +18,13 @@ from amqbroker.cli.serve import check_config
 from amqbroker.config import load
 from amqbroker.server.http_backend import RESPONSE_BYTES_MAX
 from amqbroker.testing import broker
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY
-from tests.auth.service import http_service, usual_response
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
-
-from .certificates import Authority
-from .test_acceptor import LISTENERS, connect
-from .test_proxy_protocol import UNKNOWN, version_1
+from tests.server.proxy_protocol import LISTENERS, UNKNOWN, connect, version_1
+from tests.support.admin.api import Api
+from tests.support.auth.certificates import Authority
+from tests.support.auth.provider import API_ONLY
+from tests.support.auth.service import http_service, usual_response
+from tests.support.peer import Peer
+from tests.support.transports import SocketTransport
 
 MANUAL = Path(__file__).parents[2] / "docs" / "SECURITY.md"
 

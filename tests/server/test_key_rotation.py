@@ -9,10 +9,10 @@ from pathlib import Path
 from amqbroker.cli.control import status_rows
 from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
-from tests.admin.commands.test_queues import ask
-from tests.core.house import PERSISTENT
-from tests.server.process import BrokerProcess, broker_process, wait_until
-from tests.store.keys import blocks_of, flipped, make_key
+from tests.support.admin.control import ask
+from tests.support.messages import PERSISTENT
+from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.store.keys import blocks_of, flipped, make_key
 
 ONE, TWO = make_key(1), make_key(2)
 

@@ -9,7 +9,7 @@ import pytest
 
 from amqbroker.config.model import Encryption
 from amqbroker.server.keys import KeySourceError, KeysUnavailableError, load_keys
-from tests.server.process import broker_process
+from tests.support.process import broker_process
 
 KEY = "5e" * 32
 

@@ -14,11 +14,10 @@ import pytest
 from pamqp import commands, frame
 
 from amqbroker.server import linger as server_closing
-from tests.semantics import wire
-from tests.semantics.peer import PROTOCOL_HEADER, Peer
-from tests.semantics.transports import SocketTransport
-
-from .certificates import LOOPS, Authority, Running, running
+from tests.support import wire
+from tests.support.auth.certificates import LOOPS, Authority, Running, running
+from tests.support.peer import PROTOCOL_HEADER, Peer
+from tests.support.transports import SocketTransport
 
 # More than the sockets of both sides hold.
 MUCH = 10_000_000

@@ -13,10 +13,9 @@ import pytest
 from amqbroker.config import Config, Listener
 from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
-
-from .process import broker_process
+from tests.support.peer import Peer
+from tests.support.process import broker_process
+from tests.support.transports import SocketTransport
 
 
 def has_ipv6() -> bool:

@@ -24,9 +24,8 @@ from amqbroker.server.monitor import (
 )
 from amqbroker.server.runner import Runner
 from amqbroker.testing import broker
-from tests.interpreted import needs_interpreted
-
-from .process import broker_process
+from tests.support.interpreted import needs_interpreted
+from tests.support.process import broker_process
 
 GIB = 1 << 30
 MACHINE = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

@@ -8,8 +8,8 @@ import pytest
 
 from amqbroker import testing
 from amqbroker.management.parameters import clear_parameter, set_parameter
-from tests.server.certificates import Authority
-from tests.transfer.relay.sites import shovel_value
+from tests.support.auth.certificates import Authority
+from tests.support.links.sites import shovel_value
 
 
 @pytest.fixture(scope="module")

@@ -3,32 +3,14 @@
 import asyncio
 import socket
 import struct
-from ipaddress import ip_address
 
 import pytest
 
 from amqbroker.node import PeerInfo
 from amqbroker.server.proxy_protocol import _crc32c, read_header
+from tests.server.proxy_protocol import LOCAL, SIGNATURE, UNKNOWN, version_1, version_2
 
 BALANCER = PeerInfo("127.0.0.1", 40000, "127.0.0.1", 5672)
-SIGNATURE = b"\r\n\r\n\x00\r\nQUIT\n"
-LOCAL = SIGNATURE + b"\x20\x00\x00\x00"
-UNKNOWN = b"PROXY UNKNOWN\r\n"
-
-
-def version_1(source, destination="192.0.2.1"):
-    family = f"TCP{ip_address(source).version}"
-    return f"PROXY {family} {source} {destination} 1234 5672\r\n".encode()
-
-
-def version_2(source, destination="192.0.2.1", padding=0):
-    """Build a binary header. `padding` is the size of an extension that means nothing."""
-    body = ip_address(source).packed + ip_address(destination).packed
-    body += struct.pack("!HH", 1234, 5672)
-    if padding:
-        body += struct.pack("!BH", 4, padding) + bytes(padding)
-    family = 0x11 if ip_address(source).version == 4 else 0x21
-    return SIGNATURE + struct.pack("!BBH", 0x21, family, len(body)) + body
 
 
 def read(data, step=1 << 20):

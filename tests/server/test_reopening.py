@@ -8,10 +8,9 @@ import pytest
 
 from amqbroker.cli.client import ControlClient, try_ping
 from amqbroker.store.mark import MARK_NEW_NAME
-from tests.cluster.real_zookeeper import is_installed
-from tests.cluster.test_sessions import PERSISTENT
-from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401 (fixtures)
-from tests.server.process import wait_until
+from tests.support.cluster.zookeeper import is_installed
+from tests.support.messages import PERSISTENT
+from tests.support.process import wait_until
 
 FILE_BYTES_MAX = 2 * 1024 * 1024
 
@@ -19,7 +18,7 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper i
 
 
 @pytest.fixture
-def node(cluster):  # noqa: F811 (fixture)
+def node(cluster):
     """A node with one confirmed message. The kernel refuses to let its files grow beyond 2 MiB."""
     node = cluster.start("a", sections={"file_size_bytes_max": FILE_BYTES_MAX})
     ch = node.channel()

@@ -26,10 +26,11 @@ from amqbroker.server.connection import SLICE_BYTES
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
 from amqbroker.wire import methods
-from tests.core.house import House
-from tests.interpreted import needs_interpreted
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
+from tests.server.empty_files import read_nothing
+from tests.support.interpreted import needs_interpreted
+from tests.support.node import MemoryNode
+from tests.support.peer import Peer
+from tests.support.transports import SocketTransport
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
@@ -60,18 +61,18 @@ def test_a_wrong_password_is_refused_and_a_right_one_is_not(amqp_broker: Broker)
 
 
 def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None:
-    house = House()
+    node = MemoryNode()
     written: list[runner.WriteCallback] = []
 
     async def test() -> None:
         made = runner.Runner(
-            house.node, lambda _, done: written.append(done), read_nothing, lambda *_: None
+            node.node, lambda _, done: written.append(done), read_nothing, lambda *_: None
         )
-        house.node.broker.journal.define(b"k", b"v")
+        node.broker.journal.define(b"k", b"v")
         made.end_turn()
         await made.wait_turn()
         made.abort()
-        house.node.release()
+        node.node.release()
         written[0](None)
 
     anyio.run(test)
@@ -84,18 +85,18 @@ def test_a_burst_for_a_backlog_postpones_the_batch_briefly(
     has_backlog: bool, bursts: int, turns: int
 ) -> None:
     """The batch starts once the input pauses, or has reached the size of one socket read."""
-    house = House()
-    house.is_unfinished = True
-    client = house.core_client(house.connect())
+    node = MemoryNode()
+    node.is_unfinished = True
+    client = node.core_client(node.connect())
     heartbeats = b"\x08\0\0\0\0\0\0\xce" * (SLICE_BYTES // 8)
     written: list[runner.WriteCallback] = []
 
     async def count_turns() -> int:
         made = runner.Runner(
-            house.node, lambda _, done: written.append(done), read_nothing, lambda *_: None
+            node.node, lambda _, done: written.append(done), read_nothing, lambda *_: None
         )
-        house.node.broker.journal.define(b"k", b"v")
-        house.node.broker.memory.is_backlog_growing = has_backlog
+        node.broker.journal.define(b"k", b"v")
+        node.broker.memory.is_backlog_growing = has_backlog
         count = 0
 
         def next_turn() -> None:
@@ -117,19 +118,19 @@ def test_a_burst_for_a_backlog_postpones_the_batch_briefly(
 
 @pytest.mark.parametrize(("has_backlog", "clients"), [(True, 1), (True, 2), (False, 1)])
 def test_only_a_lone_publisher_to_a_backlog_may_block_the_event_loop(has_backlog, clients):
-    house = House()
-    house.is_unfinished = True
-    ids = [house.core_client(house.connect()).id for _ in range(clients)]
+    node = MemoryNode()
+    node.is_unfinished = True
+    ids = [node.core_client(node.connect()).id for _ in range(clients)]
     heartbeats = b"\x08\0\0\0\0\0\0\xce" * (SLICE_BYTES // 8)
     written = []
 
     async def write_bursts():
         made = runner.Runner(
-            house.node, lambda *task: written.append(task), read_nothing, lambda *_: None
+            node.node, lambda *task: written.append(task), read_nothing, lambda *_: None
         )
         for number in range(SOLE_BURSTS_MIN):
-            house.node.broker.journal.define(b"k", b"%d" % number)
-            house.node.broker.memory.is_backlog_growing = has_backlog
+            node.broker.journal.define(b"k", b"%d" % number)
+            node.broker.memory.is_backlog_growing = has_backlog
             made.on_data_received(ids[number % clients], heartbeats)
             while len(written) == number:
                 await made.wait_turn()
@@ -138,10 +139,6 @@ def test_only_a_lone_publisher_to_a_backlog_may_block_the_event_loop(has_backlog
 
     anyio.run(write_bursts)
     assert sum(batch.may_block for batch, _ in written) == (has_backlog and clients == 1)
-
-
-async def read_nothing(_name: str, _offset: int, _length: int) -> bytes:
-    return b""
 
 
 class Peers:
@@ -255,29 +252,29 @@ def test_what_one_read_brings_is_one_batch_for_the_disk_and_one_confirm(
 
 def test_a_read_that_needs_another_one_gets_it_at_once() -> None:
     """Nothing else may happen for long."""
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("dead")
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", arguments=dies)
-    memory = house.node.broker.memory
+    memory = node.broker.memory
     memory.bytes_max = 0
     memory.segment_messages_min = 1
     ch.publish(bytes(100_000), key="q")
     tag = ch.must_get("q").tag
-    house.queue("q").wake()
-    house.run()
+    node.queue("q").wake()
+    node.run()
     assert memory.evicted_unacked_count == 1
-    house.paused = True
+    node.paused = True
     ch.reject(tag, requeue=False)
-    house.hand_over()
+    node.hand_over()
 
     async def run() -> None:
-        disk = house._disk
-        edge = runner.Runner(house.node, lambda _batch, _done: None, no_thread, disk.read_at)
+        disk = node._disk
+        edge = runner.Runner(node.node, lambda _batch, _done: None, no_thread, disk.read_at)
         edge.end_turn()
         with anyio.fail_after(10):
-            while not house.queue("dead").ready_count():
+            while not node.queue("dead").ready_count():
                 await edge.wait_turn()
 
     async def no_thread(_name: str, _offset: int, _length: int) -> bytes:

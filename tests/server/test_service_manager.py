@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from amqbroker.server.service_manager import notify_ready
-from tests.server.process import broker_process
+from tests.support.process import broker_process
 
 
 @pytest.mark.parametrize("prefix", ["", "@"], ids=["path", "abstract"])

@@ -17,11 +17,10 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.testing import Broker, broker
-from tests.semantics import wire
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
-
-from .process import broker_process
+from tests.support import wire
+from tests.support.peer import Peer
+from tests.support.process import broker_process
+from tests.support.transports import SocketTransport
 
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 

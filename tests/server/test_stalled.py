@@ -10,10 +10,9 @@ from pamqp.commands import Basic, Connection
 from pamqp.heartbeat import Heartbeat
 
 from amqbroker.cli.client import ControlClient
-from tests.semantics.peer import Channel
-from tests.semantics.transports import SocketTransport
-
-from .process import BrokerProcess, broker_process, wait_until
+from tests.support.peer import Channel
+from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.transports import SocketTransport
 
 # Together more than the sockets of both sides hold.
 BODIES = [bytes(1_000_000)] * 20

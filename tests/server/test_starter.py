@@ -9,7 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from .process import broker_process, wait_until
+from tests.support.process import broker_process, wait_until
 
 
 def facts(pid: int, data_dir: Path) -> dict[str, object]:
@@ -62,7 +62,7 @@ def test_a_forked_broker_is_like_the_command(tmp_path: Path) -> None:
 
 
 def test_a_starter_ends_with_its_test_process() -> None:
-    code = "from tests.server.starter import starter; starter(); print(flush=True); input()"
+    code = "from tests.support.fork_server import starter; starter(); print(flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as process:

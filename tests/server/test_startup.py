@@ -19,8 +19,7 @@ from amqbroker import errors
 from amqbroker.errors import DiskError
 from amqbroker.server.startup import StartError
 from amqbroker.testing import broker
-
-from .process import broker_process
+from tests.support.process import broker_process
 
 
 def test_a_start_with_too_few_files_is_one_line(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands
 
-from .process import broker_process
+from tests.support.process import broker_process
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 STOPPED = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"

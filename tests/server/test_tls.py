@@ -19,9 +19,8 @@ from amqbroker.config import Tls
 from amqbroker.server.startup import StartError
 from amqbroker.server.tls import Certificates, TlsError, format_time, make_context, validity_periods
 from amqbroker.testing import broker
-
-from .certificates import PAST, Authority, running
-from .process import BrokerProcess, broker_process
+from tests.support.auth.certificates import PAST, Authority, running, serial_of
+from tests.support.process import BrokerProcess, broker_process
 
 
 @pytest.fixture
@@ -196,15 +195,6 @@ def test_a_tls_address_that_is_taken_is_named(authority: Authority) -> None:
             broker(tls_listeners=[address], tls=authority.tls()),
         ):
             pass
-
-
-def serial_of(port: int, authority: Authority) -> object:
-    """The serial number of the certificate that a new connection gets."""
-    raw = socket.create_connection(("127.0.0.1", port), timeout=30)
-    with authority.client().wrap_socket(raw, server_hostname="localhost") as client:
-        certificate = client.getpeercert()
-        assert certificate is not None
-        return certificate["serialNumber"]
 
 
 def hang_up(process: BrokerProcess, expected: str) -> str:

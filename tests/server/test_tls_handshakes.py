@@ -13,7 +13,7 @@ import pytest
 from pika.credentials import ExternalCredentials
 from pika.exceptions import AMQPError, ProbableAuthenticationError
 
-from .certificates import LOOPS, Authority, PlainAuthority, Running, running
+from tests.support.auth.certificates import LOOPS, Authority, PlainAuthority, Running, running
 
 ANN = {"name": "ann", "permissions": {"/": {"configure": ".*", "write": ".*", "read": ".*"}}}
 GUEST = {"name": "guest", "password": "guest", "permissions": {"/": {"read": ".*"}}}

@@ -7,10 +7,10 @@ from random import Random
 from pamqp import commands
 from pamqp.commands import Basic
 
-from tests.cluster.nodes import MemoryCluster
-from tests.core.house import items
-from tests.semantics.messages import Message, show
-from tests.semantics.peer import Peer
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import Message, show
+from tests.support.node import items
+from tests.support.peer import Peer
 
 ACTIONS = {
     "publish": 8,

@@ -9,7 +9,7 @@ from amqbroker.auth.users import User
 from amqbroker.errors import ACCESS_REFUSED, RESOURCE_LOCKED, ChannelException
 from amqbroker.sessions import access
 from amqbroker.sessions.client import Client
-from tests.core.house import make_broker, make_queue
+from tests.support.factories import make_broker, make_queue
 
 LOCKED = (
     "cannot obtain exclusive access to locked queue 'q' in vhost '/'. It could be originally "

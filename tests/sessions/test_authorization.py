@@ -7,12 +7,12 @@ from amqbroker.auth.decisions import DENIAL_CACHE_S, AuthorizationPending
 from amqbroker.auth.sasl import Credentials
 from amqbroker.management.policies import set_policy
 from amqbroker.management.vhosts import set_vhost_limits
-from tests.auth.service import CACHE_S, ManualService
-from tests.cluster.nodes import MemoryCluster
-from tests.security.test_every_method import CASES, Attempt, send
-from tests.semantics.messages import Message
-from tests.semantics.peer import Peer
-from tests.transfer.relay.sites import Sites
+from tests.support.auth.method_permissions import CASES, Attempt, send
+from tests.support.auth.service import CACHE_S, ManualService
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.links.sites import Sites
+from tests.support.messages import Message
+from tests.support.peer import Peer
 
 
 def begin_open(node, heartbeat=0):
@@ -33,23 +33,23 @@ def open_channel(node, service, heartbeat=0):
 
 
 @pytest.fixture
-def service(house):
-    return ManualService(house)
+def service(node):
+    return ManualService(node)
 
 
 @pytest.fixture
-def ann(house, service, ch):
+def ann(node, service, ch):
     """A channel of the external user. The queue "q" exists."""
     ch.declare_queue("q")
-    return open_channel(house, service)
+    return open_channel(node, service)
 
 
 @pytest.mark.parametrize("name", CASES)
 def test_every_check_precedes_the_first_change(name):
     attempt, case = Attempt(), CASES[name]
     attempt.broker.users.remove("ann")
-    service = ManualService(attempt.house)
-    ch = open_channel(attempt.house, service)
+    service = ManualService(attempt.node)
+    ch = open_channel(attempt.node, service)
 
     def state():
         broker = attempt.broker
@@ -60,7 +60,7 @@ def test_every_check_precedes_the_first_change(name):
     while service.pending:
         assert (state(), ch.peer.waiting()) == (before, [])
         # Each decision expires before the next one arrives, but the command still finishes.
-        attempt.house.advance(CACHE_S)
+        attempt.node.advance(CACHE_S)
         fields = service.allow()
         if fields["resource"] != "topic":
             checked.add((fields["permission"], fields["resource"], fields["name"]))
@@ -72,11 +72,11 @@ def test_every_check_precedes_the_first_change(name):
 
 
 @pytest.mark.parametrize("outcome", ["deny", "fail"])
-def test_a_refused_command_has_no_effect(house, service, ann, outcome):
+def test_a_refused_command_has_no_effect(node, service, ann, outcome):
     ann.send(Queue.Delete(queue="q"))
     getattr(service, outcome)()
     ann.expect_channel_close(403)
-    assert "q" in house.vhost().queues
+    assert "q" in node.vhost().queues
     ann.open()
     ann.send(Queue.Delete(queue="q"))
     assert len(service.pending) == (outcome == "fail")
@@ -84,25 +84,25 @@ def test_a_refused_command_has_no_effect(house, service, ann, outcome):
 
 
 @pytest.mark.parametrize("outcome", ["deny", "fail"])
-def test_a_refused_virtual_host(house, service, outcome):
-    peer = begin_open(house)
+def test_a_refused_virtual_host(node, service, outcome):
+    peer = begin_open(node)
     getattr(service, outcome)()
     peer.expect_connection_close(530)
 
 
-def test_a_decision_after_the_handshake_timeout_opens_nothing(house, service):
-    house.sockets_are_full = True
-    peer = Peer(house.transport())
+def test_a_decision_after_the_handshake_timeout_opens_nothing(node, service):
+    node.sockets_are_full = True
+    peer = Peer(node.transport())
     with peer.one_write():
         peer.send_raw(b"AMQP\x00\x00\x09\x01")
         peer.log_in("ann", "ann-pw")
         peer.send(0, Connection.TuneOk(2047, 131072, 0))
         peer.send(0, Connection.Open(virtual_host="/"))
-    house.advance(11)
+    node.advance(11)
     service.allow()
-    assert house.node.broker.open_connections == 0
-    house.sockets_are_full = False
-    house.run()
+    assert node.broker.open_connections == 0
+    node.sockets_are_full = False
+    node.run()
 
 
 def test_a_server_named_queue_keeps_the_name_that_was_checked(service, ann):
@@ -136,24 +136,24 @@ def test_the_end_of_the_connection_does_not_overtake_a_publish(service, ann, ch,
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_waiting_does_not_count_against_the_heartbeat(house, service, ch):
+def test_waiting_does_not_count_against_the_heartbeat(node, service, ch):
     ch.declare_queue("q")
-    ann = open_channel(house, service, heartbeat=1)
+    ann = open_channel(node, service, heartbeat=1)
     ann.send(Queue.Purge(queue="q"))
     for _ in range(10):
-        house.advance(0.5)
+        node.advance(0.5)
     service.allow()
     ann.expect(Queue.PurgeOk)
 
 
-def test_a_cached_route_expires_with_its_decision(house, service, ann, ch):
+def test_a_cached_route_expires_with_its_decision(node, service, ann, ch):
     ann.publish(b"1", key="q")
     service.allow()
-    house.advance(CACHE_S - 1)
+    node.advance(CACHE_S - 1)
     # This channel's route is new, but it relies on the old decision.
-    late = open_channel(house, service)
+    late = open_channel(node, service)
     late.publish(b"2", key="q")
-    house.advance(1)
+    node.advance(1)
     ann.publish(b"3", key="q")
     late.publish(b"4", key="q")
     service.deny()
@@ -163,13 +163,13 @@ def test_a_cached_route_expires_with_its_decision(house, service, ann, ch):
 
 
 @pytest.mark.parametrize("target_queue", ["", "q"])
-def test_changing_routing_keys_does_not_extend_a_decision(house, service, ann, target_queue):
-    house.core_client(ann.peer).target_queue = target_queue
+def test_changing_routing_keys_does_not_extend_a_decision(node, service, ann, target_queue):
+    node.core_client(ann.peer).target_queue = target_queue
     ann.publish(key="a")
     service.allow()
-    house.advance(CACHE_S - 1)
+    node.advance(CACHE_S - 1)
     ann.publish(key="b")
-    house.advance(1)
+    node.advance(1)
     ann.publish(key="b")
     service.deny()
     ann.expect_channel_close(403)
@@ -200,22 +200,22 @@ def test_a_shovel_stops_when_its_author_loses_a_permission():
     assert sites.here.get_bodies("out") == [b"2"]
 
 
-def test_a_client_that_always_waits_cannot_keep_an_old_decision(house, service, ann):
+def test_a_client_that_always_waits_cannot_keep_an_old_decision(node, service, ann):
     with ann.peer.one_write():
         for name in ("q", "other", "q"):
             ann.send(Queue.Declare(queue=name, nowait=True))
     service.allow()
-    house.advance(CACHE_S)
+    node.advance(CACHE_S)
     service.allow()
     assert service.deny()["name"] == "q"
     ann.expect_channel_close(403)
 
 
-def test_a_publish_that_waits_is_charged_once_against_a_rate_limit(house, service, ann):
-    set_vhost_limits(house.node.broker, "/", {"max-publish-rate": 1})
+def test_a_publish_that_waits_is_charged_once_against_a_rate_limit(node, service, ann):
+    set_vhost_limits(node.broker, "/", {"max-publish-rate": 1})
     ann.publish(b"m", key="q")
     service.allow()
-    assert house.queue("q").ready_count() == 1
+    assert node.queue("q").ready_count() == 1
 
 
 class ClusterBench:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from pamqp import frame
 from pamqp.commands import Basic, Channel, Queue, Tx
 
-from tests.core.house import PERSISTENT, House, items
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode, items
 
 
-def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(house: House) -> None:
-    peer = house.connect()
+def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(node: MemoryNode) -> None:
+    peer = node.connect()
     ch, second = peer.open_channel(), peer.open_channel()
     ch.declare_queue("q")
     for channel in (ch, second):
@@ -24,42 +25,42 @@ def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(house: House) 
     assert seen == [(1, Queue.DeleteOk), (1, Basic.Cancel), (2, Basic.Cancel)]
 
 
-def test_an_answer_that_waits_for_the_disk_comes_first(house: House) -> None:
-    ch = house.channel()
+def test_an_answer_that_waits_for_the_disk_comes_first(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.consume("q", "c")
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Queue.Delete(queue="q"))
     assert items(ch) == []
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Queue.DeleteOk)
     assert ch.expect(Basic.Cancel).consumer_tag == "c"
 
 
-def test_after_that_others_are_heard_of_at_once(house: House) -> None:
-    ch = house.channel()
+def test_after_that_others_are_heard_of_at_once(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q")
     ch.delete_queue("q")
     ch.declare_queue("q")
     ch.consume("q", "c")
-    house.channel().delete_queue("q")
+    node.channel().delete_queue("q")
     ch.expect(Basic.Cancel)
 
 
-def test_the_answer_to_a_cancel_may_cross_a_commit(house: House) -> None:
-    ch = house.channel()
+def test_the_answer_to_a_cancel_may_cross_a_commit(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(key="q", properties=PERSISTENT)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Tx.Commit())
     ch.send(Basic.CancelOk("c"))
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Tx.CommitOk)
 
 
-def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(house: House) -> None:
-    ch = house.channel()
+def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.send(Queue.Purge(queue="missing"))
     ch.expect(Channel.Close)
     ch.send(Channel.CloseOk())
@@ -67,8 +68,8 @@ def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(house: House) 
     ch.peer.open_channel().declare_queue("q")
 
 
-def test_an_answer_to_no_cancel_leaves_the_consumer(house: House) -> None:
-    ch = house.channel()
+def test_an_answer_to_no_cancel_leaves_the_consumer(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q")
     ch.consume("q", "c")
     ch.send(Basic.CancelOk("c"))

@@ -12,78 +12,82 @@ from pamqp.heartbeat import Heartbeat
 
 from amqbroker import errors, log
 from amqbroker.sessions import client as client_module
-from tests.core.house import House, core, items
-from tests.semantics import wire
-from tests.semantics.messages import Message
-from tests.semantics.peer import Channel, Peer
-from tests.semantics.transports import NodeTransport
+from tests.support import wire
+from tests.support.messages import Message
+from tests.support.node import MemoryNode, items
+from tests.support.peer import Channel, Peer
+from tests.support.transports import NodeTransport
 
 
-def test_a_client_that_does_not_read_its_answers_is_not_read(house: House, ch: Channel) -> None:
+def test_a_client_that_does_not_read_its_answers_is_not_read(node: MemoryNode, ch: Channel) -> None:
     """It asks for more than it takes: what it sent stays in its socket, and is answered later."""
     ch.declare_queue("q")
     ch.fill("q", b"x" * 200_000)
-    client = house.core_client(ch.peer)
-    house.paused = True
+    client = node.core_client(ch.peer)
+    node.paused = True
     for _ in range(15):
         for _ in range(2):
             ch.send(Basic.Get(queue="q"))
             ch.send(Basic.Recover(requeue=True))
-        house.settle()
+        node.settle()
     assert client.must_pause()
     assert client.output.size() <= client_module.UNREAD_REPLY_BYTES_MAX + 600_000
-    house.paused = False
+    node.paused = False
     found = [item for item in items(ch) if isinstance(item, Message)]
     assert len(found) == 30
     assert not client.must_pause()
 
 
-def test_a_consumer_that_does_not_read_while_it_writes_is_read(house: House, ch: Channel) -> None:
+def test_a_consumer_that_does_not_read_while_it_writes_is_read(
+    node: MemoryNode, ch: Channel
+) -> None:
     """It gets nothing more meanwhile."""
     large = b"x" * 600_000
     ch.declare_queue("tasks")
     ch.declare_queue("results")
     ch.fill("tasks", large, large, large)
-    house.paused = True
+    node.paused = True
     ch.send(Basic.Consume(queue="tasks"))
-    house.settle()
+    node.settle()
     for _ in range(5):
         ch.publish(b"result", key="results")
-        house.settle()
-    assert house.queue("results").ready_count() == 5
-    assert house.queue("tasks").ready_count() == 2
-    house.paused = False
+        node.settle()
+    assert node.queue("results").ready_count() == 5
+    assert node.queue("tasks").ready_count() == 2
+    node.paused = False
     ch.expect(Basic.ConsumeOk)
     assert [ch.expect_delivery().body == large for _ in range(3)] == [True] * 3
 
 
-def test_a_publisher_is_not_read_while_the_disk_is_behind(house: House, ch: Channel) -> None:
-    consumer = house.channel()
+def test_a_publisher_is_not_read_while_the_disk_is_behind(node: MemoryNode, ch: Channel) -> None:
+    consumer = node.channel()
     ch.declare_queue("q", durable=True)
     ch.confirm()
-    limit = core(house.node).config.store.journal_pending_bytes_max
-    house.disk_is_slow = True
+    limit = node.broker.config.store.journal_pending_bytes_max
+    node.disk_is_slow = True
     body = b"x" * (limit // 4)
     for _ in range(6):
         ch.publish(body, key="q", properties=Basic.Properties(delivery_mode=2))
-    assert house.core_client(ch.peer).must_pause()
-    assert house.queue("q").line.ready.count < 6
-    assert not house.core_client(consumer.peer).must_pause(), "it publishes nothing"
-    house.disk_is_slow = False
+    assert node.core_client(ch.peer).must_pause()
+    assert node.queue("q").line.ready.count < 6
+    assert not node.core_client(consumer.peer).must_pause(), "it publishes nothing"
+    node.disk_is_slow = False
     ch.expect_confirms(6)
-    assert house.queue("q").line.ready.count == 6
+    assert node.queue("q").line.ready.count == 6
 
 
-def test_a_client_is_not_read_while_much_waits_behind_a_reply(house: House, ch: Channel) -> None:
+def test_a_client_is_not_read_while_much_waits_behind_a_reply(
+    node: MemoryNode, ch: Channel
+) -> None:
     """Commands behind a method that waits for the disk are kept, but not without limit."""
-    client = house.core_client(ch.peer)
-    house.disk_is_slow = True
+    client = node.core_client(ch.peer)
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
     for number in range(40):
         ch.publish(b"%d" % number + b"x" * 100_000, key="q")
     assert client.must_pause()
     assert client.deferred_bytes <= client_module.DEFERRED_BYTES_MAX + 101_000
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Queue.DeclareOk)
     assert not client.must_pause()
     assert client.deferred_bytes == 0
@@ -91,9 +95,9 @@ def test_a_client_is_not_read_while_much_waits_behind_a_reply(house: House, ch: 
 
 
 @pytest.mark.parametrize("end", ["channel error", "connection"])
-def test_what_waited_is_forgotten_with_its_channel(house: House, ch: Channel, end: str) -> None:
-    client = house.core_client(ch.peer)
-    house.disk_is_slow = True
+def test_what_waited_is_forgotten_with_its_channel(node: MemoryNode, ch: Channel, end: str) -> None:
+    client = node.core_client(ch.peer)
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
     ch.publish(b"x" * 1000, key="q")
     assert client.deferred_bytes > 1000
@@ -102,45 +106,47 @@ def test_what_waited_is_forgotten_with_its_channel(house: House, ch: Channel, en
     else:
         ch.send(Queue.Purge(queue="missing"))
         ch.publish(b"x" * 1000, key="q")
-        house.disk_is_slow = False
+        node.disk_is_slow = False
         ch.expect(Queue.DeclareOk)
         ch.expect_channel_close(404)
     assert client.deferred_bytes == 0
 
 
-def test_a_publisher_that_meets_an_alarm_is_not_read_any_more(house: House, ch: Channel) -> None:
+def test_a_publisher_that_meets_an_alarm_is_not_read_any_more(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
-    reader = house.channel()
+    reader = node.channel()
     reader.consume("q", no_ack=True)
-    house.break_disk()
+    node.break_disk()
     ch.publish(b"0", key="q")
     ch.publish(b"1", key="q")
     assert ch.peer.expect(Connection.Blocked).reason == "low on disk"
     reader.expect_delivery(b"0")
     reader.expect_nothing()
-    assert [line for line in house.log_lines if "is blocked" in line] != []
+    assert [line for line in node.log_lines if "is blocked" in line] != []
 
 
-def test_a_client_that_cannot_bear_it_is_blocked_without_a_word(house: House) -> None:
-    ch = house.connect(capabilities={}).open_channel()
-    house.break_disk()
+def test_a_client_that_cannot_bear_it_is_blocked_without_a_word(node: MemoryNode) -> None:
+    ch = node.connect(capabilities={}).open_channel()
+    node.break_disk()
     ch.publish(b"0", key="q")
     assert ch.peer.waiting() == []
-    assert house.core_client(ch.peer).must_pause()
+    assert node.core_client(ch.peer).must_pause()
 
 
 def test_after_a_channel_error_the_channel_is_deaf_until_close_ok(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"m")
     ch.must_get("q")
-    house.paused = True
+    node.paused = True
     ch.send(Queue.Purge(queue="missing"))
     ch.send(Queue.Delete(queue="q"))
     ch.publish(b"late", key="q")
     ch.ack(1)
-    house.paused = False
+    node.paused = False
     ch.expect_channel_close(404)
     ch.open()
     message = ch.must_get("q")
@@ -174,17 +180,17 @@ def test_closes_that_cross_are_both_answered(ch: Channel) -> None:
 
 
 def test_a_close_that_waits_for_an_answer_is_answered_though_the_broker_closes_first(
-    house: House,
+    node: MemoryNode,
 ) -> None:
-    ch = house.connect(capabilities={}).open_channel()
+    ch = node.connect(capabilities={}).open_channel()
     ch.declare_queue("q", arguments={"x-consumer-timeout": 1000})
     ch.fill("q", b"m")
     ch.consume("q")
     ch.expect_delivery(b"m")
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="other", durable=True))
     ch.send(ChannelMethods.Close(200, "", 0, 0))
-    house.advance(2.0)
+    node.advance(2.0)
     assert ch.expect(ChannelMethods.Close).reply_code == 406
     ch.expect(ChannelMethods.CloseOk)
     ch.send(ChannelMethods.CloseOk())
@@ -192,7 +198,7 @@ def test_a_close_that_waits_for_an_answer_is_answered_though_the_broker_closes_f
 
 
 def test_a_channel_that_is_closed_in_the_middle_of_a_message_forgets_it(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
     ch.peer.send_raw(wire.publish(ch.number, "", "q") + wire.header(ch.number, 10))
@@ -200,12 +206,12 @@ def test_a_channel_that_is_closed_in_the_middle_of_a_message_forgets_it(
     other = ch.peer.open_channel()
     other.publish(b"whole", key="q")
     ch.peer.drop()
-    assert house.channel().get_bodies("q") == [b"whole"]
+    assert node.channel().get_bodies("q") == [b"whole"]
 
 
-def test_the_limit_of_channels_counts_those_that_are_open(house: House) -> None:
-    peer = house.connect()
-    client = house.core_client(peer)
+def test_the_limit_of_channels_counts_those_that_are_open(node: MemoryNode) -> None:
+    peer = node.connect()
+    client = node.core_client(peer)
     client.channel_max = 2
     first = peer.open_channel()
     peer.open_channel()
@@ -218,27 +224,27 @@ def test_the_limit_of_channels_counts_those_that_are_open(house: House) -> None:
     )
 
 
-def test_a_connection_error_takes_all_with_it_at_once(house: House, ch: Channel) -> None:
+def test_a_connection_error_takes_all_with_it_at_once(node: MemoryNode, ch: Channel) -> None:
     """Before close-ok: another connection finds messages requeued and exclusive queues gone."""
     ch.declare_queue("q")
     ch.declare_queue("own", exclusive=True)
     ch.fill("q", b"m")
     ch.must_get("q")
     ch.send(ChannelMethods.Open())
-    other = house.channel()
+    other = node.channel()
     assert other.must_get("q", no_ack=True).redelivered
     assert not other.queue_exists("own")
-    assert house.vhost().connections == 1
+    assert node.vhost().connections == 1
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - second 'channel.open' seen")
 
 
-def test_a_closing_connection_waits_so_long_for_close_ok(house: House, ch: Channel) -> None:
+def test_a_closing_connection_waits_so_long_for_close_ok(node: MemoryNode, ch: Channel) -> None:
     ch.send(ChannelMethods.Open())
     ch.peer.expect(Connection.Close)
-    house.advance(client_module.CLOSE_OK_TIMEOUT_S - 0.1)
+    node.advance(client_module.CLOSE_OK_TIMEOUT_S - 0.1)
     ch.send(Basic.Qos())
     assert ch.peer.waiting() == []
-    house.advance(0.2)
+    node.advance(0.2)
     ch.peer.expect_dropped()
 
 
@@ -262,34 +268,34 @@ def test_a_close_behind_a_mistake_is_answered_once(ch: Channel) -> None:
     ("heartbeat", "patience_s"), [(0, client_module.CLOSE_OK_TIMEOUT_S), (5, 5)]
 )
 def test_a_client_that_does_not_end_its_connection_is_not_waited_for_for_ever(
-    house: House, heartbeat: int, patience_s: float
+    node: MemoryNode, heartbeat: int, patience_s: float
 ) -> None:
-    peer = house.connect(heartbeat=heartbeat)
+    peer = node.connect(heartbeat=heartbeat)
     for _ in range(2):
         peer.send(0, Connection.Close(200, "", 0, 0))
         peer.expect(Connection.CloseOk)
-    house.advance(patience_s - 0.1)
+    node.advance(patience_s - 0.1)
     assert not peer.transport.closed
-    house.advance(0.2)
+    node.advance(0.2)
     peer.expect_dropped()
 
 
-def test_a_lost_connection_leaves_no_timer(house: House) -> None:
-    peer = house.connect(heartbeat=10)
-    assert house.node.next_deadline() is not None
+def test_a_lost_connection_leaves_no_timer(node: MemoryNode) -> None:
+    peer = node.connect(heartbeat=10)
+    assert node.node.next_deadline() is not None
     peer.drop()
-    assert house.node.next_deadline() is None
-    assert core(house.node).clients == {}
-    assert (core(house.node).open_connections, house.vhost().connections) == (0, 0)
+    assert node.node.next_deadline() is None
+    assert node.broker.clients == {}
+    assert (node.broker.open_connections, node.vhost().connections) == (0, 0)
 
 
-def test_a_peer_that_says_nothing_is_let_go(house: House) -> None:
-    transport = house.transport()
-    house.advance(core(house.node).config.limits.handshake_timeout_s + 0.1)
+def test_a_peer_that_says_nothing_is_let_go(node: MemoryNode) -> None:
+    transport = node.transport()
+    node.advance(node.broker.config.limits.handshake_timeout_s + 0.1)
     assert transport.closed
 
 
-def test_bytes_that_come_one_by_one_are_the_same(house: House, ch: Channel) -> None:
+def test_bytes_that_come_one_by_one_are_the_same(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     raw = wire.publish(ch.number, "", "q") + wire.content(ch.number, b"\0\0", b"body")
     raw += frame.marshal(Basic.Get(queue="q", no_ack=True), ch.number)
@@ -298,19 +304,19 @@ def test_bytes_that_come_one_by_one_are_the_same(house: House, ch: Channel) -> N
     assert ch._message(Basic.GetOk).body == b"body"
 
 
-def _refused_login(house: House) -> None:
+def _refused_login(node: MemoryNode) -> None:
     """By a client that has sent the whole handshake at once."""
-    peer = Peer(house.transport())
+    peer = Peer(node.transport())
     peer.greet()
     with peer.one_write():
         peer.log_in("guest", "wrong")
         peer.send(0, Connection.TuneOk(10, 131072, 0))
         peer.send(0, Connection.Open())
-    house.advance(5)
+    node.advance(5)
 
 
-def _missing_vhost(house: House) -> None:
-    peer = Peer(house.transport())
+def _missing_vhost(node: MemoryNode) -> None:
+    peer = Peer(node.transport())
     peer.greet()
     peer.log_in()
     peer.expect(Connection.Tune)
@@ -319,50 +325,50 @@ def _missing_vhost(house: House) -> None:
     peer.expect_connection_close(530)
 
 
-def _missed_heartbeats(house: House) -> None:
-    house.connect(heartbeat=10)
-    house.advance(31)
+def _missed_heartbeats(node: MemoryNode) -> None:
+    node.connect(heartbeat=10)
+    node.advance(31)
 
 
-def _mistake(house: House) -> None:
-    ch = house.channel()
+def _mistake(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.send(Basic.Publish(exchange="", routing_key="q", immediate=True))
     ch.publish(b"m", key="q", immediate=True)
     ch.peer.expect_connection_close(505)
 
 
-def _no_farewell(house: House) -> None:
+def _no_farewell(node: MemoryNode) -> None:
     """As the producers of Celery end."""
-    house.channel().peer.drop()
+    node.channel().peer.drop()
 
 
-def _farewell(house: House) -> None:
-    peer = house.channel().peer
+def _farewell(node: MemoryNode) -> None:
+    peer = node.channel().peer
     peer.send(0, Connection.Close(320, "so long", 0, 0))
     peer.drop()
 
 
-def _broken_network(house: House) -> None:
-    transport = house.channel().peer.transport
+def _broken_network(node: MemoryNode) -> None:
+    transport = node.channel().peer.transport
     assert isinstance(transport, NodeTransport)
-    house.node.client_lost(transport._id, "timed out", house.now)
-    del house._connections[transport._id]
+    node.node.client_lost(transport._id, "timed out", node.now)
+    del node._connections[transport._id]
 
 
-def _half_a_message(house: House) -> None:
-    ch = house.channel()
+def _half_a_message(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.peer.send_raw(wire.publish(ch.number, "", "q") + wire.header(ch.number, 10) + b"\3\0")
     ch.peer.drop()
 
 
-def _half_a_handshake(house: House) -> None:
-    peer = Peer(house.transport())
+def _half_a_handshake(node: MemoryNode) -> None:
+    peer = Peer(node.transport())
     peer.greet()
     peer.drop()
 
 
-def _no_login(house: House) -> None:
-    Peer(house.transport()).greet()
+def _no_login(node: MemoryNode) -> None:
+    Peer(node.transport()).greet()
 
 
 @pytest.mark.parametrize(
@@ -381,40 +387,42 @@ def _no_login(house: House) -> None:
     ],
 )
 def test_the_log_says_once_how_a_connection_ended(
-    house: House, end: Callable[[House], None], how: str
+    node: MemoryNode, end: Callable[[MemoryNode], None], how: str
 ) -> None:
-    house.log_lines.clear()
-    end(house)
-    house.advance(60)
-    ends = [line for line in house.log_lines if " opened: " not in line]
+    node.log_lines.clear()
+    end(node)
+    node.advance(60)
+    ends = [line for line in node.log_lines if " opened: " not in line]
     assert len(ends) == 1, ends
     assert f" {how}" in ends[0]
 
 
-def test_a_mistake_is_an_error_in_the_log_and_a_forced_end_is_none(house: House) -> None:
+def test_a_mistake_is_an_error_in_the_log_and_a_forced_end_is_none(node: MemoryNode) -> None:
     for code, level in ((errors.CONNECTION_FORCED, log.INFO), (errors.FRAME_ERROR, log.ERROR)):
-        client = house.core_client(house.channel().peer)
+        client = node.core_client(node.channel().peer)
         client.close(errors.ConnectionException(code, "the reason"))
-        assert core(house.node).turn.log_lines[-1].level == level
+        assert node.broker.turn.log_lines[-1].level == level
 
 
-def test_a_connection_that_has_not_begun_can_be_ended(house: House) -> None:
-    peer = Peer(house.transport())
+def test_a_connection_that_has_not_begun_can_be_ended(node: MemoryNode) -> None:
+    peer = Peer(node.transport())
     peer.greet()
-    house.core_client(peer).force_close("the reason")
-    house.run()
+    node.core_client(peer).force_close("the reason")
+    node.run()
     assert peer.transport.closed
-    assert core(house.node).clients == {}
+    assert node.broker.clients == {}
 
 
-def test_the_log_names_the_method_that_a_channel_was_closed_for(house: House, ch: Channel) -> None:
+def test_the_log_names_the_method_that_a_channel_was_closed_for(
+    node: MemoryNode, ch: Channel
+) -> None:
     for mistake, code, name in (
         (Queue.Purge(queue="none"), 404, "queue.purge"),
         (Basic.Ack(delivery_tag=9), 406, "basic.ack"),
         (Basic.Get(queue="none"), 404, "basic.get"),
     ):
         ch.fails(mistake, code)
-        assert house.log_lines[-1].endswith(f", caused by {name}")
+        assert node.log_lines[-1].endswith(f", caused by {name}")
     ch.publish(b"m", exchange="none")
     ch.expect_channel_close(404)
-    assert house.log_lines[-1].endswith("no exchange 'none' in vhost '/', caused by basic.publish")
+    assert node.log_lines[-1].endswith("no exchange 'none' in vhost '/', caused by basic.publish")

@@ -3,13 +3,11 @@
 import pytest
 from pamqp.commands import Basic, Tx
 
-from amqbroker.sessions.commit_checks import REVOKED_TEXT
-from tests.cluster.nodes import MemoryCluster
 from tests.semantics.conftest import Bench
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.commit_errors import REFUSED, TIMED_OUT
+from tests.support.transports import NodeBroker
 
-TIMED_OUT = f"PRECONDITION_FAILED - {REVOKED_TEXT}"
-REFUSED = "PRECONDITION_FAILED - partial tx completion"
 REJECTS = {"x-overflow": "reject-publish"}
 DEDUPLICATES = {"x-message-deduplication": True, "x-deduplication-header": "key"}
 

@@ -6,24 +6,11 @@ from itertools import groupby
 
 from hypothesis import given
 from hypothesis import strategies as st
-from pamqp import commands, frame
 
 from amqbroker.queues.limits import REFUSED
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.wire.outbox import Outbox
-
-
-def _written(out: Outbox) -> list[tuple[str, int, bool]]:
-    """What was written: method, tag and multiple of each."""
-    data = b"".join(out.take())
-    found = []
-    while data:
-        used, channel, method = frame.unmarshal(data)
-        assert channel == 7
-        assert isinstance(method, commands.Basic.Ack | commands.Basic.Nack)
-        found.append((method.name, method.delivery_tag or 0, bool(method.multiple)))
-        data = data[used:]
-    return found
+from tests.sessions.written_confirms import written_confirms
 
 
 class Pair:
@@ -64,7 +51,7 @@ class Pair:
         for refused, run in groupby(range(first, first + count), self.refused.__contains__):
             tags = list(run)
             wanted.append(("Basic.Nack" if refused else "Basic.Ack", tags[-1], len(tags) > 1))
-        assert _written(self.out) == wanted
+        assert written_confirms(self.out) == wanted
         assert self.confirms.has_pending() == bool(self.waiting)
 
 
@@ -120,7 +107,7 @@ class Client:
         }
         out = Outbox([])
         self.confirms.flush(out, 7, synced)
-        for name, tag, is_multiple in _written(out):
+        for name, tag, is_multiple in written_confirms(out):
             for seq in range(1 if is_multiple else tag, tag + 1):
                 assert is_multiple or seq not in self.answers, "answered twice"
                 self.answers.setdefault(seq, name)
@@ -171,11 +158,11 @@ def test_a_journal_that_failed_refuses_what_waits(publishes: list[bool]) -> None
     left = len(pair.waiting)
     pair.confirms.nack_pending(pair.out, 7)
     last = 1 + len(publishes)
-    assert _written(pair.out) == ([("Basic.Nack", last, left > 1)] if left else [])
+    assert written_confirms(pair.out) == ([("Basic.Nack", last, left > 1)] if left else [])
     assert not pair.confirms.has_pending()
     pair.confirms.nack_pending(pair.out, 7)
     assert not pair.confirms.flush(pair.out, 7, 100)
-    assert _written(pair.out) == []
+    assert written_confirms(pair.out) == []
 
 
 def test_a_late_answer_does_not_follow_that_of_a_broken_disk() -> None:
@@ -185,9 +172,9 @@ def test_a_late_answer_does_not_follow_that_of_a_broken_disk() -> None:
     assert confirms.flush(out, 7, 1)
     confirms.release(1)
     confirms.nack_pending(out, 7)
-    assert _written(out) == [("Basic.Nack", 1, False)]
+    assert written_confirms(out) == [("Basic.Nack", 1, False)]
     assert not confirms.flush(out, 7, 1)
-    assert _written(out) == []
+    assert written_confirms(out) == []
 
 
 def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
@@ -196,11 +183,11 @@ def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
     confirms.add(REFUSED)
     confirms.add(5)
     assert confirms.flush(out, 7, 4)
-    assert _written(out) == [("Basic.Nack", 1, False)]
+    assert written_confirms(out) == [("Basic.Nack", 1, False)]
     assert (confirms.first_nacked_seq, confirms.pending_count()) == (1, 1)
     confirms.add(5)
     assert confirms.flush(out, 7, 5)
-    assert _written(out) == [("Basic.Ack", 3, True)]
+    assert written_confirms(out) == [("Basic.Ack", 3, True)]
     assert not confirms.has_pending()
 
 
@@ -226,7 +213,7 @@ def test_a_journal_that_failed_answers_what_was_refused_once() -> None:
     pair.publish(True)
     pair.refuse()
     pair.confirms.nack_pending(pair.out, 7)
-    assert _written(pair.out) == [("Basic.Nack", 2, True)]
+    assert written_confirms(pair.out) == [("Basic.Nack", 2, True)]
     pair.waiting = []
     pair.answered = 2
     pair.publish(False)

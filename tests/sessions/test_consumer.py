@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from amqbroker.queues.consumers import UNLIMITED
 from amqbroker.sessions.consumer import ChannelConsumer
-from tests.core.house import make_channel, make_entry, make_queue
+from tests.support.factories import make_channel, make_entry, make_queue
 
 
 def test_the_limits_of_a_consumer_and_of_its_channel_both_apply() -> None:

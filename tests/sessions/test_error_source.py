@@ -6,7 +6,7 @@ from amqbroker.errors import not_found
 from amqbroker.sessions.error_source import channel_of, set_failing_method
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method
-from tests.core.house import make_message
+from tests.support.factories import make_message
 
 
 def test_a_mistake_is_blamed_on_the_method_that_made_it() -> None:

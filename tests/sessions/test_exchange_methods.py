@@ -10,8 +10,8 @@ from pamqp.common import FieldTable
 from amqbroker.auth.permissions import Permissions
 from amqbroker.errors import ACCESS_REFUSED, ChannelException
 from amqbroker.sessions.exchange_methods import check_not_default
-from tests.core.house import House, assert_each_waits_for_the_disk, core
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode, assert_each_waits_for_the_disk
+from tests.support.peer import Channel
 
 
 @pytest.mark.parametrize(
@@ -30,24 +30,24 @@ from tests.semantics.peer import Channel
     ids=lambda method: str(dict(method)),
 )
 def test_a_refused_method_leaves_the_exchange_as_it_is(
-    house: House, ch: Channel, method: base.Frame
+    node: MemoryNode, ch: Channel, method: base.Frame
 ) -> None:
     ch.declare_exchange("x", "direct")
     ch.declare_queue("q")
     ch.bind("q", "x", "k")
-    before = house.vhost().exchanges["x"]
+    before = node.vhost().exchanges["x"]
     ch.fails(method, 406)
-    assert house.vhost().exchanges["x"] is before
+    assert node.vhost().exchanges["x"] is before
     ch.publish(b"m", exchange="x", key="k")
     assert ch.get_bodies("q") == [b"m"]
 
 
 @pytest.mark.parametrize(("write", "read"), [("", ".*"), (".*", "")])
 def test_who_may_not_read_or_write_has_no_alternate_exchange(
-    house: House, write: str, read: str
+    node: MemoryNode, write: str, read: str
 ) -> None:
-    core(house.node).users.users["alice"].permissions["/"] = Permissions(".*", write, read)
-    ch = house.connect("alice").open_channel()
+    node.broker.users.users["alice"].permissions["/"] = Permissions(".*", write, read)
+    ch = node.connect("alice").open_channel()
     ch.fails(Exchange.Declare(exchange="x", arguments={"alternate-exchange": "y"}), 403)
     ch.declare_exchange("x")
 
@@ -95,7 +95,7 @@ def test_other_types_ignore_what_the_consistent_hash_is_told(ch: Channel) -> Non
     ch.declare_exchange("x", "direct", arguments={"hash-header": "order"})
 
 
-def test_every_durable_change_waits(house: House, ch: Channel) -> None:
+def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
     ch.declare_exchange("y", "fanout", durable=True)
     changes: list[tuple[base.Frame, type[base.Frame]]] = [
         (
@@ -106,41 +106,43 @@ def test_every_durable_change_waits(house: House, ch: Channel) -> None:
         (Exchange.Unbind(destination="x", source="y"), Exchange.UnbindOk),
         (Exchange.Delete(exchange="x"), Exchange.DeleteOk),
     ]
-    assert_each_waits_for_the_disk(house, ch, changes)
+    assert_each_waits_for_the_disk(node, ch, changes)
 
 
 def test_an_unbind_that_takes_an_auto_delete_exchange_with_it_waits_for_both(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_exchange("x", "fanout", durable=True, auto_delete=True)
     ch.declare_exchange("y", "fanout", durable=True)
     ch.bind_exchange("y", "x")
     ch.call(Exchange.Unbind(destination="y", source="x"), Exchange.UnbindOk)
-    house.restart(clean=False)
-    ch = house.channel()
+    node.restart(clean=False)
+    ch = node.channel()
     assert not ch.exchange_exists("x")
     assert ch.exchange_exists("y")
 
 
-def test_nowait_says_nothing_and_does_it_all_the_same(house: House, ch: Channel) -> None:
+def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Channel) -> None:
     ch.send(Exchange.Declare(exchange="x", exchange_type="fanout", nowait=True))
     ch.send(Exchange.Bind(destination="amq.fanout", source="x", nowait=True))
     ch.expect_nothing()
-    assert house.vhost().exchanges["x"].has_bindings()
+    assert node.vhost().exchanges["x"].has_bindings()
     ch.send(Exchange.Unbind(destination="amq.fanout", source="x", nowait=True))
     ch.send(Exchange.Delete(exchange="x", nowait=True))
     ch.expect_nothing()
     assert not ch.exchange_exists("x")
 
 
-def test_deleting_an_exchange_takes_its_bindings_from_both_ends(house: House, ch: Channel) -> None:
+def test_deleting_an_exchange_takes_its_bindings_from_both_ends(
+    node: MemoryNode, ch: Channel
+) -> None:
     for name in ("a", "b", "c"):
         ch.declare_exchange(name, "fanout")
     ch.bind_exchange("b", "a")
     ch.bind_exchange("c", "b")
     ch.call(Exchange.Delete(exchange="b"), Exchange.DeleteOk)
     ch.declare_exchange("b", "fanout")
-    assert not any(house.vhost().exchanges[name].has_bindings() for name in ("a", "b", "c"))
+    assert not any(node.vhost().exchanges[name].has_bindings() for name in ("a", "b", "c"))
     ch.declare_queue("q")
     ch.bind("q", "c")
     ch.publish(b"m", exchange="a", mandatory=True)

@@ -7,8 +7,8 @@ from pamqp import base, commands
 
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.wire import methods as m
-from tests.core.house import House
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 # What the connection itself sees to, or what does not come as a method.
 ELSEWHERE = {"Channel.Open", "Channel.Close", "Channel.CloseOk", "Basic.Publish", "Basic.Ack"}
@@ -54,7 +54,7 @@ def test_what_only_the_broker_says_is_refused(ch: Channel, method: base.Frame) -
 @pytest.mark.parametrize(
     "method", [commands.Basic.CancelOk("t"), commands.Channel.CloseOk()], ids=["cancel", "close"]
 )
-def test_late_answers_are_borne(house: House, ch: Channel, method: base.Frame) -> None:
+def test_late_answers_are_borne(node: MemoryNode, ch: Channel, method: base.Frame) -> None:
     ch.send(method)
     ch.expect_nothing()
 

@@ -9,11 +9,12 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, small_memory
-from tests.cluster.test_sessions import broker, channel, queue
 from tests.sessions.elsewhere import RandomClient
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
+from tests.support.cluster.replicas import declared
 
 QUORUM = {"x-queue-type": "quorum"}
 

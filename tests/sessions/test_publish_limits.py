@@ -6,11 +6,11 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.listing import connection_state
 from amqbroker.management.users import clear_user_limits, list_user_limits, set_user_limits
 from amqbroker.management.vhosts import set_vhost_limits
-from tests.cluster.nodes import MemoryCluster
-from tests.core.house import House, core
-from tests.core.test_older_nodes import run_version
 from tests.semantics.conftest import Bench
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.node import MemoryNode
+from tests.support.transports import NodeBroker
 
 
 @pytest.fixture(params=[NodeBroker, MemoryCluster])
@@ -73,15 +73,15 @@ def test_a_limit_that_changes_holds_at_once(bench, limits):
 
 
 def test_the_log_says_once_whose_limit_is_reached():
-    house = House()
-    set_user_limits(core(house.node), "guest", {"max-publish-rate": 1})
-    set_vhost_limits(core(house.node), "other", {"max-publish-rate": 1})
+    node = MemoryNode()
+    set_user_limits(node.broker, "guest", {"max-publish-rate": 1})
+    set_vhost_limits(node.broker, "other", {"max-publish-rate": 1})
     for user, vhost in (("guest", "/"), ("stranger", "other")):
-        ch = house.connect(user, vhost).open_channel()
+        ch = node.connect(user, vhost).open_channel()
         for _ in range(5):
             ch.publish(key="nowhere")
-        house.advance(3.0)
-    lines = [line for line in house.log_lines if "publish rate limit" in line]
+        node.advance(3.0)
+    lines = [line for line in node.log_lines if "publish rate limit" in line]
     assert [line.partition(" has ")[0] for line in lines] == ["user 'guest'", "vhost 'other'"]
 
 

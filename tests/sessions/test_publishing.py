@@ -12,9 +12,9 @@ from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.sessions.publishing import cc_keys, check_expiration, may_have_cc
 from amqbroker.wire.properties import encode_header
-from tests.core.house import House
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.paging import PagingNode
 
 
 @pytest.mark.parametrize("text", ["0", "1", "00010", "+5", "-0", str(TIME_MS_MAX)])
@@ -98,8 +98,8 @@ class TestRememberedRoute:
         ch.publish(b"3", key="q")
         assert ch.get_bodies("q") == [b"3"]
 
-    def test_a_binding_made_on_another_channel(self, house: House, ch: Channel) -> None:
-        other = house.channel()
+    def test_a_binding_made_on_another_channel(self, node: MemoryNode, ch: Channel) -> None:
+        other = node.channel()
         other.declare_queue("q")
         ch.publish(b"0", exchange="amq.direct", key="k")
         other.bind("q", "amq.direct", "k")
@@ -124,17 +124,17 @@ class TestRememberedRoute:
         ch.open()
         assert ch.get_bodies("q") == [b"0"]
 
-    def test_a_permission_is_checked_for_each_exchange(self, house: House) -> None:
-        ch = house.connect("alice").open_channel()
+    def test_a_permission_is_checked_for_each_exchange(self, node: MemoryNode) -> None:
+        ch = node.connect("alice").open_channel()
         ch.declare_exchange("mine-x", "fanout")
         ch.publish(b"0", exchange="mine-x")
         ch.publish(b"1", exchange="amq.fanout")
         ch.expect_channel_close(403)
 
     def test_an_exclusive_queue_that_goes_with_its_connection(
-        self, house: House, ch: Channel
+        self, node: MemoryNode, ch: Channel
     ) -> None:
-        owner = house.channel()
+        owner = node.channel()
         owner.declare_queue("own", exclusive=True)
         ch.publish(b"0", key="own", mandatory=True)
         ch.expect_nothing()
@@ -143,11 +143,11 @@ class TestRememberedRoute:
         assert ch.expect_return().body == b"1"
 
 
-def test_messages_of_one_route_share_their_address(house: House, ch: Channel) -> None:
+def test_messages_of_one_route_share_their_address(node: MemoryNode, ch: Channel) -> None:
     """One object for all of them, not one a message."""
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
-    messages = [entry.message for entry in house.queue("q").line.ready.entries()]
+    messages = [entry.message for entry in node.queue("q").line.ready.entries()]
     assert len({id(message.address) for message in messages}) == 1
 
 
@@ -181,19 +181,19 @@ def test_a_return_comes_before_its_confirm(ch: Channel) -> None:
     ch.expect_confirms(1)
 
 
-def test_a_message_to_many_queues_is_one_message(house: House, ch: Channel) -> None:
+def test_a_message_to_many_queues_is_one_message(node: MemoryNode, ch: Channel) -> None:
     """Its bytes are shared, its places are not."""
     for number in range(3):
         ch.declare_queue(f"q{number}")
         ch.bind(f"q{number}", "amq.fanout")
     ch.publish(b"m", exchange="amq.fanout")
-    entries = [house.queue(f"q{number}").line.ready.entries()[0] for number in range(3)]
+    entries = [node.queue(f"q{number}").line.ready.entries()[0] for number in range(3)]
     assert len({id(entry.message) for entry in entries}) == 1
     ch.nack(ch.must_get("q0").tag)
     ch.sync()
     assert [entry.redelivered for entry in entries] == [True, False, False]
     assert isinstance(ch.call(Queue.Purge(queue="q1"), Queue.PurgeOk), Queue.PurgeOk)
-    assert house.queue("q2").line.ready.count == 1
+    assert node.queue("q2").line.ready.count == 1
 
 
 HIDDEN = Basic.Properties(delivery_mode=2, headers={"BCC": ["dead"], "mine": 1})
@@ -201,16 +201,16 @@ HIDDEN = Basic.Properties(delivery_mode=2, headers={"BCC": ["dead"], "mine": 1})
 
 @pytest.mark.parametrize("on_disk", [False, True])
 def test_hidden_keys_outlive_a_restart_and_stay_hidden(on_disk: bool) -> None:
-    house = SmallHouse() if on_disk else House()
-    ch = house.channel()
+    node = PagingNode() if on_disk else MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q", durable=True, arguments={"x-dead-letter-exchange": ""})
     ch.fill("q", b"1", b"2", properties=HIDDEN)
-    house.advance(1)
-    house.restart(clean=False)
-    ch = house.channel()
+    node.advance(1)
+    node.restart(clean=False)
+    ch = node.channel()
     ch.declare_queue("dead")
-    assert house.queue("q").line.is_head_loaded() is not on_disk
-    consumer = house.channel()
+    assert node.queue("q").line.is_head_loaded() is not on_disk
+    consumer = node.channel()
     consumer.qos(1)
     consumer.consume("q")
     message = consumer.expect_delivery(b"1")
@@ -222,22 +222,24 @@ def test_hidden_keys_outlive_a_restart_and_stay_hidden(on_disk: bool) -> None:
     assert "BCC" not in ch.must_get("dead").headers
 
 
-def test_returned_message_has_no_bcc(house: House, ch: Channel) -> None:
+def test_returned_message_has_no_bcc(node: MemoryNode, ch: Channel) -> None:
     ch.publish(b"1", key="nowhere", properties=HIDDEN, mandatory=True)
     assert ch.expect_return().headers == {"mine": 1}
 
 
-def test_a_queue_without_hidden_keys_sends_messages_as_they_are(house: House, ch: Channel) -> None:
+def test_a_queue_without_hidden_keys_sends_messages_as_they_are(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=Basic.Properties(headers={"CC": ["c"]}))
-    assert not house.queue("q").rewrites_headers
+    assert not node.queue("q").rewrites_headers
     ch.fill("q", b"2", properties=HIDDEN)
-    assert house.queue("q").rewrites_headers
+    assert node.queue("q").rewrites_headers
 
 
-def test_the_largest_message_comes_in(house: House, ch: Channel) -> None:
+def test_the_largest_message_comes_in(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
-    house.core_client(ch.peer).message_size_max = 5
+    node.core_client(ch.peer).message_size_max = 5
     ch.publish(b"12345", key="q")
     assert ch.get_bodies("q") == [b"12345"]
     ch.publish(b"123456", key="q")

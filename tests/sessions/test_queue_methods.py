@@ -8,8 +8,8 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.config import Config, Vhost
 from amqbroker.core.new_queues import SPELLING_WARNINGS_MAX
-from tests.core.house import House, assert_each_waits_for_the_disk, core, items
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode, assert_each_waits_for_the_disk, items
+from tests.support.peer import Channel
 
 
 @pytest.mark.parametrize(
@@ -24,21 +24,21 @@ from tests.semantics.peer import Channel
     ids=lambda method: str(dict(method)),
 )
 def test_a_refused_method_leaves_the_queue_as_it_is(
-    house: House, ch: Channel, method: base.Frame
+    node: MemoryNode, ch: Channel, method: base.Frame
 ) -> None:
     ch.declare_queue("q", arguments={"x-max-length": 5})
     ch.fill("q", b"m")
-    other = house.channel()
+    other = node.channel()
     other.qos(1)
     ch.bind("q", "amq.fanout")
-    blocked = house.channel()
+    blocked = node.channel()
     blocked.qos(1)
     blocked.consume("q")
     blocked.expect_delivery(b"m")
     ch.fill("q", b"n")
-    before = house.queue("q")
+    before = node.queue("q")
     ch.fails(method, 406)
-    assert house.queue("q") is before
+    assert node.queue("q") is before
     assert (before.line.ready.count, before.durable, before.auto_delete) == (1, False, False)
     assert before.arguments == {"x-max-length": 5}
 
@@ -53,37 +53,37 @@ def test_a_refused_method_leaves_the_queue_as_it_is(
     ],
 )
 def test_a_refused_declaration_makes_no_queue(
-    house: House, ch: Channel, arguments: dict[str, object]
+    node: MemoryNode, ch: Channel, arguments: dict[str, object]
 ) -> None:
-    before = core(house.node).next_queue_id
+    before = node.broker.next_queue_id
     method = Queue.Declare(queue="q", arguments=arguments)  # type: ignore[arg-type]
     ch.fails(method, 406)
     assert not ch.queue_exists("q")
-    assert core(house.node).next_queue_id == before
+    assert node.broker.next_queue_id == before
 
 
-def test_declare_ok_waits_until_the_queue_outlives_a_crash(house: House, ch: Channel) -> None:
-    house.disk_is_slow = True
+def test_declare_ok_waits_until_the_queue_outlives_a_crash(node: MemoryNode, ch: Channel) -> None:
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
     assert items(ch) == []
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Queue.DeclareOk)
-    house.restart(clean=False)
-    assert house.channel().queue_exists("q")
+    node.restart(clean=False)
+    assert node.channel().queue_exists("q")
 
 
-def test_every_durable_change_waits(house: House, ch: Channel) -> None:
+def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     changes: list[tuple[base.Frame, type[base.Frame]]] = [
         (Queue.Bind(queue="q", exchange="amq.fanout"), Queue.BindOk),
         (Queue.Unbind(queue="q", exchange="amq.fanout"), Queue.UnbindOk),
         (Queue.Delete(queue="q"), Queue.DeleteOk),
     ]
-    assert_each_waits_for_the_disk(house, ch, changes)
+    assert_each_waits_for_the_disk(node, ch, changes)
 
 
-def test_what_is_not_durable_does_not_wait(house: House, ch: Channel) -> None:
-    house.disk_is_slow = True
+def test_what_is_not_durable_does_not_wait(node: MemoryNode, ch: Channel) -> None:
+    node.disk_is_slow = True
     ch.declare_queue("q")
     ch.bind("q", "amq.fanout")
     ch.bind("q", "amq.fanout")
@@ -91,19 +91,19 @@ def test_what_is_not_durable_does_not_wait(house: House, ch: Channel) -> None:
     ch.delete_queue("q")
 
 
-def test_nowait_says_nothing_and_does_it_all_the_same(house: House, ch: Channel) -> None:
+def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Channel) -> None:
     ch.send(Queue.Declare(queue="q", nowait=True))
     ch.send(Queue.Bind(queue="q", exchange="amq.fanout", nowait=True))
     ch.publish(b"m", exchange="amq.fanout")
     ch.send(Queue.Purge(queue="q", nowait=True))
     ch.expect_nothing()
-    assert house.queue("q").line.ready.count == 0
+    assert node.queue("q").line.ready.count == 0
     ch.send(Queue.Delete(queue="q", nowait=True))
     ch.expect_nothing()
     assert not ch.queue_exists("q")
     # Nobody waits for the disk, either.
     ch.declare_queue("q", durable=True)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Queue.Delete(queue="q", nowait=True))
     assert not ch.queue_exists("q")
 
@@ -113,9 +113,9 @@ def test_made_up_names_differ(ch: Channel) -> None:
     assert len(names) == 50
 
 
-def test_a_limit_of_queues_counts_those_that_are_there(house: House) -> None:
-    house.vhost().max_queues = 2
-    ch = house.channel()
+def test_a_limit_of_queues_counts_those_that_are_there(node: MemoryNode) -> None:
+    node.vhost().max_queues = 2
+    ch = node.channel()
     ch.declare_queue("a")
     ch.declare_queue("b")
     ch.fails(
@@ -129,13 +129,15 @@ def test_a_limit_of_queues_counts_those_that_are_there(house: House) -> None:
     assert Config(vhosts=(Vhost("/", max_queues=2),)).vhosts[0].max_queues == 2
 
 
-def test_deleting_a_queue_takes_its_bindings_from_every_exchange(house: House, ch: Channel) -> None:
+def test_deleting_a_queue_takes_its_bindings_from_every_exchange(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.declare_exchange("x", "direct", auto_delete=True)
     for exchange in ("x", "amq.direct", "amq.topic"):
         ch.bind("q", exchange, "k")
     ch.delete_queue("q")
-    exchanges = house.vhost().exchanges
+    exchanges = node.vhost().exchanges
     assert "x" not in exchanges
     assert not any(exchange.has_bindings() for exchange in exchanges.values())
 
@@ -153,13 +155,13 @@ def test_counts_are_those_of_now(ch: Channel) -> None:
 
 
 def test_a_queue_that_cannot_be_deleted_for_good_loses_its_consumers(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     """Its name is free, though the disk has failed: nobody is told less for that."""
     ch.declare_queue("q", durable=True)
-    other = house.channel()
+    other = node.channel()
     other.consume("q", "c")
-    core(house.node).journal.failed("no disk")
+    node.broker.journal.failed("no disk")
     ch.send(Queue.Delete(queue="q"))
     ch.peer.expect_connection_close(541)
     assert other.expect(Basic.Cancel).consumer_tag == "c"
@@ -172,24 +174,24 @@ def test_the_time_for_consumers_may_differ_when_a_queue_is_declared_again(ch: Ch
         ch.declare_queue("q", arguments=arguments)
 
 
-def test_a_misspelt_argument_of_an_old_queue_is_told_after_a_start(house: House) -> None:
+def test_a_misspelt_argument_of_an_old_queue_is_told_after_a_start(node: MemoryNode) -> None:
     arguments = {"x-max-lenght": 5}
-    house.channel().declare_queue("q", durable=True, arguments=arguments)
-    house.restart(clean=True)
-    house.log_lines.clear()
-    house.channel().declare_queue("q", durable=True, arguments=arguments)
-    assert [line for line in house.log_lines if "x-max-lenght" in line]
+    node.channel().declare_queue("q", durable=True, arguments=arguments)
+    node.restart(clean=True)
+    node.log_lines.clear()
+    node.channel().declare_queue("q", durable=True, arguments=arguments)
+    assert [line for line in node.log_lines if "x-max-lenght" in line]
 
 
-def test_a_misspelt_argument_is_told_once_for_a_queue(house: House, ch: Channel) -> None:
-    house.log_lines.clear()
+def test_a_misspelt_argument_is_told_once_for_a_queue(node: MemoryNode, ch: Channel) -> None:
+    node.log_lines.clear()
     for name in ("a", "a", "b"):
         ch.declare_queue(name, arguments={"x-max-lenght": 5, "x-colour": "red", "x-expires": 9999})
-    assert house.log_lines == [
+    assert node.log_lines == [
         f"queue '{name}' in vhost '/': the argument 'x-max-lenght' is unknown and has no effect; "
         "did you mean 'x-max-length'?"
         for name in ("a", "b")
     ]
     for number in range(200):
         ch.declare_queue(f"q{number}", arguments={"x-max-lenght": 5})
-    assert len(house.log_lines) == SPELLING_WARNINGS_MAX
+    assert len(node.log_lines) == SPELLING_WARNINGS_MAX

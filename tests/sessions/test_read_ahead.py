@@ -10,11 +10,12 @@ from pamqp.commands import Basic, Connection, Queue, Tx
 from amqbroker.management.actions import close_connections
 from amqbroker.management.vhosts import set_vhost_limits
 from amqbroker.sessions.read_ahead import CATCH_UP_S, CHECK_INTERVAL_S, PARSE_BYTES, flush_all
-from tests.cluster.nodes import MemoryCluster
-from tests.core.house import PERSISTENT, House, core
-from tests.semantics import wire
 from tests.semantics.conftest import Bench
-from tests.semantics.transports import NodeBroker
+from tests.support import wire
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.transports import NodeBroker
 
 HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
 
@@ -182,17 +183,17 @@ def test_a_client_that_is_gone_still_binds_a_shared_queue(bench):
 
 
 def test_a_client_that_closes_only_its_own_side_gets_its_answers():
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.confirm()
-    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 10})
+    set_vhost_limits(node.broker, "/", {"max-publish-rate": 10})
     burst(ch, 5)
     ch.peer.send(0, Connection.Close(200, "", 0, 0))
-    assert house.node.client_input_ended(ch.peer.transport._id, house.now)
-    house.advance(1)
+    assert node.node.client_input_ended(ch.peer.transport._id, node.now)
+    node.advance(1)
     ch.expect_confirms(4)
     ch.peer.expect(Connection.CloseOk)
-    assert not core(house.node).clients
+    assert not node.broker.clients
 
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
@@ -257,16 +258,16 @@ def test_a_clean_stop_publishes_the_buffers(is_closed):
 
 
 def test_an_operator_can_discard_the_input_of_a_closed_connection():
-    house = House()
-    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 0})
-    ch = house.channel()
+    node = MemoryNode()
+    set_vhost_limits(node.broker, "/", {"max-publish-rate": 0})
+    ch = node.channel()
     burst(ch, 3)
     ch.peer.drop()
-    assert close_connections(core(house.node), "enough") == 1
-    house.advance(0.2)
-    assert not core(house.node).clients
-    assert core(house.node).read_ahead_bytes == 0
-    assert sum("still waiting, and are discarded" in line for line in house.log_lines) == 1
+    assert close_connections(node.broker, "enough") == 1
+    node.advance(0.2)
+    assert not node.broker.clients
+    assert node.broker.read_ahead_bytes == 0
+    assert sum("still waiting, and are discarded" in line for line in node.log_lines) == 1
 
 
 def test_a_user_whose_closed_connections_fill_the_buffers_is_refused(bench):
@@ -285,39 +286,39 @@ def test_a_user_whose_closed_connections_fill_the_buffers_is_refused(bench):
 
 
 def test_commands_that_wait_for_their_turn_outlive_the_connection():
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("out")
-    core(house.node).turn.work_max = 16
-    house.paused = True
+    node.broker.turn.work_max = 16
+    node.paused = True
     bodies = burst(ch, 100)
-    house.hand_over()
+    node.hand_over()
     ch.peer.drop()
-    house.paused = False
-    assert house.channel().get_bodies("out") == bodies
+    node.paused = False
+    assert node.channel().get_bodies("out") == bodies
 
 
 def test_publishes_behind_an_unanswered_command_outlive_the_connection():
-    house = House()
-    ch = house.channel()
-    house.disk_is_slow = True
+    node = MemoryNode()
+    ch = node.channel()
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="out", durable=True))
     bodies = burst(ch, 3)
     ch.peer.drop()
-    house.disk_is_slow = False
-    house.advance(0.1)
-    assert house.channel().get_bodies("out") == bodies
+    node.disk_is_slow = False
+    node.advance(0.1)
+    assert node.channel().get_bodies("out") == bodies
 
 
 def test_publishes_that_an_alarm_blocked_go_with_their_connection_and_are_logged():
-    house = House()
-    house.channel().declare_queue("out")
-    house.measured(disk_is_low=True)
-    ch = house.channel()
+    node = MemoryNode()
+    node.channel().declare_queue("out")
+    node.measured(disk_is_low=True)
+    ch = node.channel()
     burst(ch, 1)
     ch.peer.drop()
-    assert ch.peer.transport._id not in core(house.node).clients
-    assert any("are discarded" in line for line in house.log_lines)
+    assert ch.peer.transport._id not in node.broker.clients
+    assert any("are discarded" in line for line in node.log_lines)
 
 
 @pytest.mark.parametrize("is_redeclared", [False, True])
@@ -342,15 +343,15 @@ def test_a_closed_connection_declares_only_new_exclusive_queues(is_redeclared):
 
 
 def test_a_long_buffer_continues_in_the_next_turn_without_a_timer():
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("out")
-    set_vhost_limits(core(house.node), "/", {"max-publish-rate": 0})
+    set_vhost_limits(node.broker, "/", {"max-publish-rate": 0})
     burst(ch, 100)
-    core(house.node).turn.work_max = 16
-    set_vhost_limits(core(house.node), "/", {"max-publish-rate": -1})
-    house.advance(2 * CHECK_INTERVAL_S)
-    assert house.queue("out").ready_count() == 100
+    node.broker.turn.work_max = 16
+    set_vhost_limits(node.broker, "/", {"max-publish-rate": -1})
+    node.advance(2 * CHECK_INTERVAL_S)
+    assert node.queue("out").ready_count() == 100
 
 
 def test_input_counts_as_delayed_for_a_while_after_the_socket_is_read_again(bench):
@@ -386,20 +387,20 @@ def publishes(count):
 
 @pytest.mark.parametrize("holds_a_delivery", [False, True])
 def test_input_left_in_a_socket_is_parsed_over_many_turns(holds_a_delivery):
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("in")
     ch.fill("in", b"m")
     if holds_a_delivery:
         ch.must_get("in")
-    broker = core(house.node)
+    broker = node.broker
     # A basic.get is dropped as soon as it is parsed, so the buffer shrinks as parsing advances.
     data = frame.marshal(Basic.Get(queue="in"), 1) * 20_000
     slices = [data[at : at + 65_536] for at in range(0, len(data), 65_536)]
-    house.node.client_lost(ch.peer.transport._id, "", house.now, slices)
+    node.node.client_lost(ch.peer.transport._id, "", node.now, slices)
     sizes = [len(data), broker.read_ahead_bytes]
-    while house.node.has_work():
-        house.node.end_turn(house.now)
+    while node.node.has_work():
+        node.node.end_turn(node.now)
         sizes.append(broker.read_ahead_bytes)
     assert max(before - after for before, after in pairwise(sizes)) < 2 * PARSE_BYTES
     assert sizes[-1] == 0
@@ -429,9 +430,9 @@ def test_an_ack_at_the_end_of_a_long_remainder_is_honoured(bench):
 
 
 def test_a_shutdown_executes_input_that_is_not_parsed_yet():
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("out")
-    house.node.client_lost(ch.peer.transport._id, "", house.now, [publishes(5000)[1]])
-    flush_all(core(house.node))
-    assert core(house.node).vhosts["/"].queues["out"].ready_count() == 5000
+    node.node.client_lost(ch.peer.transport._id, "", node.now, [publishes(5000)[1]])
+    flush_all(node.broker)
+    assert node.broker.vhosts["/"].queues["out"].ready_count() == 5000

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from amqbroker.queues.limits import REFUSED
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.wire.outbox import Outbox
-from tests.sessions.test_confirms import _written
+from tests.sessions.written_confirms import written_confirms
 
 
 class Publisher:
@@ -40,7 +40,7 @@ class Publisher:
 
     def flush(self, reached):
         self.confirms.flush(self.out, 7, reached)
-        for kind, tag, multiple in _written(self.out):
+        for kind, tag, multiple in written_confirms(self.out):
             open_ones = [number for number in self.positions if number not in self.answers]
             answered = [number for number in open_ones if multiple and number <= tag] or [tag]
             for number in answered:
@@ -86,5 +86,5 @@ def test_a_broken_journal_nacks_also_what_is_answered_by_itself():
     publisher.flush(0)
     assert publisher.answers == {2: "Basic.Ack"}
     publisher.confirms.nack_pending(publisher.out, 7)
-    assert _written(publisher.out) == [("Basic.Nack", 2, True)]
+    assert written_confirms(publisher.out) == [("Basic.Nack", 2, True)]
     assert not publisher.confirms.has_pending()

@@ -10,12 +10,13 @@ from amqbroker.sessions.proxies import WINDOW_BYTES, grant_credit, open_proxy, t
 from amqbroker.sessions.remote_sessions import retry_waiting_commands
 from amqbroker.wire import methods as m
 from amqbroker.wire.replies import read_replies
-from tests.cluster.nodes import STEP_S, MemoryCluster
-from tests.cluster.test_claims import consuming
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.house import items, make_channel
-from tests.semantics.messages import Message
 from tests.sessions.elsewhere import RandomClient
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import STEP_S, MemoryCluster
+from tests.support.cluster.remote_clients import consuming
+from tests.support.factories import make_channel
+from tests.support.messages import Message
+from tests.support.node import items
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -5,34 +5,14 @@ from pamqp.commands import Basic, Connection
 from pamqp.frame import marshal
 
 from amqbroker.sessions.renewal import REFUSAL
-from tests.auth.provider import Issuer
-from tests.semantics.peer import Peer
-from tests.semantics.transports import WALL_AT_ZERO, NodeBroker
-
-
-class TokenNode(NodeBroker):
-    """A node that trusts `issuer`."""
-
-    def __init__(self):
-        super().__init__()
-        self.issuer = Issuer(lambda: WALL_AT_ZERO + self.now)
-        self.issuer.trust_on(self.node.broker)
+from tests.support.auth.provider import Issuer
+from tests.support.auth.token_node import TokenNode, log_in, renew
+from tests.support.peer import Peer
 
 
 @pytest.fixture
 def node():
     return TokenNode()
-
-
-def log_in(node, token, address="127.0.0.1"):
-    peer = Peer(node.transport(address))
-    peer.handshake("guest", token)
-    return peer
-
-
-def renew(peer, token):
-    peer.send(0, Connection.UpdateSecret(token, "renewal"))
-    peer.expect(Connection.UpdateSecretOk)
 
 
 def test_the_login_name_is_ignored(node):

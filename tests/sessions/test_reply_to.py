@@ -15,8 +15,9 @@ from amqbroker.sessions.reply_to import (
     own_reply_address,
 )
 from amqbroker.wire.writer import deliver_prefix
-from tests.core.house import House, core, make_channel, make_message
-from tests.semantics.peer import Channel
+from tests.support.factories import make_channel, make_message
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_only_a_channel_that_consumes_replies_has_an_address() -> None:
@@ -47,19 +48,19 @@ def test_a_requester_that_reads_nothing_gets_no_more_than_so_much() -> None:
 
 
 @pytest.mark.parametrize("end", ["cancel", "channel", "connection"])
-def test_a_requester_that_goes_is_forgotten(house: House, ch: Channel, end: str) -> None:
+def test_a_requester_that_goes_is_forgotten(node: MemoryNode, ch: Channel, end: str) -> None:
     tag = ch.consume(REPLY_QUEUE, no_ack=True)
-    assert len(core(house.node).reply_consumers) == 1
+    assert len(node.broker.reply_consumers) == 1
     if end == "cancel":
         ch.cancel(tag)
     elif end == "channel":
         ch.close()
     else:
         ch.peer.drop()
-    assert core(house.node).reply_consumers == {}
+    assert node.broker.reply_consumers == {}
 
 
-def test_each_channel_has_its_own_address(house: House, ch: Channel) -> None:
+def test_each_channel_has_its_own_address(node: MemoryNode, ch: Channel) -> None:
     """A reply goes to the channel that asked, not to the connection's other one."""
     ch.declare_queue("service")
     other = ch.peer.open_channel()

@@ -4,10 +4,10 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.sessions.proxies import WINDOW_BYTES, grant_credit
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.test_older_nodes import run_version
-from tests.sessions.test_commit_checks import TIMED_OUT
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.commit_errors import TIMED_OUT
 
 QUORUM = {"x-queue-type": "quorum"}
 GROUPS = QUORUM | {"x-group-header": "g"}

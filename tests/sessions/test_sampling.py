@@ -11,15 +11,7 @@ from amqbroker.sessions.sampling import (
     samples_per_object,
 )
 from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS
-from tests.core.house import core
-
-
-def sample(house):
-    """All figures of this moment."""
-    house.advance(float(SAMPLE_INTERVAL_S))
-    found = SamplingPass(core(house.node))
-    while found.step():
-        pass
+from tests.support.sampling import sample
 
 
 def figures(traffic):
@@ -30,14 +22,14 @@ def figures(traffic):
     }
 
 
-def column(house, kind, name):
+def column(node, kind, name):
     """What a list has of the only thing that it has anything of."""
-    found = [row[0] for row in kind.rows(core(house.node), [name]) if row[0]]
+    found = [row[0] for row in kind.rows(node.broker, [name]) if row[0]]
     assert len(found) == 1
     return found[0]
 
 
-def test_every_way_of_a_message_is_counted(house, ch):
+def test_every_way_of_a_message_is_counted(node, ch):
     ch.declare_queue("q")
     ch.confirm()
     for number in range(6):
@@ -47,7 +39,7 @@ def test_every_way_of_a_message_is_counted(house, ch):
     ch.publish(b"back", key="nowhere", mandatory=True)
     ch.expect_return()
     ch.expect_confirms(8, first=8)
-    consumer = house.channel()
+    consumer = node.channel()
     consumer.must_get("q", no_ack=True)
     consumer.nack(consumer.must_get("q").tag)
     consumer.ack(consumer.must_get("q").tag)
@@ -61,120 +53,120 @@ def test_every_way_of_a_message_is_counted(house, ch):
         **{"get": 2, "get_no_ack": 1, "get_empty": 1, "deliver": 4},
         **{"redeliver": 1, "ack": 5},
     }
-    assert figures(house.queue("q").traffic) == {"publish": 6, **went_out}
-    assert figures(house.core_channel(consumer).traffic) == went_out
+    assert figures(node.queue("q").traffic) == {"publish": 6, **went_out}
+    assert figures(node.core_channel(consumer).traffic) == went_out
     came_in = {
         **{"publish": 8, "publish_confirm": 8, "confirm": 8},
         **{"return_unroutable": 1, "drop_unroutable": 1},
     }
-    assert figures(house.core_channel(ch).current_traffic()) == came_in
-    assert figures(house.vhost().exchanges[""].traffic) == {
+    assert figures(node.core_channel(ch).current_traffic()) == came_in
+    assert figures(node.vhost().exchanges[""].traffic) == {
         **{"publish": 8, "publish_out": 6},
         **{"return_unroutable": 1, "drop_unroutable": 1},
     }
     # What a channel did stays when it is gone, and counts once while its client has yet to hear.
     ch.send(Basic.Ack(delivery_tag=99))
-    house.run()
-    assert figures(house.core_client(ch.peer).channels[ch.number].current_traffic()) == {}
+    node.run()
+    assert figures(node.core_client(ch.peer).channels[ch.number].current_traffic()) == {}
     ch.peer.close()
     consumer.peer.close()
-    assert figures(house.vhost().traffic) == {**came_in, **went_out}
+    assert figures(node.vhost().traffic) == {**came_in, **went_out}
 
 
-def test_rates_are_those_between_two_moments(house, ch):
+def test_rates_are_those_between_two_moments(node, ch):
     ch.declare_queue("q")
-    sample(house)
+    sample(node)
     ch.fill("q", *[b"m"] * 10)
-    sample(house)
-    assert column(house, QUEUES, "publish_rate") == 10 / SAMPLE_INTERVAL_S
-    assert column(house, QUEUES, "messages_details") == {"rate": 10 / SAMPLE_INTERVAL_S}
-    assert column(house, CHANNELS, "message_stats")["publish_details"] == {
+    sample(node)
+    assert column(node, QUEUES, "publish_rate") == 10 / SAMPLE_INTERVAL_S
+    assert column(node, QUEUES, "messages_details") == {"rate": 10 / SAMPLE_INTERVAL_S}
+    assert column(node, CHANNELS, "message_stats")["publish_details"] == {
         "rate": 10 / SAMPLE_INTERVAL_S
     }
-    assert column(house, EXCHANGES, "message_stats")["publish_in"] == 10
-    assert column(house, CONNECTIONS, "recv_oct_details")["rate"] > 10 / SAMPLE_INTERVAL_S
-    broker = core(house.node)
+    assert column(node, EXCHANGES, "message_stats")["publish_in"] == 10
+    assert column(node, CONNECTIONS, "recv_oct_details")["rate"] > 10 / SAMPLE_INTERVAL_S
+    broker = node.broker
     places = (TRAFFIC_COUNTERS.index("publish"),)
-    for history in (house.vhost().traffic.history, broker.history):
+    for history in (node.vhost().traffic.history, broker.history):
         assert rate(history, int(broker.turn.sample_number), places) == 10 / SAMPLE_INTERVAL_S
-    sample(house)
-    assert column(house, QUEUES, "message_stats")["publish_details"] == {"rate": 0.0}
-    assert column(house, QUEUES, "message_stats")["publish"] == 10
+    sample(node)
+    assert column(node, QUEUES, "message_stats")["publish_details"] == {"rate": 0.0}
+    assert column(node, QUEUES, "message_stats")["publish"] == 10
 
 
-def test_the_age_of_the_oldest_message_and_how_long_messages_waited(house, ch):
+def test_the_age_of_the_oldest_message_and_how_long_messages_waited(node, ch):
     ch.declare_queue("q")
     ch.fill("q", b"1")
     for _ in range(3):
-        sample(house)
-    assert column(house, QUEUES, "oldest_message_s") == 2 * SAMPLE_INTERVAL_S
+        sample(node)
+    assert column(node, QUEUES, "oldest_message_s") == 2 * SAMPLE_INTERVAL_S
     ch.must_get("q", no_ack=True)
-    waits = core(house.node).turn.queueing_latency
+    waits = node.broker.turn.queueing_latency
     assert waits.seconds == 3 * SAMPLE_INTERVAL_S
     ch.fill("q", b"2")
-    house.advance(4.0)
+    node.advance(4.0)
     ch.consume("q", "c", no_ack=True)
     assert ch.expect_delivery().body == b"2"
     assert waits.seconds == 3 * SAMPLE_INTERVAL_S + 4
-    house.channel().publish(b"3", key="q")
+    node.channel().publish(b"3", key="q")
     assert ch.expect_delivery().body == b"3"
     assert sum(waits.counts) == 3
 
 
-def test_the_age_of_the_oldest_delivery(house, ch):
+def test_the_age_of_the_oldest_delivery(node, ch):
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     first = ch.must_get("q")
     for _ in range(3):
-        sample(house)
-    ages = house.core_channel(ch).delivery_times
-    assert ages.age(house.now, first.tag) == 2 * SAMPLE_INTERVAL_S
+        sample(node)
+    ages = node.core_channel(ch).delivery_times
+    assert ages.age(node.now, first.tag) == 2 * SAMPLE_INTERVAL_S
     ch.ack(first.tag)
-    sample(house)
-    assert house.core_channel(ch).delivery_times is None
+    sample(node)
+    assert node.core_channel(ch).delivery_times is None
 
 
-def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(house, ch):
+def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(node, ch):
     ch.declare_queue("q")
-    turn = core(house.node).turn
+    turn = node.broker.turn
     known = []
     for _ in range(2 * SAMPLES_PER_MINUTE + 1):
         ch.publish(key="q")
-        sample(house)
+        sample(node)
         if not known or known[-1][0] != turn.sample_number // SAMPLES_PER_MINUTE:
-            known.append((turn.sample_number // SAMPLES_PER_MINUTE, house.queue("q").ready_count()))
+            known.append((turn.sample_number // SAMPLES_PER_MINUTE, node.queue("q").ready_count()))
     assert [
         (minute, turn.minute_history.value_at(minute, READY_COUNT_INDEX)) for minute, _ in known
     ] == known
     assert turn.minute == known[-1][0]
 
 
-def test_how_much_of_the_time_consumers_had_room(house, ch):
+def test_how_much_of_the_time_consumers_had_room(node, ch):
     def capacity():
-        ((found,),) = QUEUES.rows(core(house.node), ["consumer_capacity"])
+        ((found,),) = QUEUES.rows(node.broker, ["consumer_capacity"])
         return round(found, 3)
 
     ch.declare_queue("q")
     ch.fill("q", *[b"m"] * 4)
-    sample(house)
+    sample(node)
     assert capacity() == 0.0  # nobody consumes
-    house.advance(SAMPLE_INTERVAL_S * 1.0)
-    consumer = house.channel()
+    node.advance(SAMPLE_INTERVAL_S * 1.0)
+    consumer = node.channel()
     consumer.qos(1)
     consumer.consume("q", "c")
-    sample(house)
+    sample(node)
     assert capacity() == 0.5  # its prefetch is full since it came
-    sample(house)
+    sample(node)
     assert capacity() == 0.0
     for _ in range(3):
         consumer.ack(consumer.expect_delivery().tag)
     last = consumer.expect_delivery()
-    house.advance(SAMPLE_INTERVAL_S * 1.0)
-    house.channel().publish(b"m", key="q")
-    sample(house)
+    node.advance(SAMPLE_INTERVAL_S * 1.0)
+    node.channel().publish(b"m", key="q")
+    sample(node)
     assert capacity() == 0.5  # no message waited for the first half
     consumer.ack(last.tag)
-    sample(house)
+    sample(node)
     assert capacity() == 1.0
 
 
@@ -183,37 +175,37 @@ def test_more_samples_are_kept_of_few_things():
     assert found == [721, 721, 500, 121, 20, 13]
 
 
-def test_many_things_are_looked_at_in_steps(house, ch):
+def test_many_things_are_looked_at_in_steps(node, ch):
     for number in range(OBJECTS_PER_STEP + 1):
         ch.declare_queue(f"q{number}")
-    found = SamplingPass(core(house.node))
+    found = SamplingPass(node.broker)
     assert found.step()
     ch.delete_queue("q0")
     assert not found.step()
 
 
-def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(house, ch):
+def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(node, ch):
     """So they have what ended channels did. A delayed message is routed, and in no queue yet."""
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     for name in ("q", "other"):
         ch.declare_queue(name)
         ch.bind(name, "later")
-        other = house.channel()
+        other = node.channel()
         other.fill(name, b"1", b"2", b"3")
         other.peer.close()
         ch.must_get(name)
     ch.publish(exchange="later", headers={"x-delay": 60_000})
-    sample(house)
-    moment = int(core(house.node).turn.sample_number)
+    sample(node)
+    moment = int(node.broker.turn.sample_number)
     places = [
         TRAFFIC_COUNTERS.index("publish"),
         TRAFFIC_COUNTERS.index("publish_out"),
         READY_COUNT_INDEX,
         UNACKED_COUNT_INDEX,
     ]
-    for history in (house.vhost().traffic.history, core(house.node).history):
+    for history in (node.vhost().traffic.history, node.broker.history):
         assert [history.value_at(moment, place) for place in places] == [7, 7, 4, 2]
-    churn = core(house.node).churn.counters()
+    churn = node.broker.churn.counters()
     assert [
         history.value_at(moment, UNACKED_COUNT_INDEX + 1 + place) for place in range(len(churn))
     ] == churn

@@ -8,8 +8,9 @@ from pamqp.commands import Basic
 
 from amqbroker.errors import PRECONDITION_FAILED, ChannelException
 from amqbroker.sessions.settling import take_deliveries, unknown_delivery_tag
-from tests.core.house import House, make_channel, make_entry, make_queue
-from tests.semantics.peer import Channel
+from tests.support.factories import make_channel, make_entry, make_queue
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
 
 
 def test_taking_by_tag() -> None:
@@ -38,13 +39,13 @@ def test_a_tag_that_is_not_out_settles_nothing(tag: int, multiple: bool) -> None
     assert unknown_delivery_tag(tag).reply_text == caught.value.reply_text
 
 
-def test_prefetch_comes_back_by_every_way_to_settle(house: House, ch: Channel) -> None:
+def test_prefetch_comes_back_by_every_way_to_settle(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     for number in range(9):
         ch.publish(b"%d" % number, key="q")
     ch.qos(2)
     ch.consume("q")
-    consumer = next(iter(house.core_channel(ch).consumers.values()))
+    consumer = next(iter(node.core_channel(ch).consumers.values()))
     tags = [ch.expect_delivery().tag for _ in range(2)]
     ch.ack(tags[0])
     tags = [tags[1], ch.expect_delivery(b"2").tag]
@@ -59,32 +60,34 @@ def test_prefetch_comes_back_by_every_way_to_settle(house: House, ch: Channel) -
     ch.expect(Basic.RecoverOk)
     assert [ch.expect_delivery().body for _ in range(2)] == [b"6", b"7"]
     ch.expect_nothing("q")
-    assert (consumer.unacked, house.queue("q").unacked_count) == (2, 2)
+    assert (consumer.unacked, node.queue("q").unacked_count) == (2, 2)
 
 
 @pytest.mark.parametrize(
     "settle", [Basic.Ack(0, multiple=True), Basic.Nack(0, multiple=True, requeue=False)]
 )
 def test_who_settles_everything_means_what_was_sent(
-    house: House, ch: Channel, settle: base.Frame
+    node: MemoryNode, ch: Channel, settle: base.Frame
 ) -> None:
     """Not what a consumer is about to get for a publish just before."""
     ch.declare_queue("q")
     ch.consume("q")
     ch.publish(b"1", key="q")
     ch.expect_delivery(b"1")
-    house.paused = True
+    node.paused = True
     ch.publish(b"2", key="q")
     ch.send(settle)
-    house.paused = False
+    node.paused = False
     second = ch.expect_delivery(b"2")
-    assert house.queue("q").unacked_count == 1
+    assert node.queue("q").unacked_count == 1
     ch.ack(second.tag)
     ch.expect_nothing("q")
-    assert house.queue("q").unacked_count == 0
+    assert node.queue("q").unacked_count == 0
 
 
-def test_what_a_cancelled_consumer_holds_is_settled_without_it(house: House, ch: Channel) -> None:
+def test_what_a_cancelled_consumer_holds_is_settled_without_it(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1")
     ch.qos(1)
@@ -93,10 +96,10 @@ def test_what_a_cancelled_consumer_holds_is_settled_without_it(house: House, ch:
     ch.cancel("t")
     ch.ack(tag)
     ch.expect_nothing("q")
-    assert house.queue("q").line.ready.count == 1
+    assert node.queue("q").line.ready.count == 1
 
 
-def test_settling_after_the_queue_is_gone(house: House, ch: Channel) -> None:
+def test_settling_after_the_queue_is_gone(node: MemoryNode, ch: Channel) -> None:
     """Settled into nothing; a queue of the same name is not touched."""
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
@@ -107,5 +110,5 @@ def test_settling_after_the_queue_is_gone(house: House, ch: Channel) -> None:
     ch.nack(tags[1])
     ch.reject(tags[2])
     ch.expect_nothing("q")
-    queue = house.queue("q")
+    queue = node.queue("q")
     assert (queue.line.ready.count, queue.unacked_count) == (0, 0)

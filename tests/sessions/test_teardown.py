@@ -9,38 +9,38 @@ from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
-from tests.core.house import House, core, items
-from tests.semantics.peer import Channel
+from tests.support.node import MemoryNode, items
+from tests.support.peer import Channel
 
 COUNT = 4 * SETTLE_BATCH_SIZE + 10
 
 
 @pytest.fixture
-def out(house: House, ch: Channel) -> Channel:
+def out(node: MemoryNode, ch: Channel) -> Channel:
     """A channel with many deliveries that are not settled; one in the middle is."""
     ch.declare_queue("q")
     ch.fill("q", *[b"%d" % number for number in range(COUNT + 1)])
     ch.consume("q", "c")
-    house.run()
+    node.run()
     ch.call(Basic.Cancel("c"), Basic.CancelOk)
     items(ch)
     ch.ack(5)
-    assert house.queue("q").unacked_count == COUNT
-    core(house.node).turn.work_max = 4 * SETTLE_BATCH_SIZE
+    assert node.queue("q").unacked_count == COUNT
+    node.broker.turn.work_max = 4 * SETTLE_BATCH_SIZE
     return ch
 
 
-def turns(house: House, act: Callable[[], object]) -> int:
+def turns(node: MemoryNode, act: Callable[[], object]) -> int:
     """How many turns of its own this takes."""
-    house.paused = True
+    node.paused = True
     act()
-    house.hand_over()
+    node.hand_over()
     count = 0
-    while house.node.has_work():
-        house.node.end_turn(house.now)
+    while node.node.has_work():
+        node.node.end_turn(node.now)
         count += 1
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     return count
 
 
@@ -56,80 +56,80 @@ def turns(house: House, act: Callable[[], object]) -> int:
     ],
 )
 def test_many_deliveries_are_settled_in_several_turns(
-    house: House, out: Channel, command: Basic.Ack | Basic.Nack | Basic.Recover, ready: int
+    node: MemoryNode, out: Channel, command: Basic.Ack | Basic.Nack | Basic.Recover, ready: int
 ) -> None:
-    assert turns(house, lambda: out.send(command)) >= 2
+    assert turns(node, lambda: out.send(command)) >= 2
     left = 11 if command.name == "Basic.Ack" and command.delivery_tag == COUNT - 10 else 0
-    assert house.queue("q").unacked_count == left
-    assert house.queue("q").ready_count() == ready
+    assert node.queue("q").unacked_count == left
+    assert node.queue("q").ready_count() == ready
     if ready:
-        entries = house.queue("q").line.ready.entries()
+        entries = node.queue("q").line.ready.entries()
         assert [entry.index for entry in entries] == [n for n in range(COUNT + 1) if n != 4]
     if command.name == "Basic.Recover":
         out.expect(Basic.RecoverOk)
 
 
-def test_a_tag_that_nobody_knows_settles_nothing(house: House, out: Channel) -> None:
+def test_a_tag_that_nobody_knows_settles_nothing(node: MemoryNode, out: Channel) -> None:
     out.fails(Basic.Ack(COUNT + 2, True), 406)
-    assert house.queue("q").ready_count() == COUNT
+    assert node.queue("q").ready_count() == COUNT
 
 
 @pytest.mark.parametrize("by", ["close", "loss"])
 def test_what_a_connection_had_goes_back_in_several_turns(
-    house: House, out: Channel, by: str
+    node: MemoryNode, out: Channel, by: str
 ) -> None:
     """Meanwhile it is known to all who ask for messages that somebody holds."""
-    client = house.core_client(out.peer)
-    house.paused = True
+    client = node.core_client(out.peer)
+    node.paused = True
     if by == "close":
         out.peer.send(0, Connection.Close(200, "", 0, 0))
-        house.hand_over()
+        node.hand_over()
     else:
-        house.lose(client.id)
-    broker = core(house.node)
-    queue = house.queue("q")
+        node.lose(client.id)
+    broker = node.broker
+    queue = node.queue("q")
     assert 0 < queue.unacked_count < COUNT
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     assert len(held) == queue.unacked_count
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     assert (queue.unacked_count, queue.ready_count()) == (0, COUNT)
     assert not broker.closing_channels
     assert broker.memory.evicted_unacked_count == 0
 
 
-def test_a_clean_stop_waits_for_it(house: House) -> None:
-    ch = house.channel()
+def test_a_clean_stop_waits_for_it(node: MemoryNode) -> None:
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     properties = Basic.Properties(delivery_mode=2)
     ch.fill("q", *[b"%d" % number for number in range(COUNT)], properties=properties)
     ch.consume("q", "c")
-    house.restart(clean=True)
-    ch = house.channel()
-    assert house.queue("q").ready_count() == COUNT
+    node.restart(clean=True)
+    ch = node.channel()
+    assert node.queue("q").ready_count() == COUNT
     assert ch.must_get("q").redelivered
 
 
-def test_exclusive_queues_are_gone_before_close_ok(house: House, ch: Channel) -> None:
+def test_exclusive_queues_are_gone_before_close_ok(node: MemoryNode, ch: Channel) -> None:
     count = 100
     for number in range(count):
         ch.send(Queue.Declare(queue=f"q{number}", exclusive=True, nowait=True))
-    core(house.node).turn.work_max = count
-    assert len(house.vhost().queues) == count
+    node.broker.turn.work_max = count
+    assert len(node.vhost().queues) == count
     seen: list[int] = []
 
     def close() -> None:
         ch.peer.send(0, Connection.Close(200, "", 0, 0))
-        house.hand_over()
-        seen.append(len(house.vhost().queues))
+        node.hand_over()
+        seen.append(len(node.vhost().queues))
 
-    assert turns(house, close) > 1
+    assert turns(node, close) > 1
     assert 0 < seen[0] < count
     ch.peer.expect(Connection.CloseOk)
-    assert not house.vhost().queues
+    assert not node.vhost().queues
 
 
-def _much_in_one_commit(house: House, ch: Channel) -> None:
+def _much_in_one_commit(node: MemoryNode, ch: Channel) -> None:
     ch.declare_exchange("x", "fanout")
     for number in range(50):
         ch.declare_queue(f"q{number}")
@@ -140,46 +140,46 @@ def _much_in_one_commit(house: House, ch: Channel) -> None:
     for number in range(100):
         ch.publish(b"%d" % number, exchange="x")
     ch.ack(ch.must_get("settled").tag)
-    core(house.node).turn.work_max = 800
+    node.broker.turn.work_max = 800
 
 
-def test_a_large_commit_takes_several_turns(house: House, ch: Channel) -> None:
-    _much_in_one_commit(house, ch)
-    assert turns(house, lambda: ch.send(Tx.Commit())) > 5
+def test_a_large_commit_takes_several_turns(node: MemoryNode, ch: Channel) -> None:
+    _much_in_one_commit(node, ch)
+    assert turns(node, lambda: ch.send(Tx.Commit())) > 5
     ch.expect(Tx.CommitOk)
     assert ch.get_bodies("q49") == [b"%d" % number for number in range(100)]
-    assert house.queue("settled").unacked_count == 0
+    assert node.queue("settled").unacked_count == 0
 
 
-def test_a_commit_that_has_begun_is_carried_out_whoever_goes(house: House, ch: Channel) -> None:
-    _much_in_one_commit(house, ch)
-    house.paused = True
+def test_a_commit_that_has_begun_is_carried_out_whoever_goes(node: MemoryNode, ch: Channel) -> None:
+    _much_in_one_commit(node, ch)
+    node.paused = True
     ch.send(Tx.Commit())
-    house.hand_over()
-    assert 0 < house.queue("q0").ready_count() < 100
-    house.lose(house.core_client(ch.peer).id)
-    house.paused = False
-    house.run()
-    assert house.channel().get_bodies("q0") == [b"%d" % number for number in range(100)]
-    settled = house.queue("settled")
+    node.hand_over()
+    assert 0 < node.queue("q0").ready_count() < 100
+    node.lose(node.core_client(ch.peer).id)
+    node.paused = False
+    node.run()
+    assert node.channel().get_bodies("q0") == [b"%d" % number for number in range(100)]
+    settled = node.queue("settled")
     assert (settled.unacked_count, settled.ready_count()) == (0, 0)
 
 
 @pytest.mark.parametrize("what", ["queue", "exchange"])
-def test_many_bindings_go_in_several_turns(house: House, ch: Channel, what: str) -> None:
+def test_many_bindings_go_in_several_turns(node: MemoryNode, ch: Channel, what: str) -> None:
     ch.declare_exchange("x", "direct", durable=True)
     ch.declare_queue("q", durable=True)
     count = 2 * UNBINDS_PER_TURN + 10
     for number in range(count):
         ch.send(Queue.Bind(queue="q", exchange="x", routing_key=str(number), nowait=True))
-    assert house.vhost().exchanges["x"].binding_count() == count
+    assert node.vhost().exchanges["x"].binding_count() == count
     if what == "queue":
-        assert turns(house, lambda: ch.send(Queue.Delete(queue="q"))) >= 2
+        assert turns(node, lambda: ch.send(Queue.Delete(queue="q"))) >= 2
         ch.expect(Queue.DeleteOk)
-        assert house.vhost().exchanges["x"].binding_count() == 0
+        assert node.vhost().exchanges["x"].binding_count() == 0
     else:
-        assert turns(house, lambda: ch.send(Exchange.Delete(exchange="x"))) >= 2
+        assert turns(node, lambda: ch.send(Exchange.Delete(exchange="x"))) >= 2
         ch.expect(Exchange.DeleteOk)
-        assert "x" not in house.vhost().exchanges
-    house.restart(clean=False)
-    assert ("x" in house.vhost().exchanges) == (what == "queue")
+        assert "x" not in node.vhost().exchanges
+    node.restart(clean=False)
+    assert ("x" in node.vhost().exchanges) == (what == "queue")

@@ -9,7 +9,7 @@ from amqbroker.sessions.transaction_buffer import (
     BufferedSettlement,
     Transaction,
 )
-from tests.core.house import make_entry, make_message, make_queue
+from tests.support.factories import make_entry, make_message, make_queue
 
 
 def test_every_delivery_that_waits_is_taken_once() -> None:

@@ -6,8 +6,10 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.sessions.transaction_buffer import BufferedPublish
-from tests.core.house import PENDING_BYTES_MAX, PERSISTENT, House, core, make_message
-from tests.semantics.peer import Channel
+from tests.support.factories import make_message
+from tests.support.messages import PERSISTENT
+from tests.support.node import PENDING_BYTES_MAX, MemoryNode
+from tests.support.peer import Channel
 
 
 def _select(channel: Channel) -> None:
@@ -18,23 +20,23 @@ def _commit(channel: Channel) -> None:
     channel.call(Tx.Commit(), Tx.CommitOk)
 
 
-def test_a_commit_that_waits_for_nothing_is_over_at_once(house: House, ch: Channel) -> None:
+def test_a_commit_that_waits_for_nothing_is_over_at_once(node: MemoryNode, ch: Channel) -> None:
     """Later commands that wait for the journal are not taken for the commit."""
     _select(ch)
     _commit(ch)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Queue.Declare(queue="durable", durable=True))
     ch.send(Queue.Declare(queue="transient"))
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Queue.DeclareOk)
     ch.expect(Queue.DeclareOk)
 
 
-def test_a_command_during_a_commit_is_refused(house: House, ch: Channel) -> None:
+def test_a_command_during_a_commit_is_refused(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     _select(ch)
     ch.publish(key="q", properties=PERSISTENT)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Tx.Commit())
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -42,13 +44,13 @@ def test_a_command_during_a_commit_is_refused(house: House, ch: Channel) -> None
     )
 
 
-def test_commands_after_a_commit_that_waited_are_carried_out(house: House, ch: Channel) -> None:
+def test_commands_after_a_commit_that_waited_are_carried_out(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     _select(ch)
     ch.publish(key="q", properties=PERSISTENT)
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     ch.send(Tx.Commit())
-    house.disk_is_slow = False
+    node.disk_is_slow = False
     ch.expect(Tx.CommitOk)
     ch.send(Queue.Declare(queue="p", durable=True))
     ch.send(Queue.Declare(queue="q", passive=True))
@@ -56,7 +58,7 @@ def test_commands_after_a_commit_that_waited_are_carried_out(house: House, ch: C
     assert ch.expect(Queue.DeclareOk).message_count == 1
 
 
-def test_a_publish_keeps_the_route_it_had(house: House, ch: Channel) -> None:
+def test_a_publish_keeps_the_route_it_had(node: MemoryNode, ch: Channel) -> None:
     """Routed to names when it came: a queue that has one at the commit gets it, bound or not."""
     names = ("gone", "again", "kept", "late")
     for queue in names[:3]:
@@ -74,7 +76,7 @@ def test_a_publish_keeps_the_route_it_had(house: House, ch: Channel) -> None:
 
 
 def test_the_limit_of_a_channel_counts_what_is_settled_but_not_committed(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
     for number in range(6):
@@ -93,7 +95,9 @@ def test_the_limit_of_a_channel_counts_what_is_settled_but_not_committed(
     ch.expect_nothing("q")
 
 
-def test_a_rollback_makes_deliveries_outstanding_as_they_were(house: House, ch: Channel) -> None:
+def test_a_rollback_makes_deliveries_outstanding_as_they_were(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
     _select(ch)
@@ -101,13 +105,13 @@ def test_a_rollback_makes_deliveries_outstanding_as_they_were(house: House, ch: 
     ch.ack(tags[1])
     ch.nack(tags[0])
     ch.call(Tx.Rollback(), Tx.RollbackOk)
-    assert house.core_channel(ch).unacked.count == 3
+    assert node.core_channel(ch).unacked.count == 3
     ch.ack(tags[2], multiple=True)
     _commit(ch)
     assert ch.get("q") is None
 
 
-def test_a_channel_that_goes_forgets_its_transaction(house: House, ch: Channel) -> None:
+def test_a_channel_that_goes_forgets_its_transaction(node: MemoryNode, ch: Channel) -> None:
     """Settled but not committed is not settled; published but not committed is nothing."""
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1")
@@ -122,7 +126,7 @@ def test_a_channel_that_goes_forgets_its_transaction(house: House, ch: Channel) 
 
 
 def test_messages_that_are_requeued_at_the_commit_stand_before_those_published(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0")
@@ -135,7 +139,7 @@ def test_messages_that_are_requeued_at_the_commit_stand_before_those_published(
 
 
 def test_a_queue_that_was_made_again_hides_bcc_keys_as_the_one_before(
-    house: House, ch: Channel
+    node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
     _select(ch)
@@ -146,80 +150,82 @@ def test_a_queue_that_was_made_again_hides_bcc_keys_as_the_one_before(
     assert ch.must_get("q").headers == {"other": "o"}
 
 
-def _begin_long_commit(house: House, ch: Channel, *, size: int = 1, queue: str = "q") -> None:
+def _begin_long_commit(node: MemoryNode, ch: Channel, *, size: int = 1, queue: str = "q") -> None:
     """Twenty publishes, of which a turn carries out eight."""
     _select(ch)
     for number in range(20):
         ch.publish(b"%02d" % number + bytes(size), key=queue, properties=PERSISTENT)
-    core(house.node).turn.work_max = 8
-    house.paused = True
+    node.broker.turn.work_max = 8
+    node.paused = True
     ch.send(Tx.Commit())
-    house.hand_over()
+    node.hand_over()
 
 
-def test_no_batch_is_taken_during_a_commit(house: House, ch: Channel) -> None:
+def test_no_batch_is_taken_during_a_commit(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
-    _begin_long_commit(house, ch)
-    journal = core(house.node).journal
+    _begin_long_commit(node, ch)
+    journal = node.broker.journal
     assert 0 < len(journal.appended) < 20
     assert journal.deadline() is None
-    assert house.node.take_batch(house.now) is None
-    house.paused = False
-    house.run()
+    assert node.node.take_batch(node.now) is None
+    node.paused = False
+    node.run()
     ch.expect(Tx.CommitOk)
     assert not journal.is_held()
     assert len(ch.get_bodies("q")) == 20
 
 
-def test_a_commit_that_is_too_much_for_the_disk_goes_on(house: House, ch: Channel) -> None:
+def test_a_commit_that_is_too_much_for_the_disk_goes_on(node: MemoryNode, ch: Channel) -> None:
     """Publishers wait while so much waits for the disk, which waits for the end of the commit."""
     ch.declare_queue("q", durable=True)
-    _begin_long_commit(house, ch, size=PENDING_BYTES_MAX // 4)
-    assert core(house.node).must_publishers_wait()
-    house.paused = False
-    house.run()
+    _begin_long_commit(node, ch, size=PENDING_BYTES_MAX // 4)
+    assert node.broker.must_publishers_wait()
+    node.paused = False
+    node.run()
     ch.expect(Tx.CommitOk)
 
 
-def test_a_commit_that_had_room_has_it_to_the_end(house: House, ch: Channel) -> None:
+def test_a_commit_that_had_room_has_it_to_the_end(node: MemoryNode, ch: Channel) -> None:
     full = {"x-max-length": 20, "x-overflow": "reject-publish"}
     ch.declare_queue("q", durable=True, arguments=full)
-    other = house.channel()
-    _begin_long_commit(house, ch)
+    other = node.channel()
+    _begin_long_commit(node, ch)
     other.publish(b"other", key="q")
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     ch.expect(Tx.CommitOk)
     assert len(ch.get_bodies("q")) == 21
 
 
-def test_a_client_that_goes_during_its_commit_leaves_all_of_it(house: House, ch: Channel) -> None:
+def test_a_client_that_goes_during_its_commit_leaves_all_of_it(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
-    _begin_long_commit(house, ch)
+    _begin_long_commit(node, ch)
     ch.peer.drop()
-    house.paused = False
-    house.run()
-    assert not core(house.node).journal.is_held()
-    assert len(house.channel().get_bodies("q")) == 20
+    node.paused = False
+    node.run()
+    assert not node.broker.journal.is_held()
+    assert len(node.channel().get_bodies("q")) == 20
 
 
 @pytest.mark.parametrize(("count", "size"), [(65_537, 1), (5, 14 * 1024 * 1024)])
 def test_a_very_large_commit_is_not_atomic_and_the_log_says_so(
-    house: House, ch: Channel, count: int, size: int
+    node: MemoryNode, ch: Channel, count: int, size: int
 ) -> None:
     ch.declare_queue("q")
     _select(ch)
-    transaction = house.core_channel(ch).transaction
+    transaction = node.core_channel(ch).transaction
     assert transaction is not None
-    publish = BufferedPublish(make_message(bytes(size)), [house.queue("q")])
+    publish = BufferedPublish(make_message(bytes(size)), [node.queue("q")])
     transaction.publishes = [publish] * count
-    house.log_lines.clear()
+    node.log_lines.clear()
     _commit(ch)
-    assert [line for line in house.log_lines if "a transaction is not atomic" in line]
-    assert house.queue("q").ready_count() == count
+    assert [line for line in node.log_lines if "a transaction is not atomic" in line]
+    assert node.queue("q").ready_count() == count
 
 
-def test_a_commit_comes_in_if_a_consumer_makes_room_first(house: House, ch: Channel) -> None:
+def test_a_commit_comes_in_if_a_consumer_makes_room_first(node: MemoryNode, ch: Channel) -> None:
     """A client gets its own messages at the end of the turn."""
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     ch.consume("q", no_ack=True)

@@ -16,8 +16,8 @@ from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import CommandError, Commands
 from amqbroker.server.runner import wait_until_durable
-from tests.semantics.peer import Message, Peer
 from tests.sim.parts import Part, log_in
+from tests.support.peer import Message, Peer
 
 
 class GoneError(Exception):

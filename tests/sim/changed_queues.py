@@ -8,10 +8,10 @@ from contextlib import suppress
 
 from amqbroker.admin.registry import CommandError
 from amqbroker.management.queue_settings import change_queue
-from tests.semantics.peer import Peer
 from tests.sim import messages
 from tests.sim.administrators import GoneError, commands_of
 from tests.sim.parts import Part
+from tests.support.peer import Peer
 
 # An argument that changes nothing for a client.
 TIMEOUT = "x-consumer-timeout"

@@ -7,9 +7,9 @@ that is always full. Once the route is restored, every message must be in a queu
 from pamqp.commands import Basic, Channel, Exchange, Queue
 
 from amqbroker.queues.states import DEAD_LETTERING, count_in
-from tests.semantics.peer import Message
 from tests.sim.parts import Part, log_in
 from tests.sim.transactions import Caller
+from tests.support.peer import Message
 
 WORK, DEAD, FULL, EXCHANGE = "work to reject", "rejected work", "no room", "rejects"
 COUNT = 80

@@ -5,8 +5,8 @@ One of the two must then leave the cluster, and clients may wait only for second
 
 from pamqp.commands import Basic, Connection
 
-from tests.semantics.peer import Peer
 from tests.sim.parts import Part
+from tests.support.peer import Peer
 
 PATIENCE_S = 6.0
 

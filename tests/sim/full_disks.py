@@ -9,9 +9,9 @@ import random
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Queue, Tx
 
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.peer import Peer
 from tests.sim.parts import Part, log_in
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.peer import Peer
 
 STEPS = 60
 # A client that has waited for so long must have heard of it.

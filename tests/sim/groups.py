@@ -7,9 +7,9 @@ check therefore covers only workers whose node has remained a member since the d
 
 from pamqp.commands import Basic
 
-from tests.semantics.peer import Message
 from tests.sim.parts import Part
 from tests.sim.transactions import Caller
+from tests.support.peer import Message
 
 QUEUE = "orders"
 CUSTOMERS, ORDERS = "abcde", 40

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from hashlib import blake2b
 from unittest.mock import patch
 
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.transports import MemoryDisk
 from tests.sim import members
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.transports import MemoryDisk
 
 
 @contextmanager

@@ -6,9 +6,9 @@ Transient messages are lost with the leader that holds them. All other messages 
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.test_mirrored import small_memory
-from tests.semantics.peer import Peer
 from tests.sim.parts import Part
+from tests.support.cluster.paging import small_memory
+from tests.support.peer import Peer
 
 QUEUE = "later"
 

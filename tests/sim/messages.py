@@ -14,10 +14,10 @@ from pamqp.commands import Basic
 
 from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S, SLOW
 from amqbroker.management.policies import set_policy
-from tests.cluster import at_rest
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.semantics.peer import Message, Peer
 from tests.sim.parts import log_in
+from tests.support.cluster import at_rest
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.peer import Message, Peer
 
 QUEUES = ("q0", "q1")
 STEPS = 1500

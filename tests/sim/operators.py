@@ -12,10 +12,10 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.cluster.definitions.log import NONE
-from tests.cluster.nodes import ClusterNode
-from tests.semantics.peer import Peer
 from tests.sim import messages
 from tests.sim.parts import Part, log_in
+from tests.support.cluster.memory import ClusterNode
+from tests.support.peer import Peer
 
 QUORUM = {"x-queue-type": "quorum"}
 THERE, GONE, UNSURE = "there", "gone", "unsure"

@@ -6,7 +6,7 @@ run.
 
 from pamqp.commands import Connection
 
-from tests.semantics.peer import PROTOCOL_HEADER, Peer
+from tests.support.peer import PROTOCOL_HEADER, Peer
 
 CAPABILITIES = {"publisher_confirms": True, "consumer_cancel_notify": True}
 

@@ -7,8 +7,8 @@ from collections import Counter
 
 from pamqp.commands import Basic, Confirm
 
-from tests.semantics.peer import Peer
 from tests.sim.transactions import Caller, Part
+from tests.support.peer import Peer
 
 ONCE = {"x-message-deduplication": True}
 

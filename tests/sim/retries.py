@@ -6,9 +6,9 @@ changes, it must be processed at least once or reach the dead-letter queue.
 
 from pamqp.commands import Basic
 
-from tests.semantics.peer import Message
 from tests.sim.parts import Part
 from tests.sim.transactions import Caller
+from tests.support.peer import Message
 
 WORK, DEAD = "work to retry", "failed work"
 COUNT = 60

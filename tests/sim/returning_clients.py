@@ -8,9 +8,9 @@ every message.
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Exchange, Queue
 
-from tests.semantics.peer import Message
 from tests.sim.messages import Run
 from tests.sim.parts import Part, log_in
+from tests.support.peer import Message
 
 WORK = "work"
 PERSISTENT = Basic.Properties(delivery_mode=2)

@@ -3,9 +3,10 @@
 from pamqp import commands
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import QUORUM, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 def mirrored(nodes):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.interpreted import needs_interpreted
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.breaks import BREAKS, find
+from tests.support.interpreted import needs_interpreted
 
 # Where the search begins. A seed is another run when the code changes: then it takes longer.
 SEEDS = {

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.cluster import nodes
 from tests.sim import __main__ as sim
+from tests.support.cluster import memory as nodes
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ without write access must never reach a queue, whichever node leads that queue.
 
 from pamqp.commands import Connection
 
-from tests.auth.provider import EVERYTHING, Issuer
-from tests.semantics.transports import WALL_AT_ZERO
 from tests.sim import messages
 from tests.sim.parts import Part, log_in
+from tests.support.auth.provider import EVERYTHING, Issuer
+from tests.support.transports import WALL_AT_ZERO
 
 FORBIDDEN_QUEUE = "forbidden"
 READ_ONLY = "read:*/*"

@@ -7,8 +7,8 @@ output is durable. In a cluster both may survive, and the output is then produce
 from pamqp import commands
 from pamqp.commands import Basic, Tx
 
-from tests.semantics.peer import Message, Peer
 from tests.sim.parts import Part, log_in
+from tests.support.peer import Message, Peer
 
 TOKENS = 20
 PERSISTENT = Basic.Properties(delivery_mode=2)

@@ -5,95 +5,16 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.errors import DiskFullError
-from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry
-from amqbroker.store.backlog import Backlog
+from amqbroker.message import PENDING, SETTLED, Entry
 from amqbroker.store.directory import DAMAGED_SUFFIX, open_directory
 from amqbroker.store.inspect import inspect_directory
 from amqbroker.store.pinned_disk import PinnedDisk
-from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import FILE_HEADER_BYTES, SEGMENT, SNAPSHOT_NAME
 from amqbroker.store.segment import Segment
-from amqbroker.store.segments import FLAG_DURABLE, SegmentWriter, segment_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, make_message, take
-
-WRITER = SegmentWriter()
-
-
-class SegmentStore(Store):
-    """A store whose queue 1 moves entries to segments of three messages."""
-
-    def __init__(self, disk: FakeDisk, file_bytes_max: int = 1 << 20) -> None:
-        super().__init__(disk, file_bytes_max)
-        self.journal.segments.messages_max = 3
-
-    @property
-    def log(self) -> QueueLog:
-        """Of queue 1."""
-        return self.logs[1]
-
-    @property
-    def backlog(self) -> Backlog:
-        """Of queue 1."""
-        return self.log.backlog
-
-    def put(self, *numbers: int, transient: bool = False) -> list[Entry]:
-        """Messages into the queue, none of them written yet."""
-        entries = []
-        for number in numbers:
-            entry = Entry(make_message(b"%d" % number), 1, self.log.next_index)
-            if transient:
-                self.log.next_index += 1
-            else:
-                self.log.append(entry)
-            entries.append(entry)
-        return entries
-
-    def move(self, entries: list[Entry]) -> None:
-        """To a segment, as one write."""
-        self.backlog.append(WRITER, entries)
-        self.log.moved_to_segment(entries)
-
-    def read(self, length: int = 1 << 20) -> list[Entry]:
-        """The next piece."""
-        piece = self.backlog.next_read(length)
-        if piece is None:
-            return []
-        data = self.disk.read_at(piece.name, piece.offset, piece.length)
-        reader = self.backlog.begin_read(data)
-        found = []
-        while reader.next_block():
-            if not self.backlog.wants_block(reader):
-                continue
-            flags = self.backlog.wanted_flags
-            while (message := reader.next_record()) is not None:
-                if reader.flags & flags == flags and (
-                    not self.backlog.is_partial_block or self.backlog.is_unread(reader.index)
-                ):
-                    entry = Entry(message, 1, reader.index)
-                    entry.state = WRITTEN if reader.flags & FLAG_DURABLE else VOLATILE
-                    entry.file = -1
-                    found.append(entry)
-        kept = sum(entry.state == WRITTEN for entry in found)
-        body_bytes = sum(len(entry.message.body) for entry in found)
-        self.lost = self.backlog.end_read(reader, len(data), len(found), kept, body_bytes)
-        self.problems = reader.problems
-        return found
-
-    def read_all(self) -> list[Entry]:
-        """All that is left."""
-        found: list[Entry] = []
-        while more := self.read():
-            found += more
-        return found
-
-    def segments(self) -> list[str]:
-        """The files that are there."""
-        return [name for name in self.disk.names() if name.startswith("queues/")]
-
-
-def bodies_of(entries: list[Entry]) -> list[int]:
-    return [int(entry.message.body) for entry in entries]
+from amqbroker.store.segments import segment_name
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store, take
+from tests.support.store.segments import WRITER, SegmentStore, bodies_of, damage
 
 
 def test_a_pending_entry_goes_to_its_segment_only() -> None:
@@ -467,13 +388,6 @@ def test_after_a_crash_all_are_marked() -> None:
     store.commit()
     store.disk.crash()
     assert SegmentStore(store.disk).backlog.redelivered.items() == [(0, 3)]
-
-
-def damage(store: SegmentStore, number: int, offset: int) -> None:
-    name = segment_name(1, number)
-    data = bytearray(store.disk.content(name))
-    data[offset] ^= 1
-    store.disk.put(name, bytes(data))
 
 
 def test_a_damaged_block_is_left_out_and_its_file_kept() -> None:

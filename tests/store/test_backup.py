@@ -20,7 +20,7 @@ from amqbroker.store.inspect import inspect_directory, stored_messages
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import journal_name
 from amqbroker.store.segments import SegmentWriter, segment_name
-from tests.store.helpers import make_message, take, write
+from tests.support.store.journal import make_message, take, write
 
 
 class Folder:

@@ -11,7 +11,7 @@ from amqbroker.store.records import (
     file_header,
     header_crc,
 )
-from tests.store.helpers import SEED, make_message
+from tests.support.store.journal import SEED, make_message
 
 HEADER = file_header(JOURNAL_MAGIC, 7, SEED)
 

@@ -7,28 +7,17 @@ from contextlib import suppress
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.store.conversion import Conversion
 from amqbroker.store.directory import read_directory
 from amqbroker.store.features import ENCRYPTION, STREAMS
 from amqbroker.store.inspect import inspect_directory, stored_messages
 from amqbroker.store.keyring import TAMPERED_BLOCK, Keyring
 from amqbroker.store.records import journal_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store
-from tests.store.keys import make_keyring, tampered
-from tests.store.test_every_crash_point import Run
-from tests.store.test_keyring import SEGMENT, contents, filled_disk
-
-
-def converted(source: FakeDisk, old: Keyring | None, new: Keyring | None) -> FakeDisk:
-    """Convert a disk, and cut the copy's power as soon as it is complete."""
-    before = contents(source)
-    target = FakeDisk()
-    conversion = Conversion(source, old, new, SEED)
-    assert sum(conversion.write_to(target)) == conversion.total_bytes
-    assert contents(source) == before
-    target.crash()
-    return target
+from tests.store.converting import converted
+from tests.store.crash_run import Run
+from tests.support.store.fake_disk import FakeDisk, contents
+from tests.support.store.filled import SEGMENT, filled_disk
+from tests.support.store.journal import Store
+from tests.support.store.keys import make_keyring, tampered
 
 
 def state_of(disk: FakeDisk, keyring: Keyring | None) -> object:

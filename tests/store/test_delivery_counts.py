@@ -8,8 +8,8 @@ from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.journal import SETTLE_DELAY_S
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import SegmentWriter
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, make_message
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, make_message
 
 
 def written(index: int, deliveries: int, file: int = 1) -> Entry:

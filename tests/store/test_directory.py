@@ -17,8 +17,8 @@ from amqbroker.store.records import (
     journal_name,
 )
 from amqbroker.store.segments import SegmentWriter, segment_name
-from tests.store.fake_disk import FakeDisk, FakeFile
-from tests.store.helpers import SEED, Store, bodies, commit, make_message, take
+from tests.support.store.fake_disk import FakeDisk, FakeFile
+from tests.support.store.journal import SEED, Store, bodies, commit, make_message, take
 
 
 def filled() -> FakeDisk:

@@ -9,7 +9,7 @@ import pytest
 from amqbroker.errors import DiskError
 from amqbroker.store.disk import Disk
 from amqbroker.store.files import RealDisk
-from tests.store.fake_disk import FakeDisk
+from tests.support.store.fake_disk import FakeDisk
 
 
 @pytest.fixture(params=["real", "fake"])

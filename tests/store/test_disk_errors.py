@@ -21,7 +21,7 @@ from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
 from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
 from amqbroker.store.inspect import stored_messages
 from amqbroker.store.segments import SegmentWriter
-from tests.store.helpers import make_message
+from tests.support.store.journal import make_message
 
 FAILING = ("open", "writev", "write", "ftruncate", "replace", "listdir", "pread", "statvfs")
 SYNCS = ("fsync", "fdatasync")

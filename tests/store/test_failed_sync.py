@@ -15,9 +15,9 @@ import pytest
 from amqbroker.errors import DiskError
 from amqbroker.store.files import RealDisk
 from amqbroker.store.inspect import stored_messages
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies
-from tests.store.test_every_crash_point import Run
+from tests.store.crash_run import Run
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, bodies
 
 
 def restart(disk: FakeDisk) -> tuple[dict[bytes, bytes], list[list[bytes]]]:

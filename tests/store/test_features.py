@@ -9,8 +9,8 @@ from amqbroker.store.directory import read_directory
 from amqbroker.store.features import STREAMS
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAME, file_header, journal_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, bodies, take
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store, bodies, take
 
 
 def versions(disk: FakeDisk) -> dict[str, int]:

@@ -5,7 +5,7 @@ import pytest
 from amqbroker.store.file_checks import BlockFileCheck, MarkCheck, TextCheck
 from amqbroker.store.mark import Mark
 from amqbroker.store.records import JOURNAL_MAGIC, BlockWriter, file_header, header_crc
-from tests.store.helpers import SEED
+from tests.support.store.journal import SEED
 
 
 def journal_file():

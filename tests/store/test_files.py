@@ -29,7 +29,7 @@ from amqbroker.store.files import (
 )
 from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S, OpenFile, sync_data
 from amqbroker.store.records import JOURNAL_MAGIC, file_header, header_crc, journal_name
-from tests.store.helpers import SEED, bodies, make_message, take, write
+from tests.support.store.journal import SEED, bodies, make_message, take, write
 
 
 def publish(folder: DataDirectory, *messages: bytes) -> None:

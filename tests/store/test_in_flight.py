@@ -14,24 +14,9 @@ from amqbroker.store.in_flight import InFlightBatch, JournalFile, RewrittenEntry
 from amqbroker.store.journal import RELIEF_POSITION
 from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
 from amqbroker.store.segments import SegmentWriter
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, bodies, make_message, take
-from tests.store.test_journal import records_of
-
-PLENTY = 1 << 40
-
-
-def leave_room(disk: FakeDisk, size: int) -> None:
-    """The disk takes so much more."""
-    disk.capacity_bytes += size - disk.free_bytes()
-
-
-def refuse(store: Store, room: int = 0) -> None:
-    """The next batch has no room."""
-    leave_room(store.disk, room)
-    with pytest.raises(DiskFullError):
-        store.files.write(take(store.journal))
-    store.journal.on_disk_full("no room")
+from tests.store.decoding import records_of
+from tests.support.store.fake_disk import PLENTY, FakeDisk, leave_room
+from tests.support.store.journal import SEED, Store, bodies, make_message, refuse, take
 
 
 def test_what_a_batch_took() -> None:

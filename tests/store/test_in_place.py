@@ -15,10 +15,10 @@ from amqbroker.store.features import ENCRYPTION
 from amqbroker.store.in_place import convert_in_place, is_half_converted, settle
 from amqbroker.store.key_usage import bytes_by_key, stored_features
 from amqbroker.store.mark import MARK_NEW_NAME
-from tests.store.fake_disk import FakeDisk
-from tests.store.filled import filled_disk, stored_bodies
-from tests.store.helpers import SEED
-from tests.store.keys import make_keyring
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.filled import filled_disk, stored_bodies
+from tests.support.store.journal import SEED
+from tests.support.store.keys import make_keyring
 
 # Which of the unsynced directory changes survive a power cut: none, all, and two mixes.
 KEPT_CHANGES = (0, -1, 0x5555_5555, 0xAAAA_AAAA)

@@ -25,8 +25,8 @@ from amqbroker.store.records import (
     journal_name,
 )
 from amqbroker.store.segments import SegmentWriter, segment_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store
 
 SEGMENT = segment_name(1, 1)
 

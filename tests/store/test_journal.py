@@ -5,31 +5,17 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import PENDING, SETTLED, VOLATILE, WRITTEN, Entry
-from amqbroker.store.blocks import BlockReader
 from amqbroker.store.journal import PENDING_RANGES_MAX, Batch, Journal
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.records import (
     JOURNAL_MAGIC,
     file_header,
-    header_crc,
-    read_records,
 )
 from amqbroker.store.recovery import recover_from_bytes
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies, make_message, take
-from tests.store.test_backlog import SegmentStore
-from tests.store.test_records import Collector
-
-
-def records_of(batch: Batch, seed: bytes = bytes(8)) -> list[tuple[object, ...]]:
-    """What is in a batch."""
-    header = file_header(JOURNAL_MAGIC, batch.file_number, seed)
-    data = b"".join(batch.chunks if batch.starts_file else [header, *batch.chunks])
-    collector = Collector(data)
-    reader = BlockReader(data, header_crc(header))
-    while reader.next():
-        read_records(data, reader.start, reader.end, collector)
-    return collector.seen
+from tests.store.decoding import records_of
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, bodies, make_message, take
+from tests.support.store.segments import SegmentStore
 
 
 def append(log: QueueLog, body: bytes = b"body") -> Entry:

@@ -6,8 +6,8 @@ from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.batch import SMALL_BATCH_BYTES
 from amqbroker.store.journal_appender import BATCHES_BEFORE_PADDING, PADDING_BYTES
 from amqbroker.store.records import journal_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies, take
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, bodies, take
 
 NAME = journal_name(1)
 

@@ -6,38 +6,38 @@ import pytest
 
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import SNAPSHOT_NAME, journal_number
-from tests.core.house import PERSISTENT, core
-from tests.core.test_power_cuts import CutHouse
+from tests.support.disk_nodes import PowerCutNode
+from tests.support.messages import PERSISTENT
 
 BODIES = [b"%03d" % number * 20 for number in range(40)]
 
 
-def filled_house(*, is_encrypted=False):
+def filled_node(*, is_encrypted=False):
     """Return a node with several journal files, a snapshot, and `BODIES` in queue `q`."""
-    house = CutHouse(Random(1), (2_000,), is_encrypted=is_encrypted)
-    journal = core(house.node).journal
-    core(house.node).memory.bytes_max = 1 << 30
+    node = PowerCutNode(Random(1), (2_000,), is_encrypted=is_encrypted)
+    journal = node.broker.journal
+    node.broker.memory.bytes_max = 1 << 30
     journal.compaction_policy.sparse_divisor = 1 << 20
-    ch = house.channel()
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     journal.replace_files()
-    house.run()
+    node.run()
     for body in BODIES:
         ch.publish(body, key="q", properties=PERSISTENT)
-        house.run()
+        node.run()
     assert len(journal.files_by_number) > 1
-    return house
+    return node
 
 
-def stored_bodies(house):
+def stored_bodies(node):
     """Cut the power, and return the bodies that are recovered. Recovery must find no damage."""
-    house.folder.disk.crash()
-    house.restart(clean=False)
-    return house.channel().get_bodies("q")
+    node.folder.disk.crash()
+    node.restart(clean=False)
+    return node.channel().get_bodies("q")
 
 
-def file_name(house, kind):
-    journals = [name for name in house.folder.disk.names() if journal_number(name) is not None]
+def file_name(node, kind):
+    journals = [name for name in node.folder.disk.names() if journal_number(name) is not None]
     names = {"oldest": journals[0], "current": journals[-1]}
     return {**names, "snapshot": SNAPSHOT_NAME, "mark": MARK_NAME}[kind]
 
@@ -45,27 +45,27 @@ def file_name(house, kind):
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("kind", ["oldest", "current", "snapshot", "mark"])
 def test_a_deleted_file_is_replaced_without_loss(kind, is_encrypted):
-    house = filled_house(is_encrypted=is_encrypted)
-    journal = core(house.node).journal
-    house.folder.disk.delete(file_name(house, kind))
+    node = filled_node(is_encrypted=is_encrypted)
+    journal = node.broker.journal
+    node.folder.disk.delete(file_name(node, kind))
     journal.replace_files()
     assert journal.health.is_repairing()
-    house.run()
+    node.run()
     assert not journal.health.is_repairing()
-    assert stored_bodies(house) == BODIES
+    assert stored_bodies(node) == BODIES
 
 
 def test_a_repair_that_meets_a_full_disk_finishes_when_there_is_space():
-    house = filled_house()
-    journal, disk = core(house.node).journal, house.folder.disk
-    disk.put(file_name(house, "oldest"), b"damaged")
-    house.folder._files.truncate_padding()
+    node = filled_node()
+    journal, disk = node.broker.journal, node.folder.disk
+    disk.put(file_name(node, "oldest"), b"damaged")
+    node.folder._files.truncate_padding()
     disk.capacity_bytes -= disk.free_bytes()
     journal.replace_files()
-    house.advance(2)
+    node.advance(2)
     assert journal.is_disk_full()
     assert journal.health.is_repairing()
     disk.capacity_bytes = 1 << 40
-    house.advance(10)
+    node.advance(10)
     assert not journal.health.is_repairing()
-    assert stored_bodies(house) == BODIES
+    assert stored_bodies(node) == BODIES

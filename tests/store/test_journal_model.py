@@ -8,8 +8,8 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 from amqbroker.errors import DiskFullError
 from amqbroker.message import PENDING, WRITTEN, Entry
 from amqbroker.store.journal import RELIEF_POSITION, Batch
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, make_message
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, make_message
 
 FILE_BYTES_MAX = 400
 Key = tuple[int, int]  # queue id, index

@@ -9,55 +9,55 @@ import pytest
 from amqbroker.store.key_usage import bytes_by_key
 from amqbroker.store.keyring import key_id
 from amqbroker.store.mark import MARK_NAME
-from tests.core.house import PERSISTENT, core
-from tests.core.test_power_cuts import CutHouse
-from tests.store.keys import make_key
+from tests.support.disk_nodes import PowerCutNode
+from tests.support.messages import PERSISTENT
+from tests.support.store.keys import make_key
 
 OLD, NEW = key_id(make_key(1)), key_id(make_key(2))
 
 
-def encrypted_house() -> CutHouse:
+def encrypted_node() -> PowerCutNode:
     """Return a node that has a few messages in each of two journal files."""
-    house = CutHouse(Random(1), (1 << 20,), is_encrypted=True)
+    node = PowerCutNode(Random(1), (1 << 20,), is_encrypted=True)
     for body in (b"first", b"second"):
-        house.restart(clean=True)
-        core(house.node).memory.bytes_max = 1 << 30
-        channel = house.channel()
+        node.restart(clean=True)
+        node.broker.memory.bytes_max = 1 << 30
+        channel = node.channel()
         channel.declare_queue("q", durable=True)
         channel.publish(body, key="q", properties=PERSISTENT)
-    return house
+    return node
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["reload", "restart"])
 def test_an_idle_node_rewrites_its_journal_with_the_new_key(restarts: bool) -> None:
-    house = encrypted_house()
-    disk = house.folder.disk
-    assert house.channel().must_get("q").body == b"first"
+    node = encrypted_node()
+    disk = node.folder.disk
+    assert node.channel().must_get("q").body == b"first"
     assert list(bytes_by_key(disk)) == [OLD]
     if restarts:
         disk.keys.rotate()
-        house.restart(clean=True)
+        node.restart(clean=True)
     else:
-        disk.keys.rotate(core(house.node).journal)
-    house.run()
+        disk.keys.rotate(node.broker.journal)
+    node.run()
     sizes = [len(disk.content(name)) for name in disk.names() if name != MARK_NAME]
     assert bytes_by_key(disk) == {NEW: sum(sizes)}
     disk.keys.all = [make_key(2)]
-    house.cut_power()
-    assert house.channel().get_bodies("q") == [b"first", b"second"]
+    node.cut_power()
+    assert node.channel().get_bodies("q") == [b"first", b"second"]
 
 
 def test_a_segment_needs_its_key_until_it_is_consumed() -> None:
-    house = encrypted_house()
-    disk, memory, channel = house.folder.disk, core(house.node).memory, house.channel()
+    node = encrypted_node()
+    disk, memory, channel = node.folder.disk, node.broker.memory, node.channel()
     memory.bytes_max, memory.outbox.messages_max = 0, 100
     channel.publish(b"third", key="q", properties=PERSISTENT)
-    disk.keys.rotate(core(house.node).journal)
-    house.run()
+    disk.keys.rotate(node.broker.journal)
+    node.run()
     old_bytes = bytes_by_key(disk)[OLD]
     channel.publish(b"fourth", key="q", properties=PERSISTENT)
     assert bytes_by_key(disk)[OLD] == old_bytes
     for _ in range(3):
         channel.ack(channel.must_get("q").tag)
-    house.advance(1)
+    node.advance(1)
     assert list(bytes_by_key(disk)) == [NEW]

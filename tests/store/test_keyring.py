@@ -25,14 +25,17 @@ from amqbroker.store.records import (
     SNAPSHOT_NAME,
     journal_name,
 )
-from tests.store.fake_disk import FakeDisk
-from tests.store.filled import SEGMENT, filled_disk
-from tests.store.helpers import SEED, Store, bodies
-from tests.store.keys import blocks_of, flipped, make_key, make_keyring, tampered, with_valid_crcs
-
-
-def contents(disk: FakeDisk) -> dict[str, bytes]:
-    return {name: disk.content(name) for name in disk.names()}
+from tests.support.store.fake_disk import FakeDisk, contents
+from tests.support.store.filled import SEGMENT, filled_disk
+from tests.support.store.journal import SEED, Store, bodies
+from tests.support.store.keys import (
+    blocks_of,
+    flipped,
+    make_key,
+    make_keyring,
+    tampered,
+    with_valid_crcs,
+)
 
 
 def refusal(disk: FakeDisk, keyring: Keyring | None) -> str:

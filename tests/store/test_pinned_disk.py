@@ -9,8 +9,8 @@ from amqbroker.message import Entry
 from amqbroker.store.directory import open_directory
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.reserve import RESERVE_BYTES, RESERVE_NAME
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, bodies, commit, make_message, take
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store, bodies, commit, make_message, take
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ from __future__ import annotations
 from amqbroker.message import PENDING, SETTLED, WRITTEN, Entry
 from amqbroker.store.journal import Journal
 from amqbroker.store.queue_log import QueueLog
-from tests.store.helpers import make_message, take
+from tests.support.store.journal import make_message, take
 
 
 def append(log: QueueLog) -> Entry:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from amqbroker.store.records import SegmentRecord
 from amqbroker.store.recovered_segments import RecoveredSegments
-from tests.store.helpers import SEED
+from tests.support.store.journal import SEED
 
 INDEXES = range(30)
 STEPS = st.tuples(st.sampled_from(["put", "settle"]), st.integers(0, 19), st.integers(0, 10))

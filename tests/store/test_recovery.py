@@ -25,8 +25,8 @@ from amqbroker.store.records import (
     journal_name,
 )
 from amqbroker.store.recovery import Recovered, recover_from_bytes
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, bodies, make_message
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store, bodies, make_message
 
 
 def recover(disk: FakeDisk) -> Recovered:

@@ -10,10 +10,9 @@ import pytest
 from amqbroker.message import IN_SEGMENT, REPLACED, SETTLED, Entry
 from amqbroker.store.journal import RELIEF_POSITION
 from amqbroker.store.replacing import in_segments, ranges_of
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies, make_message, take
-from tests.store.test_backlog import SegmentStore
-from tests.store.test_in_flight import PLENTY, leave_room, refuse
+from tests.support.store.fake_disk import PLENTY, FakeDisk, leave_room
+from tests.support.store.journal import Store, bodies, make_message, refuse, take
+from tests.support.store.segments import SegmentStore
 
 
 def replace(store: Store, *entries: Entry) -> None:

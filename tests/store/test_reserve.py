@@ -8,9 +8,8 @@ import pytest
 
 from amqbroker.errors import DiskFullError
 from amqbroker.store.reserve import LAST_RESERVE_NAME, RESERVE_BYTES, RESERVE_NAMES
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies, take
-from tests.store.test_in_flight import leave_room, refuse
+from tests.support.store.fake_disk import FakeDisk, leave_room
+from tests.support.store.journal import Store, bodies, refuse, take
 
 
 def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:

@@ -6,8 +6,8 @@ from amqbroker.message import IN_SEGMENT, PENDING, SETTLED, WRITTEN, Entry
 from amqbroker.store import rewriting
 from amqbroker.store.in_flight import InFlightBatch
 from amqbroker.store.records import BlockWriter
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, make_message
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, make_message
 
 
 def entry(index: int, file: int, state: int = WRITTEN, size: int = 1) -> Entry:

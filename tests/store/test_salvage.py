@@ -8,61 +8,17 @@ from amqbroker.errors import DiskError
 from amqbroker.store.directory import ID_FILE_NAME, open_directory
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.records import (
-    FILE_HEADER_BYTES,
     SNAPSHOT_NAME,
     SNAPSHOT_NAMES,
     journal_name,
 )
 from amqbroker.store.salvage import NEEDS_REPAIR_NAME, PIECE_BYTES
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import SEED, Store, bodies, commit
-from tests.store.test_backlog import SegmentStore
+from tests.store.file_faults import FAULTS, UnreadableDisk, make_unreadable
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED, Store, bodies, commit
+from tests.support.store.segments import SegmentStore
 
 JOURNAL_NAMES = [journal_name(number) for number in (2, 3, 4)]
-
-
-class UnreadableDisk(FakeDisk):
-    """A disk on which the first sector of one file is unreadable, until the file is replaced."""
-
-    bad_inode = None
-    error_number = errno.EIO
-
-    def read(self, name):
-        return self.read_at(name, 0, 1 << 30)
-
-    def read_at(self, name, offset, length):
-        if offset == 0 and self._inode(name, "read") is self.bad_inode:
-            raise DiskError(f"cannot read {name}") from OSError(self.error_number, "failed")
-        return super().read_at(name, offset, length)
-
-    def rewrite_from(self, name, offset):
-        self.read(name)
-        super().rewrite_from(name, offset)
-
-
-def flip(offset):
-    def apply(disk, name):
-        data = bytearray(disk.content(name))
-        data[offset] ^= 1
-        disk.put(name, bytes(data))
-
-    return apply
-
-
-def make_unreadable(disk, name):
-    disk.bad_inode = disk._inode(name, "read")
-
-
-FAULTS = {
-    "flipped bit": flip(60),
-    "flipped version": flip(11),
-    "zeroed": lambda disk, name: disk.put(name, bytes(len(disk.content(name)))),
-    "truncated": lambda disk, name: disk.put(name, disk.content(name)[:50]),
-    "only a header": lambda disk, name: disk.put(name, disk.content(name)[:FILE_HEADER_BYTES]),
-    "emptied": lambda disk, name: disk.put(name, b""),
-    "deleted": lambda disk, name: (disk.delete(name), disk.sync_directory()),
-    "unreadable": make_unreadable,
-}
 
 
 def filled_disk(*, is_encrypted=False):

@@ -8,9 +8,9 @@ from amqbroker.message import IN_SEGMENT, SETTLED, WRITTEN, Entry
 from amqbroker.store import backlog
 from amqbroker.store.backlog import INDEX_MAX
 from amqbroker.store.records import FILE_HEADER_BYTES
-from tests.interpreted import needs_interpreted
-from tests.store.fake_disk import FakeDisk
-from tests.store.test_backlog import WRITER, SegmentStore, bodies_of, damage
+from tests.support.interpreted import needs_interpreted
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.segments import WRITER, SegmentStore, bodies_of, damage
 
 
 def stored(*numbers: int) -> SegmentStore:

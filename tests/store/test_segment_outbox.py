@@ -6,8 +6,8 @@ from amqbroker.store.batch import Batch
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.segment_outbox import DELETE_BUDGET_BYTES, IDLE_DELETE_BUDGET_BYTES
 from amqbroker.store.segments import segment_name
-from tests.store.fake_disk import FakeDisk
-from tests.store.test_backlog import SegmentStore
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.segments import SegmentStore
 
 
 def large_segment() -> tuple[SegmentStore, int]:

@@ -21,7 +21,7 @@ from amqbroker.store.segments import (
     segment_header,
     segment_name,
 )
-from tests.store.helpers import SEED, make_message
+from tests.support.store.journal import SEED, make_message
 
 CRC = segment_crc(7, SEED)
 Found = tuple[int, int, int, int, bytes, bytes, bytes]

@@ -6,10 +6,10 @@ from amqbroker.errors import DiskError
 from amqbroker.store.directory import read_directory
 from amqbroker.store.inspect import inspect_directory
 from amqbroker.store.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, SNAPSHOT_NAMES
-from tests.store.fake_disk import FakeDisk
-from tests.store.helpers import Store, bodies
-from tests.store.test_conversion import converted
-from tests.store.test_salvage import FAULTS, UnreadableDisk
+from tests.store.converting import converted
+from tests.store.file_faults import FAULTS, UnreadableDisk
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import Store, bodies
 
 
 def define(disk, value):

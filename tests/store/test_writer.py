@@ -13,7 +13,7 @@ from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.segment import Segment
 from amqbroker.store.segment_outbox import SegmentWrite
 from amqbroker.store.writer import BLOCKING_BATCH_BYTES_MAX, TRIAL_WRITES, JournalWriter
-from tests.store.helpers import write
+from tests.support.store.journal import write
 
 pytestmark = pytest.mark.anyio
 

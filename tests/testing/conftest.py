@@ -4,8 +4,8 @@ import pika
 import pytest
 
 from amqbroker.testing import Broker, broker, cluster
-from tests.semantics.peer import Peer
-from tests.semantics.transports import SocketTransport
+from tests.support.peer import Peer
+from tests.support.transports import SocketTransport
 
 
 @pytest.fixture(scope="module", params=[broker, cluster])

@@ -11,32 +11,32 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
-from tests.core.house import House, core
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.peer import Channel
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.paging import PagingNode
 
 
 class Lender:
     """Leases of the queue `q`, and how often somebody was told that messages came."""
 
-    def __init__(self, house: House) -> None:
-        self.house = house
-        self.leases = Leases(core(house.node))
+    def __init__(self, node: MemoryNode) -> None:
+        self.node = node
+        self.leases = Leases(node.broker)
         self.heard = 0
 
     def open(self, name: str = "a", count: int = 10) -> Lease:
         """Take messages, or wait for some."""
-        queue = self.house.queue("q")
-        lease = self.leases.open(name, self.house.vhost(), queue, count, self._hear)
-        self.house.run()
+        queue = self.node.queue("q")
+        lease = self.leases.open(name, self.node.vhost(), queue, count, self._hear)
+        self.node.run()
         return lease
 
     def settle(self, name: str, number: int, outcome: int) -> bool:
         """Settle messages of the queue."""
-        is_known = self.leases.settle(self.house.queue("q"), name, number, outcome)
-        self.house.run()
+        is_known = self.leases.settle(self.node.queue("q"), name, number, outcome)
+        self.node.run()
         return is_known
 
     def _hear(self) -> None:
@@ -44,15 +44,15 @@ class Lender:
 
 
 @pytest.fixture
-def lender(house: House) -> Lender:
-    return Lender(house)
+def lender(node: MemoryNode) -> Lender:
+    return Lender(node)
 
 
 def bodies(lease: Lease) -> list[bytes]:
     return [lent.message.body for lent in lease.received_messages]
 
 
-def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) -> None:
+def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, node: MemoryNode) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     lease = lender.open(count=2)
@@ -65,7 +65,7 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) 
     assert not lender.settle("a", 0, ACK)
     again = lender.open("b")
     again.start_expiry(60)
-    assert (again.received_messages[0].redelivered, house.queue("q").traffic.redelivered) == (
+    assert (again.received_messages[0].redelivered, node.queue("q").traffic.redelivered) == (
         True,
         1,
     )
@@ -78,8 +78,8 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, house: House) 
     assert (message.body, message.redelivered) == (b"2", True)
     ch.ack(2)
     ch.sync("q")
-    assert (house.queue("q").unacked_count, lender.leases.leased_count) == (0, 0)
-    assert core(house.node).timers.next_deadline() is None
+    assert (node.queue("q").unacked_count, lender.leases.leased_count) == (0, 0)
+    assert node.broker.timers.next_deadline() is None
 
 
 def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None:
@@ -91,16 +91,16 @@ def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None
 
 
 def test_one_who_waits_hears_once_of_all_that_a_turn_has(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     lease = lender.open()
     assert (lender.heard, lender.leases.waiting_count) == (0, 1)
-    house.paused = True
+    node.paused = True
     ch.publish(b"1", key="q")
     ch.publish(b"2", key="q")
-    house.paused = False
-    house.run()
+    node.paused = False
+    node.run()
     assert (lender.heard, bodies(lease)) == (1, [b"1", b"2"])
     lease.start_expiry(60)
     ch.publish(b"3", key="q")
@@ -109,14 +109,14 @@ def test_one_who_waits_hears_once_of_all_that_a_turn_has(
 
 
 def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     lease = lender.open()
     assert lender.settle("a", 0, REQUEUE)
     assert lease.start_expiry(10) == []
-    assert house.queue("q").ready_count() == 2
+    assert node.queue("q").ready_count() == 2
 
 
 def test_a_lease_that_has_ended_leaves_the_next_one_of_its_name_alone(
@@ -146,25 +146,27 @@ def test_a_queue_knows_how_many_more_a_lease_takes(ch: Channel, lender: Lender) 
 
 
 def test_a_lease_without_messages_awaits_the_disk_and_no_other_consumer() -> None:
-    house = SmallHouse()
-    ch, lender = house.channel(), Lender(house)
+    node = PagingNode()
+    ch, lender = node.channel(), Lender(node)
     ch.declare_queue("q", durable=True, arguments={"x-single-active-consumer": True})
     ch.fill("q", b"1", b"2", b"3")
     ch.qos(1)
     ch.consume("q", "c")
     ch.expect_delivery(b"1")
-    house.disk_is_slow = True
+    node.disk_is_slow = True
     lease = lender.open()
     assert not lease.is_awaiting_page_in()
     ch.cancel("c")
     assert lease.is_awaiting_page_in()
-    house.disk_is_slow = False
-    house.run()
+    node.disk_is_slow = False
+    node.run()
     assert (bodies(lease), lease.is_awaiting_page_in()) == ([b"2", b"3"], False)
 
 
-def test_consumers_and_waiting_leases_take_turns(ch: Channel, lender: Lender, house: House) -> None:
-    house.is_unfinished = True
+def test_consumers_and_waiting_leases_take_turns(
+    ch: Channel, lender: Lender, node: MemoryNode
+) -> None:
+    node.is_unfinished = True
     ch.declare_queue("q")
     first, second = lender.open("a"), lender.open("b")
     ch.consume("q")
@@ -179,21 +181,21 @@ def test_consumers_and_waiting_leases_take_turns(ch: Channel, lender: Lender, ho
 
 
 def test_what_is_not_settled_in_time_goes_back_to_its_place(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     lender.open().start_expiry(10)
     lender.settle("a", 2, ACK)
-    house.advance(9)
+    node.advance(9)
     assert ch.get_bodies("q") == []
-    house.advance(2)
+    node.advance(2)
     assert not lender.settle("a", 1, ACK)
     assert ch.get_bodies("q") == [b"1", b"3"]
 
 
 def test_only_messages_that_were_not_settled_in_time_have_failed(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     """Their queue lets those wait for their next attempt."""
     waits = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 60_000}
@@ -202,9 +204,9 @@ def test_only_messages_that_were_not_settled_in_time_have_failed(
     lender.open().start_expiry(10)
     lender.settle("a", 1, REQUEUE)
     assert ch.get_bodies("q") == [b"1"]
-    house.advance(11)
+    node.advance(11)
     assert ch.get_bodies("q") == []
-    house.advance(60)
+    node.advance(60)
     assert ch.get_bodies("q") == [b"2"]
 
 
@@ -225,7 +227,7 @@ def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender)
     lender.open(count=50).start_expiry(10)
     turn = lender.leases.broker.turn
     before = turn.work
-    lender.leases.settle(lender.house.queue("q"), "a", 0, ACK)
+    lender.leases.settle(lender.node.queue("q"), "a", 0, ACK)
     assert turn.work >= before + 50
 
 
@@ -241,7 +243,7 @@ def test_a_wait_that_ends_leaves_an_auto_delete_queue_alone(ch: Channel, lender:
     assert not ch.queue_exists("q")
 
 
-def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, house: House) -> None:
+def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, node: MemoryNode) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1")
     lender.open("a", 1).start_expiry(10)
@@ -249,12 +251,12 @@ def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, house: Hou
     ch.delete_queue("q")
     assert (lender.heard, waiting.is_waiting) == (2, False)
     assert waiting.start_expiry(10) == []
-    house.advance(11)
+    node.advance(11)
     assert (lender.leases.leased_count, lender.leases.held_entries()) == (0, [])
 
 
-def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, house: House) -> None:
-    house.is_unfinished = True
+def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, node: MemoryNode) -> None:
+    node.is_unfinished = True
     ch.declare_queue("q")
     large = bytes(LEASE_BYTES_MAX // 2)
     ch.fill("q", large, large, large)
@@ -281,42 +283,42 @@ def test_who_may_not_consume_gets_nothing(ch: Channel, lender: Lender) -> None:
     assert lender.leases.waiting_count == 0
 
 
-def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, house: House) -> None:
+def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, node: MemoryNode) -> None:
     ch.declare_queue("q")
     ch.declare_queue("copies")
     ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")
-    house.vhost().trace(True)
-    house.advance(1)
+    node.vhost().trace(True)
+    node.advance(1)
     ch.fill("q", b"1")
-    house.advance(3)
+    node.advance(3)
     lender.open().start_expiry(10)
-    assert core(house.node).turn.queueing_latency.seconds == 3
+    assert node.broker.turn.queueing_latency.seconds == 3
     assert ch.get_bodies("copies") == [b"1"]
     lender.settle("a", 1, ACK)
-    for traffic in (house.queue("q").traffic, house.vhost().traffic):
+    for traffic in (node.queue("q").traffic, node.vhost().traffic):
         assert (traffic.gets - traffic.gets_no_ack, traffic.acknowledged) == (1, 1)
 
 
-def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, house: House) -> None:
+def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, node: MemoryNode) -> None:
     """It moves messages out of old journal files, wherever they are."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1")
     lender.open().start_expiry(10)
-    assert lender.leases in core(house.node).holders()
+    assert lender.leases in node.broker.holders()
     assert [entry.message.body for entry in lender.leases.held_entries()] == [b"1"]
 
 
 def test_a_queue_that_another_node_leads_ends_its_leases(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
-    house.is_unfinished = True
+    node.is_unfinished = True
     lender.open("a", 1).start_expiry(10)
     lease = lender.open("b")
     heard = lender.heard
-    house.queue("q").role = REMOTE_LEADER
-    held = release_queue(core(house.node), house.queue("q"))
+    node.queue("q").role = REMOTE_LEADER
+    held = release_queue(node.broker, node.queue("q"))
     assert [(entry.message.body, entry.outstanding) for entry in held] == [
         (b"1", False),
         (b"2", False),
@@ -326,20 +328,20 @@ def test_a_queue_that_another_node_leads_ends_its_leases(
     assert not lender.settle("a", 1, ACK)
     assert (lender.leases.leased_count, lender.leases.waiting_count) == (0, 0)
     assert not lender.leases.exists("a")
-    assert core(house.node).timers.next_deadline() is None
+    assert node.broker.timers.next_deadline() is None
 
 
 def test_messages_that_are_out_go_to_disk_if_memory_is_short(
-    ch: Channel, lender: Lender, house: House
+    ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
     lender.open().start_expiry(10)
-    memory = core(house.node).memory
+    memory = node.broker.memory
     assert memory.bytes > 5000
     memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
-    house.advance(1)
+    node.advance(1)
     assert memory.bytes == 0
-    house.advance(10)
+    node.advance(10)
     assert ch.get_bodies("q") == [bytes(1000)] * 5

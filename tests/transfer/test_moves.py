@@ -10,30 +10,13 @@ from amqbroker.config.model import DeadLetters
 from amqbroker.sessions.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
-from amqbroker.transfer.selection import Selection
-from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, reject
-from tests.core.house import PERSISTENT, House, core
-from tests.interpreted import needs_interpreted
-from tests.queues.test_paging_model import SmallHouse
-from tests.semantics.peer import Channel
-
-DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-
-
-def begin(house: House, source: str, target: str = "", **where: object) -> Move:
-    """A move that has not taken anything."""
-    queue = house.queue(target) if target else None
-    return Move(core(house.node), house.vhost(), house.queue(source), queue, Selection(where))
-
-
-def carry_out(house: House, move: Move, count: int = 100) -> int:
-    """Take so many messages, and let go of those that have arrived; how many did not."""
-    move.send_batch(count, 1000)
-    house.run()
-    assert move.is_batch_resolved()
-    refused = len(move.settle())
-    house.run()
-    return refused
+from tests.support.interpreted import needs_interpreted
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+from tests.support.queues.dead_letters import AT_LEAST_ONCE, BODIES, TO_DEAD, reject
+from tests.support.queues.moves import begin, carry_out
+from tests.support.queues.paging import PagingNode
 
 
 def kill(ch: Channel, *bodies: bytes, queue: str = "q") -> None:
@@ -44,102 +27,102 @@ def kill(ch: Channel, *bodies: bytes, queue: str = "q") -> None:
     ch.sync()
 
 
-def test_messages_keep_their_order(ch: Channel, house: House) -> None:
+def test_messages_keep_their_order(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
-    move = begin(house, "q", "other")
-    carry_out(house, move, 2)
-    carry_out(house, move)
+    move = begin(node, "q", "other")
+    carry_out(node, move, 2)
+    carry_out(node, move)
     move.end()
-    assert (move.moved_count, core(house.node).external_holders) == (3, [])
+    assert (move.moved_count, node.broker.external_holders) == (3, [])
     assert ch.get_bodies("other") == [b"1", b"2", b"3"]
     assert ch.get_bodies("q") == []
 
 
-def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, house: House) -> None:
+def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
-    house.advance(1)
+    node.advance(1)
     ch.publish(b"1", key="q", headers={"BCC": ["nobody"], "h": 1})
-    house.advance(3)
-    move = begin(house, "q", "other")
-    carry_out(house, move)
+    node.advance(3)
+    move = begin(node, "q", "other")
+    carry_out(node, move)
     move.end()
     assert ch.must_get("other", no_ack=True).properties.headers == {"h": 1}
-    assert core(house.node).turn.queueing_latency.seconds == 3
-    for traffic in (house.queue("q").traffic, house.vhost().traffic):
+    assert node.broker.turn.queueing_latency.seconds == 3
+    for traffic in (node.queue("q").traffic, node.vhost().traffic):
         assert (traffic.gets, traffic.acknowledged) == (1, 1)
 
 
-def test_a_moved_message_expires_in_its_new_queue(ch: Channel, house: House) -> None:
+def test_a_moved_message_expires_in_its_new_queue(ch: Channel, node: MemoryNode) -> None:
     for name in ("q", "other"):
         ch.declare_queue(name)
     for expiration in ("5000", None):
         ch.publish(key="q", properties=Basic.Properties(expiration=expiration))
-    move = begin(house, "q", "other")
-    carry_out(house, move)
+    move = begin(node, "q", "other")
+    carry_out(node, move)
     move.end()
-    assert house.queue("other").ready_count() == 2
-    house.advance(6)
-    assert house.queue("other").ready_count() == 1
+    assert node.queue("other").ready_count() == 2
+    node.advance(6)
+    assert node.queue("other").ready_count() == 1
 
 
 def test_messages_move_from_disk() -> None:
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     for name in ("q", "other"):
         ch.declare_queue(name, durable=True)
     ch.fill("q", b"1", b"2", b"3")
-    move = begin(house, "q", "other")
+    move = begin(node, "q", "other")
     for _ in range(4):
         move.send_batch(100, 1000)
-        house.run()
+        node.run()
         assert not move.is_waiting
         move.settle()
     move.end()
     assert (move.is_done, move.moved_count, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
 
 
-def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, house: House) -> None:
-    ch.declare_queue("q", arguments={**DEAD, "x-dead-letter-routing-key": "q"})
+def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, node: MemoryNode) -> None:
+    ch.declare_queue("q", arguments={**TO_DEAD, "x-dead-letter-routing-key": "q"})
     kill(ch, b"1")
-    move = begin(house, "q")
-    carry_out(house, move)
+    move = begin(node, "q")
+    carry_out(node, move)
     move.end()
     assert (move.moved_count, move.skipped_count, ch.get_bodies("q")) == (0, 1, [b"1"])
 
 
 def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
-    ch: Channel, house: House
+    ch: Channel, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
-    move = begin(house, "q", routing_key="none")
-    before = core(house.node).turn.work
+    move = begin(node, "q", routing_key="none")
+    before = node.broker.turn.work
     move.send_batch(100, 1000)
-    assert core(house.node).turn.work >= before + 5
-    memory = core(house.node).memory
+    assert node.broker.turn.work >= before + 5
+    memory = node.broker.memory
     memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
-    house.advance(1)
+    node.advance(1)
     assert memory.bytes == 0
     move.end()
     assert ch.get_bodies("q") == [bytes(1000)] * 5
 
 
 def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
-    ch: Channel, house: House
+    ch: Channel, node: MemoryNode
 ) -> None:
     for name in ("q", "twin", "dead"):
-        ch.declare_queue(name, durable=True, arguments=DEAD if name == "q" else None)
+        ch.declare_queue(name, durable=True, arguments=TO_DEAD if name == "q" else None)
         if name != "dead":
             ch.bind(name, "amq.fanout")
     ch.publish(b"m", exchange="amq.fanout", key="k", properties=PERSISTENT)
     ch.reject(ch.must_get("q").tag, requeue=False)
     ch.wait_ready("dead", 1)
-    move = begin(house, "dead")
-    carry_out(house, move)
+    move = begin(node, "dead")
+    carry_out(node, move)
     move.end()
     assert ch.get_bodies("dead") == []
     assert ch.get_bodies("twin") == [b"m"]
@@ -154,34 +137,34 @@ def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
 
 @pytest.mark.parametrize(("history", "moved"), [("believed", [b"m"]), ("ignored", [])])
 def test_a_dead_letter_from_another_broker_returns_if_its_history_is_trusted(
-    ch: Channel, house: House, history: str, moved: list[bytes]
+    ch: Channel, node: MemoryNode, history: str, moved: list[bytes]
 ) -> None:
-    broker = core(house.node)
+    broker = node.broker
     broker.config = replace(broker.config, dead_letters=DeadLetters(published_history=history))
     for name in ("q", "dead"):
         ch.declare_queue(name, durable=True)
     death = {"queue": "q", "reason": "expired", "count": 1, "exchange": "x", "routing-keys": ["k"]}
     ch.publish(b"m", key="dead", headers={"x-death": [{"queue": 7}, death]})
-    move = begin(house, "dead", reason="expired")
-    carry_out(house, move)
+    move = begin(node, "dead", reason="expired")
+    carry_out(node, move)
     move.end()
     assert ch.get_bodies("q") == moved
 
 
-def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, house: House) -> None:
-    ch.declare_queue("q", arguments=DEAD)
+def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, node: MemoryNode) -> None:
+    ch.declare_queue("q", arguments=TO_DEAD)
     ch.declare_queue("dead", durable=True)
     kill(ch, b"1")
     ch.fill("dead", b"2")
     ch.delete_queue("q")
-    move = begin(house, "dead")
-    carry_out(house, move)
+    move = begin(node, "dead")
+    carry_out(node, move)
     assert (move.moved_count, move.skipped_count) == (0, 2)
     move.end()
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
 
-def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, house: House) -> None:
+def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     ch.declare_queue("other")
     ch.fill("q", b"again")
@@ -191,8 +174,8 @@ def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, house: Hou
     ch.bind("q", "amq.fanout")
     for key in ("1", "2", "3"):
         ch.publish(key.encode(), exchange="amq.fanout", key=key)
-    move = begin(house, "q", "other", routing_key="2")
-    carry_out(house, move)
+    move = begin(node, "q", "other", routing_key="2")
+    carry_out(node, move)
     move.end()
     assert ch.get_bodies("other") == [b"2"]
     found = [ch.must_get("q") for _ in range(3)]
@@ -205,99 +188,99 @@ def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, house: Hou
     assert found[1].properties.headers is None
 
 
-def test_what_a_full_queue_refuses_returns_to_its_place(ch: Channel, house: House) -> None:
+def test_what_a_full_queue_refuses_returns_to_its_place(ch: Channel, node: MemoryNode) -> None:
     limits = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch.declare_queue("q", durable=True)
     ch.declare_queue("full", durable=True, arguments=limits)
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
-    move = begin(house, "q", "full")
-    assert carry_out(house, move) == 2
+    move = begin(node, "q", "full")
+    assert carry_out(node, move) == 2
     assert ch.get_bodies("full") == [b"1"]
-    assert carry_out(house, move, 1) == 0
+    assert carry_out(node, move, 1) == 0
     move.end()
     assert (ch.get_bodies("full"), ch.get_bodies("q")) == ([b"2"], [b"3"])
 
 
-def test_messages_stay_if_their_target_is_deleted(ch: Channel, house: House) -> None:
+def test_messages_stay_if_their_target_is_deleted(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
-    move = begin(house, "q", "other")
+    move = begin(node, "q", "other")
     ch.delete_queue("other")
-    assert carry_out(house, move) == 2
+    assert carry_out(node, move) == 2
     move.end()
-    assert (move.moved_count, house.queue("q").ready_count()) == (0, 2)
+    assert (move.moved_count, node.queue("q").ready_count()) == (0, 2)
 
 
-def test_a_message_leaves_when_the_disk_has_it(ch: Channel, house: House) -> None:
+def test_a_message_leaves_when_the_disk_has_it(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", properties=PERSISTENT)
-    house.disk_is_slow = True
-    move = begin(house, "q", "other")
+    node.disk_is_slow = True
+    move = begin(node, "q", "other")
     move.send_batch(100, 100)
-    house.run()
+    node.run()
     assert not move.is_batch_resolved()
-    house.disk_is_slow = False
-    house.run()
+    node.disk_is_slow = False
+    node.run()
     assert move.is_batch_resolved()
     move.end()
     assert (move.moved_count, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
 
 
-def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, house: House) -> None:
+def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", properties=PERSISTENT)
-    house.disk_is_slow = True
-    move = begin(house, "q", "other")
+    node.disk_is_slow = True
+    move = begin(node, "q", "other")
     move.send_batch(100, 100)
     move.end()
-    house.disk_is_slow = False
-    house.run()
+    node.disk_is_slow = False
+    node.run()
     assert (ch.get_bodies("q"), ch.get_bodies("other")) == ([b"1"], [b"1"])
 
 
-def waiting_for_the_disk() -> tuple[SmallHouse, Move]:
+def waiting_for_the_disk() -> tuple[PagingNode, Move]:
     """A move whose messages are to be read."""
-    house = SmallHouse()
-    ch = house.channel()
+    node = PagingNode()
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
-    house.disk_is_slow = True
-    move = begin(house, "q")
+    node.disk_is_slow = True
+    move = begin(node, "q")
     assert (move.send_batch(100, 100), move.is_waiting) == (0, True)
-    return house, move
+    return node, move
 
 
 def test_a_move_does_not_wait_for_the_disk_if_another_node_leads() -> None:
-    house, move = waiting_for_the_disk()
-    release_queue(core(house.node), house.queue("q"))
+    node, move = waiting_for_the_disk()
+    release_queue(node.broker, node.queue("q"))
     assert (move.is_waiting, move.is_aborted()) == (False, True)
 
 
 def test_a_move_that_ends_while_it_waits_for_the_disk_takes_nothing() -> None:
-    house, move = waiting_for_the_disk()
+    node, move = waiting_for_the_disk()
     move.end()
-    house.disk_is_slow = False
-    house.run()
-    assert house.channel().get_bodies("q") == [b"1", b"2"]
+    node.disk_is_slow = False
+    node.run()
+    assert node.channel().get_bodies("q") == [b"1", b"2"]
 
 
 @needs_interpreted
 def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
-    ch: Channel, house: House, monkeypatch: pytest.MonkeyPatch
+    ch: Channel, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(moves, "SKIPPED_MAX", 2)
     ch.declare_queue("q")
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2", b"3")
-    move = begin(house, "q", "other", routing_key="none")
-    carry_out(house, move)
+    move = begin(node, "q", "other", routing_key="none")
+    carry_out(node, move)
     assert move.is_aborted()
     move.end()
     assert ch.get_bodies("q") == [b"1", b"2", b"3"]
-    gone = begin(house, "q", "other", routing_key="none")
+    gone = begin(node, "q", "other", routing_key="none")
     ch.fill("q", b"1")
     gone.send_batch(1, 1)
     ch.delete_queue("q")
@@ -306,14 +289,14 @@ def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
 
 
 @pytest.mark.parametrize("key", ["none", "q"])
-def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, key: str) -> None:
+def test_another_leader_gets_all_that_the_move_has(ch: Channel, node: MemoryNode, key: str) -> None:
     ch.declare_queue("q")
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2")
-    move = begin(house, "q", "other", routing_key=key)
+    move = begin(node, "q", "other", routing_key=key)
     move.send_batch(10, 1)
-    queue = house.queue("q")
-    (entry,) = release_queue(core(house.node), queue)
+    queue = node.queue("q")
+    (entry,) = release_queue(node.broker, queue)
     assert (entry.message.body, entry.outstanding, queue.unacked_count) == (b"1", False, 0)
     assert (move.is_aborted(), move.held_entries()) == (True, [])
     move.end()
@@ -321,25 +304,27 @@ def test_another_leader_gets_all_that_the_move_has(ch: Channel, house: House, ke
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_a_refused_message_is_not_dead_lettered_as_well(ch: Channel, house: House) -> None:
+def test_a_refused_message_is_not_dead_lettered_as_well(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("dead", durable=True)
-    ch.declare_queue("q", arguments={**DEAD, "x-max-length": 1, "x-overflow": "reject-publish-dlx"})
+    ch.declare_queue(
+        "q", arguments={**TO_DEAD, "x-max-length": 1, "x-overflow": "reject-publish-dlx"}
+    )
     for body in (b"1", b"2", b"3"):
         ch.publish(body, key="q")
     ch.wait_ready("dead", 2)
-    move = begin(house, "dead")
+    move = begin(node, "dead")
     for _ in range(2):
-        assert carry_out(house, move) == 2
+        assert carry_out(node, move) == 2
     move.end()
     assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"1"], [b"2", b"3"])
 
 
-def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, house: House) -> None:
+def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q")
     ch.declare_queue("small", arguments={"x-max-length-bytes": 3, "x-overflow": "reject-publish"})
     ch.fill("q", b"1", b"222", b"3")
-    move = begin(house, "q", "small")
-    assert carry_out(house, move) == 2
+    move = begin(node, "q", "small")
+    assert carry_out(node, move) == 2
     move.end()
     assert (ch.get_bodies("small"), ch.get_bodies("q")) == ([b"1"], [b"222", b"3"])
 
@@ -349,19 +334,19 @@ def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, house: Hou
     [
         ({"x-max-length": 4}, 0, ""),
         ({"x-max-length": 2}, 2, "queue 'other' is full and dropped 2 of its messages"),
-        ({"x-max-length-bytes": 1, **DEAD}, 3, "queue 'other' is full and dead-lettered 3"),
+        ({"x-max-length-bytes": 1, **TO_DEAD}, 3, "queue 'other' is full and dead-lettered 3"),
         ({"x-message-ttl": 0}, 0, "queue 'other' has a time to live of 0"),
     ],
 )
 def test_a_move_says_when_its_target_drops_messages(
-    ch: Channel, house: House, arguments: dict[str, object], dropped: int, warning: str
+    ch: Channel, node: MemoryNode, arguments: dict[str, object], dropped: int, warning: str
 ) -> None:
     ch.declare_queue("q")
     ch.declare_queue("other", arguments=arguments)
     ch.publish(b"0", key="other")
     ch.fill("q", b"1", b"2", b"3")
-    move = begin(house, "q", "other")
-    carry_out(house, move)
+    move = begin(node, "q", "other")
+    carry_out(node, move)
     move.end()
     assert (move.moved_count, move.targets.dropped_count()) == (3, dropped)
     assert move.warning().startswith(warning)
@@ -369,13 +354,13 @@ def test_a_move_says_when_its_target_drops_messages(
 
 
 def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
-    ch: Channel, house: House
+    ch: Channel, node: MemoryNode
 ) -> None:
     arguments = {"x-max-length-bytes": 1, "x-message-deduplication": True}
     ch.declare_queue("q")
     ch.declare_queue("other", durable=True, arguments=arguments)
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
-    move = begin(house, "q", "other")
+    move = begin(node, "q", "other")
     move.send_batch(3, 3)
     # Until the messages are on disk, they push out no others.
     move.targets.update_drop_counts()
@@ -383,27 +368,27 @@ def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
     move.end()
 
 
-def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, house: House) -> None:
+def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("parked")
     for name, target in (("first", "second"), ("second", "parked")):
         route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
         ch.declare_queue(name, arguments={**route, "x-message-ttl": 100})
     ch.fill("first", b"m")
     for _ in range(2):
-        house.advance(1)
-        move = begin(house, "parked", "first")
-        carry_out(house, move)
+        node.advance(1)
+        move = begin(node, "parked", "first")
+        carry_out(node, move)
         move.end()
         assert move.moved_count == 1
-    house.advance(1)
+    node.advance(1)
     assert ch.get_bodies("parked") == [b"m"]
 
 
-def test_a_move_warns_of_the_dead_letters_that_it_leaves(ch: Channel, house: House) -> None:
+def test_a_move_warns_of_the_dead_letters_that_it_leaves(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     ch.declare_queue("other")
     reject(ch, BODIES)
-    move = begin(house, "q", "other")
-    carry_out(house, move)
+    move = begin(node, "q", "other")
+    carry_out(node, move)
     move.end()
     assert move.warning().startswith("3 dead letters were not moved")

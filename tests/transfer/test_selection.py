@@ -8,7 +8,7 @@ from amqbroker.errors import AmqpError
 from amqbroker.queues.dead_letters import Death, build_dead_letter, demote_marker, origin_of
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
-from tests.core.house import make_message
+from tests.support.factories import make_message
 
 
 def message_with(headers, key="orders.new"):

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from amqbroker.errors import AmqpError
 from amqbroker.wire.escaped_headers import ENTRY_PREFIX, escape_headers, unescape_headers
 from amqbroker.wire.properties import check_properties, headers_of
-from tests.wire.odd_headers import LATIN_1, header_with, nested, sized
+from tests.support.odd_headers import LATIN_1, header_with, nested, sized
 
 PLAIN = b"\x01at\x01"
 

@@ -9,7 +9,7 @@ import pytest
 from amqbroker.errors import FRAME_ERROR, UNEXPECTED_FRAME
 from amqbroker.message import Message
 from amqbroker.wire.parser import LARGE_FRAME_BYTES, Parser
-from tests.wire.test_parser import HEARTBEAT, content_header, frame_of, publish
+from tests.wire.sample_frames import HEARTBEAT, content_header, frame_of, publish
 
 SIZE = LARGE_FRAME_BYTES + 100
 OCTETS = random.Random(1).randbytes(3 * SIZE)

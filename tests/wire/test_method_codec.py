@@ -11,7 +11,7 @@ from pamqp.base import Frame
 from amqbroker.errors import COMMAND_INVALID, SYNTAX_ERROR, ConnectionException
 from amqbroker.wire import methods
 from amqbroker.wire.methods import decode_method, encode_method
-from tests.wire.strategies import CHANNELS, method_frames, values_of
+from tests.support.strategies import CHANNELS, method_frames, values_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:This command is deprecated")
 

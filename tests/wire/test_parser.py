@@ -11,25 +11,11 @@ from amqbroker.wire import methods
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import encode_method
 from amqbroker.wire.parser import LARGE_FRAME_BYTES, Parser
-
-HEARTBEAT = b"\x08\x00\x00\x00\x00\x00\x00\xce"
+from tests.wire.sample_frames import HEARTBEAT, content_header, frame_of, publish
 
 
 def make(frame_size_max: int = 4096, message_size_max: int = 1 << 20) -> Parser:
     return Parser(frame_size_max, message_size_max)
-
-
-def frame_of(kind: int, channel: int, payload: bytes) -> bytes:
-    size = len(payload).to_bytes(4, "big")
-    return bytes([kind]) + channel.to_bytes(2, "big") + size + payload + b"\xce"
-
-
-def publish(channel: int = 1) -> bytes:
-    return encode_method(channel, methods.BasicPublish(exchange="x", routing_key="k"))
-
-
-def content_header(channel: int = 1, size: int = 3) -> bytes:
-    return frame.marshal(header.ContentHeader(body_size=size), channel)
 
 
 def content_body(octets: bytes = b"abc", channel: int = 1) -> bytes:

@@ -11,7 +11,7 @@ from pamqp.base import Frame
 from amqbroker.message import IMMEDIATE, MANDATORY, Message
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.parser import Parser
-from tests.wire.strategies import chunked, conversations, values_of
+from tests.support.strategies import chunked, conversations, values_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:This command is deprecated")
 

@@ -15,7 +15,7 @@ from amqbroker.errors import SYNTAX_ERROR, ConnectionException
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.values import LateTimestamp
 from amqbroker.wire import properties as subject
-from tests.wire.strategies import all_tables, keys, names, pamqp_tables, properties
+from tests.support.strategies import all_tables, keys, names, pamqp_tables, properties
 
 TEXTS = {
     "content_type": subject.CONTENT_TYPE,

@@ -20,7 +20,7 @@ from amqbroker.wire.tables import (
     encode_table,
     table_end,
 )
-from tests.wire.strategies import all_tables, pamqp_tables
+from tests.support.strategies import all_tables, pamqp_tables
 
 
 def table_of(entry: bytes) -> bytes:

@@ -16,7 +16,7 @@ from amqbroker.wire.writer import (
     write_nack,
     write_return,
 )
-from tests.wire.strategies import CHANNELS, names, properties
+from tests.support.strategies import CHANNELS, names, properties
 
 tags = st.integers(1, 2**63 - 1)
 payload_sizes = st.integers(1, 300)

@@ -27,7 +27,7 @@ from interop.failures.disks.io_errors import build_library
 from interop.failures.disks.trial import Result, Trial
 from interop.failures.machines import Machines
 from interop.failures.network import Network, enter_own_namespaces
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 # The nodes of the plain and of the encrypted cluster.
 NODES: Final = {cases.PLAIN: ("a", "b", "c"), cases.ENCRYPTED: ("d", "e", "f")}

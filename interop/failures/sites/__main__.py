@@ -24,7 +24,7 @@ from interop.failures.network import Network, enter_own_namespaces
 from interop.failures.record import SHOWN, Key, Record
 from interop.failures.sites.faults import Faults
 from interop.failures.sites.routes import ENTRY, SITES, Route, Site, create_routes
-from tests.cluster.real_zookeeper import is_installed
+from tests.support.cluster.zookeeper import is_installed
 
 PUBLISHERS_PER_NODE: Final = 2
 # The time for which clients publish before the first fault and after the last one.

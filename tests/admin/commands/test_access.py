@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.admin.commands.test_queues import ask, error_of, rows
-from tests.server.process import BrokerProcess, broker_process
+from tests.support.admin.control import ask, error_of, rows
+from tests.support.process import BrokerProcess, broker_process
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import pytest
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient, try_ping
-from tests.ports import free_port
-from tests.server.process import START_S, BrokerProcess, broker_process, wait_until
+from tests.support.ports import free_port
+from tests.support.process import START_S, BrokerProcess, broker_process, wait_until
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 

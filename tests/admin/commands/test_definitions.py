@@ -16,9 +16,9 @@ from amqbroker.server.definitions_file import (
     read_definitions,
     truncate_lines,
 )
-from tests.admin.commands.test_queues import ask, error_of, rows
-from tests.core.house import House, core
-from tests.server.process import BrokerProcess, broker_process
+from tests.support.admin.control import ask, error_of, rows
+from tests.support.node import MemoryNode, core
+from tests.support.process import BrokerProcess, broker_process
 
 # The password is test12: the example of RabbitMQ's documentation.
 ANN = {
@@ -174,7 +174,7 @@ def test_a_file_that_is_no_definitions(tmp_path: Path, text: str | None, what: s
     if text is not None:
         file.write_text(text)
     with pytest.raises(DefinitionsError, match=f"{file}: .*{what}"):
-        import_file(core(House().node), str(file))
+        import_file(core(MemoryNode().node), str(file))
 
 
 def test_what_is_read_is_what_was_written(tmp_path: Path) -> None:

@@ -1,7 +1,5 @@
 """Liveness and readiness, as reported by the unauthenticated probes and the health checks."""
 
-import http.client
-import json
 from contextlib import closing, suppress
 
 import pika
@@ -9,18 +7,11 @@ import pytest
 from click.testing import CliRunner
 
 from amqbroker import cli, testing
-from tests.ports import free_port
-from tests.server.process import broker_process, wait_until
+from tests.admin.health_requests import GUEST, get
+from tests.support.ports import free_port
+from tests.support.process import broker_process, wait_until
 
-GUEST = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="}
 OK = (200, {"status": "ok"})
-
-
-def get(port, path, headers=None):
-    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
-        connection.request("GET", path, headers=headers or {})
-        response = connection.getresponse()
-        return response.status, json.loads(response.read())
 
 
 def failed(reason):

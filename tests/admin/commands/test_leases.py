@@ -11,8 +11,9 @@ import pytest
 from amqbroker.admin.commands.leases import COUNT_MAX
 from amqbroker.cli.client import ControlClient
 from amqbroker.testing import cluster
-from tests.admin.commands.test_queues import PERSISTENT, ask, error_of, publish, rows
-from tests.server.process import BrokerProcess, broker_process
+from tests.support.admin.control import ask, error_of, publish, rows
+from tests.support.messages import PERSISTENT
+from tests.support.process import BrokerProcess, broker_process
 
 QUEUE = {"vhost": "/", "name": "q"}
 

@@ -5,7 +5,7 @@ from urllib.request import urlopen
 import pytest
 
 from amqbroker.testing import broker
-from tests.api.client import Api
+from tests.support.admin.api import Api
 
 
 @pytest.fixture(scope="module")

@@ -5,9 +5,9 @@ import json
 import pika
 
 from amqbroker.testing import cluster
-from tests.api.test_links import SHOVEL
-from tests.cli.commands import invoke
-from tests.server.process import wait_until
+from tests.support.admin.ctl import invoke
+from tests.support.links.parameters import SHOVEL
+from tests.support.process import wait_until
 
 
 def test_a_link_keeps_its_row_when_its_node_is_down():

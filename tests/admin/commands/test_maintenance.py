@@ -10,7 +10,7 @@ import pika
 import pytest
 
 from amqbroker.cli.client import ControlClient
-from tests.server.certificates import LOOPS, Authority, Running, running
+from tests.support.auth.certificates import LOOPS, Authority, Running, running
 
 
 @pytest.fixture(params=LOOPS)

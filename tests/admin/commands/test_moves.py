@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from pamqp.commands import Basic
 
-from tests.admin.commands.test_queues import ask, error_of, rows
-from tests.semantics.peer import Channel
-from tests.server.process import BrokerProcess, broker_process, wait_until
+from tests.support.admin.control import ask, error_of, rows
+from tests.support.peer import Channel
+from tests.support.process import BrokerProcess, broker_process, wait_until
 
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 SOURCE = {"vhost": "/", "name": "dead"}

@@ -23,14 +23,14 @@ from amqbroker.store.backup import Backup
 from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
 from amqbroker.store.inspect import inspect_directory
 from amqbroker.testing import broker
-from tests.server.process import BrokerProcess, broker_process, wait_until
+from tests.support.process import BrokerProcess, broker_process, wait_until
 
 PAGE = Path(__file__).parents[3] / "docs" / "internals" / "formats" / "control.md"
 LISTENERS: list[Result] = [{"host": "127.0.0.1", "port": 5672, "protocol": "amqp"}]
 PERSISTENT = amqp.Basic.Properties(delivery_mode=2)
 
 
-class House:
+class ControlledNode:
     """A node without connections, and its commands."""
 
     def __init__(self, path: Path) -> None:
@@ -57,16 +57,16 @@ class House:
 
 
 @pytest.fixture
-def house(tmp_path: Path) -> Iterator[House]:
-    made = House(tmp_path / "data")
+def node(tmp_path: Path) -> Iterator[ControlledNode]:
+    made = ControlledNode(tmp_path / "data")
     yield made
     made.folder.close()
 
 
-def test_ping_says_who_answers(house: House) -> None:
-    assert house.ask("ping")["running"] is False
-    house.node.start_serving(0)
-    assert house.ask("ping") == {
+def test_ping_says_who_answers(node: ControlledNode) -> None:
+    assert node.ask("ping")["running"] is False
+    node.node.start_serving(0)
+    assert node.ask("ping") == {
         "product": "amqbroker",
         "version": __version__,
         "protocol": 1,
@@ -87,8 +87,8 @@ def test_the_page_has_every_command(tmp_path: Path) -> None:
     assert sorted(found) == sorted(of_a_process.union(answer["commands"]))
 
 
-def test_status_of_an_idle_node(house: House, tmp_path: Path) -> None:
-    answer = house.ask("status")
+def test_status_of_an_idle_node(node: ControlledNode, tmp_path: Path) -> None:
+    answer = node.ask("status")
     assert answer["version"] == __version__
     assert answer["pid"] == os.getpid()
     assert answer["data_dir"] == str(tmp_path / "data")
@@ -99,42 +99,42 @@ def test_status_of_an_idle_node(house: House, tmp_path: Path) -> None:
     assert (answer["alarm"], answer["backup_running"]) == ("", False)
 
 
-def test_status_says_how_to_end_an_alarm(house: House) -> None:
-    assert house.ask("status")["alarm_advice"] == ""
-    house.node.limit_memory(10**6, 10**9)
-    house.node.memory_measured(10**7, house.node.broker.now)
-    assert str(house.ask("status")["alarm_advice"]).startswith("To end this, consume messages")
+def test_status_says_how_to_end_an_alarm(node: ControlledNode) -> None:
+    assert node.ask("status")["alarm_advice"] == ""
+    node.node.limit_memory(10**6, 10**9)
+    node.node.memory_measured(10**7, node.broker.now)
+    assert str(node.ask("status")["alarm_advice"]).startswith("To end this, consume messages")
 
 
-def test_a_stop_is_begun(house: House) -> None:
-    assert (house.ask("shutdown"), house.stopped) == ({}, [True])
+def test_a_stop_is_begun(node: ControlledNode) -> None:
+    assert (node.ask("shutdown"), node.stopped) == ({}, [True])
 
 
-def error_of(house: House, name: str, **arguments: object) -> tuple[str, str]:
+def error_of(node: ControlledNode, name: str, **arguments: object) -> tuple[str, str]:
     """The error that must be the answer."""
     with pytest.raises(CommandError) as caught:
-        house.ask(name, **arguments)
+        node.ask(name, **arguments)
     return caught.value.code, caught.value.text
 
 
-def test_a_broken_journal_is_not_backed_up(house: House, tmp_path: Path) -> None:
-    house.node.journal_failed("cannot sync it")
-    code, text = error_of(house, "backup", destination=str(tmp_path / "copy"))
+def test_a_broken_journal_is_not_backed_up(node: ControlledNode, tmp_path: Path) -> None:
+    node.node.journal_failed("cannot sync it")
+    code, text = error_of(node, "backup", destination=str(tmp_path / "copy"))
     assert code == "refused"
     assert text.endswith(": cannot sync it")
     assert not (tmp_path / "copy").exists()
 
 
-def test_a_backup_that_cannot_be_written_says_why(house: House, tmp_path: Path) -> None:
-    code, text = error_of(house, "backup", destination=str(tmp_path / "a" / "b"))
+def test_a_backup_that_cannot_be_written_says_why(node: ControlledNode, tmp_path: Path) -> None:
+    code, text = error_of(node, "backup", destination=str(tmp_path / "a" / "b"))
     assert code == "failed"
     assert text == f"cannot create {tmp_path}/a/b.partial: No such file or directory"
 
 
 def test_a_backup_can_be_cancelled(
-    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    node: ControlledNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert house.ask("cancel-backup") == {"cancelled": False}
+    assert node.ask("cancel-backup") == {"cancelled": False}
     go_on = threading.Event()
 
     def copy_some(backup: Backup) -> bool:
@@ -145,18 +145,18 @@ def test_a_backup_can_be_cancelled(
 
     async def back_up() -> None:
         try:
-            await house.run("backup", destination=str(tmp_path / "copy"))
+            await node.run("backup", destination=str(tmp_path / "copy"))
         except CommandError as error:
             errors.append(error)
 
     async def run() -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(back_up)
-            while not (await house.run("status"))["backup_running"]:
+            while not (await node.run("status"))["backup_running"]:
                 await anyio.lowlevel.checkpoint()
             with pytest.raises(CommandError, match="another backup is in progress"):
-                await house.run("backup", destination=str(tmp_path / "other"))
-            assert await house.run("cancel-backup") == {"cancelled": True}
+                await node.run("backup", destination=str(tmp_path / "other"))
+            assert await node.run("cancel-backup") == {"cancelled": True}
             go_on.set()
 
     anyio.run(run)

@@ -3,8 +3,8 @@
 import shutil
 
 from amqbroker import testing
-from tests.api.alerts import assert_firing, scrape
-from tests.api.client import Api
+from tests.support.admin.api import Api
+from tests.support.admin.metrics import assert_firing, scrape
 
 LISTENERS = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
 

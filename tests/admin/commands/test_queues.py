@@ -2,45 +2,21 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from pamqp import commands as amqp
 
-from amqbroker.cli.client import ControlClient, Response
-from tests.server.process import BrokerProcess, broker_process
-
-PERSISTENT = amqp.Basic.Properties(delivery_mode=2)
+from tests.support.admin.control import ask, error_of, publish, rows
+from tests.support.messages import PERSISTENT
+from tests.support.process import BrokerProcess, broker_process
 
 
 @pytest.fixture
 def process(tmp_path: Path) -> Iterator[BrokerProcess]:
     with broker_process(tmp_path / "data", memory={"queue_bytes_max": "1MiB"}) as made:
         yield made
-
-
-def ask(process: BrokerProcess, command: str, **arguments: object) -> Response:
-    """The result of a command."""
-    with ControlClient(process.data_dir, 60) as client:
-        return client.ask(command, arguments)
-
-
-def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list[object]]:
-    """The rows of a list."""
-    found: list[list[object]] = []
-    with ControlClient(process.data_dir, 15) as client:
-        answer = client.ask(command, arguments, found.extend)
-    assert answer["result"]["rows"] == len(found)  # type: ignore[index]
-    return found
-
-
-def error_of(answer: Response) -> tuple[object, object]:
-    """Code and text."""
-    error = answer["error"]
-    assert isinstance(error, dict)
-    return error["code"], error["text"]
 
 
 def test_what_clients_made_is_listed(process: BrokerProcess) -> None:
@@ -76,19 +52,12 @@ def test_a_queue_that_was_deleted_stays_deleted(process: BrokerProcess, tmp_path
 def test_a_connection_is_told_why_it_ends(process: BrokerProcess) -> None:
     peer = process.connect()
     ((pid,),) = rows(process, "list_connections", columns=["pid"])
-    ask(process, "close_connection", connection=pid, reason="moving house")
+    ask(process, "close_connection", connection=pid, reason="moving node")
     close = peer.expect(amqp.Connection.Close)
-    assert close.reply_text == "CONNECTION_FORCED - moving house"
+    assert close.reply_text == "CONNECTION_FORCED - moving node"
     other = process.connect()
     assert ask(process, "close_all_connections", reason="night")["result"] == {"connections": 1}
     assert other.expect(amqp.Connection.Close).reply_code == 320
-
-
-def publish(process: BrokerProcess, key: str, body: bytes, **more: object) -> Response:
-    """Publish to the default exchange."""
-    encoded = b64encode(body).decode()
-    arguments = {"vhost": "/", "exchange": "", "routing_key": key, "body_base64": encoded}
-    return ask(process, "publish", **arguments, **more)
 
 
 def test_a_confirmed_publish_outlives_a_crash(process: BrokerProcess, tmp_path: Path) -> None:

@@ -17,10 +17,9 @@ from amqbroker.config import environment_variables, load
 from amqbroker.config.changes import SETTINGS_NEEDING_RESTART
 from amqbroker.config.display import redacted_settings
 from amqbroker.redaction import HIDDEN, SECRET_FIELDS
-from tests.admin.commands.test_queues import ask, error_of, rows
-from tests.server.certificates import Authority
-from tests.server.process import BrokerProcess, broker_process, wait_until
-from tests.server.test_tls import serial_of
+from tests.support.admin.control import ask, error_of, rows
+from tests.support.auth.certificates import Authority, serial_of
+from tests.support.process import BrokerProcess, broker_process, wait_until
 
 Settings = dict[str, object]
 

@@ -8,7 +8,7 @@ import pytest
 from amqbroker.admin.commands import statistics
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.traffic import SAMPLE_INTERVAL_S
-from tests.core.house import House, core
+from tests.support.node import MemoryNode
 
 START_S = 1_800_000_002.5
 MOMENTS = 12
@@ -39,8 +39,8 @@ class Runner:
 
 
 def test_no_moment_comes_twice(monkeypatch):
-    house, clock, moments = House(), Clock(), []
-    broker = core(house.node)
+    node, clock, moments = MemoryNode(), Clock(), []
+    broker = node.broker
     broker.turn.wall_clock.source = clock.time
     monkeypatch.setattr(statistics, "time", clock)
     monkeypatch.setattr(statistics.anyio, "sleep", clock.sleep)
@@ -52,8 +52,8 @@ def test_no_moment_comes_twice(monkeypatch):
         return found
 
     monkeypatch.setattr(statistics, "SamplingPass", sampling)
-    admin = NodeCommands(house.node, None, Path("data"), None, None)
+    admin = NodeCommands(node.node, None, Path("data"), None, None)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(statistics.Statistics(Runner(house.node), admin).run())
+        asyncio.run(statistics.Statistics(Runner(node.node), admin).run())
     assert len(moments) == MOMENTS
     assert all(moment == wall for moment, wall in moments)

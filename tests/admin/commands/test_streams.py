@@ -3,7 +3,7 @@
 import pika
 
 from amqbroker.testing import cluster
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 def test_a_stream_is_operated_through_a_node_that_does_not_lead_it():

@@ -12,7 +12,7 @@ import pytest
 from amqbroker.cli.ctl.access import complete_user
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.testing import Broker, broker
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 def table(running: Broker, command: str, *args: str) -> list[dict[str, object]]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pika
 
 from amqbroker.testing import Broker, broker
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 def test_out_of_one_broker_and_into_another(running: Broker, tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ import json
 import pika
 import pytest
 
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from amqbroker import cli
 from amqbroker.testing import Broker, broker
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pika
 import pytest
 
 from amqbroker.testing import Broker
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 
 from amqbroker.cli.migration import directions, links, mover, queue_progress, run
 from amqbroker.testing import broker
-from tests.cli.commands import invoke
-from tests.server.process import wait_until
+from tests.support.admin.ctl import invoke
+from tests.support.process import wait_until
 
 
 @pytest.fixture(autouse=True)

@@ -9,8 +9,8 @@ from click.testing import CliRunner, Result
 
 from amqbroker import cli
 from amqbroker.testing import Broker
-from tests.ports import free_port
-from tests.server.process import broker_process
+from tests.support.ports import free_port
+from tests.support.process import broker_process
 
 
 def invoke(folder: object, *args: str) -> Result:

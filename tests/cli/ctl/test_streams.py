@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from amqbroker import cli
 from amqbroker.testing import broker
-from tests.cli.commands import invoke
+from tests.support.admin.ctl import invoke
 
 # Enough to move the oldest messages from the journal to a segment.
 COUNT = 10

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from amqbroker.testing import Broker
-from tests.cli.rabbitmq.commands import invoke
-from tests.server.process import broker_process
+from tests.support.admin.rabbitmqctl import invoke
+from tests.support.process import broker_process
 
 
 @pytest.mark.parametrize(

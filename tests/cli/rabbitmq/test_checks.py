@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from amqbroker.testing import Broker, broker
-from tests.cli.rabbitmq.commands import invoke
+from tests.support.admin.rabbitmqctl import invoke
 
 
 def test_listeners(running: Broker) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.testing import Broker, broker
-from tests.cli.rabbitmq.commands import invoke
+from tests.support.admin.rabbitmqctl import invoke
 
 
 @pytest.mark.parametrize(

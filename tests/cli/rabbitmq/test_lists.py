@@ -8,7 +8,7 @@ from amqbroker.cli.rabbitmq.lists import UNTRACKED_COLUMNS
 from amqbroker.management import listing
 from amqbroker.management.access_listing import ACCESS_LISTINGS
 from amqbroker.testing import Broker
-from tests.cli.rabbitmq.commands import invoke
+from tests.support.admin.rabbitmqctl import invoke
 
 KINDS = {
     f"list_{kind.name}": kind for kind in (listing.QUEUES, listing.CONNECTIONS, *ACCESS_LISTINGS)

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from amqbroker.testing import Broker
-from tests.cli.rabbitmq.commands import invoke
+from tests.support.admin.rabbitmqctl import invoke
 
 # What RabbitMQ 3.10 has and this broker has too.
 STATUS = """active_plugins alarms data_directory disk_free disk_free_limit enabled_plugin_file

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.testing import Broker, broker
-from tests.cli.rabbitmq.commands import invoke
+from tests.support.admin.rabbitmqctl import invoke
 
 HASH, EVENTS = "rabbitmq_consistent_hash_exchange", "rabbitmq_event_exchange"
 

@@ -13,8 +13,8 @@ from click.testing import CliRunner
 from amqbroker import cli
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.testing import Broker
-from tests.cli.rabbitmq.commands import invoke
-from tests.server.process import broker_process
+from tests.support.admin.rabbitmqctl import invoke
+from tests.support.process import broker_process
 
 FOLDER = Path(__file__).parent
 

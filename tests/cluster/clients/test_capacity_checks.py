@@ -4,11 +4,12 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.queues import reasons
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_dead_letters import TO_DEAD
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
-from tests.core.test_older_nodes import run_version
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
+from tests.support.cluster.versions import run_version
+from tests.support.messages import PERSISTENT
+from tests.support.queues.dead_letters import TO_DEAD
 
 
 def rejected(ch, bodies, name="q"):

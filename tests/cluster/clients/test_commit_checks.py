@@ -3,10 +3,11 @@
 import pytest
 from pamqp.commands import Tx
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, channel, queue
-from tests.core.test_older_nodes import run_version
-from tests.sessions.test_commit_checks import REFUSED, TIMED_OUT
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.commit_errors import REFUSED, TIMED_OUT
+from tests.support.messages import PERSISTENT
 
 QUORUM = {"x-queue-type": "quorum"}
 ONE_PLACE = {"x-max-length": 1, "x-overflow": "reject-publish"}

@@ -4,10 +4,11 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
-from tests.cluster.test_trouble import answers
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.remote_clients import answers
+from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 @pytest.mark.parametrize("node", "ac")

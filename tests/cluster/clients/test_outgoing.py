@@ -16,7 +16,7 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
 from amqbroker.queues.admission import RESENT
 from amqbroker.sessions.remote_confirms import ChannelPublisher
-from tests.core.house import House
+from tests.support.node import MemoryNode
 
 
 class Publishing:
@@ -24,14 +24,14 @@ class Publishing:
     leads. Each publish is a turn of its own."""
 
     def __init__(self):
-        self.house = House()
-        ch = self.house.channel()
+        self.node = MemoryNode()
+        ch = self.node.channel()
         ch.confirm()
         self.queues = {}
         for name in "qr":
             ch.declare_queue(name)
-            self.queues[name] = self.house.queue(name)
-        (client,) = self.house.node.broker.clients.values()
+            self.queues[name] = self.node.queue(name)
+        (client,) = self.node.broker.clients.values()
         self.channel = client.channels[1]
         self.publisher = ChannelPublisher(self.channel)
         self.outgoing, self.connection = PublishBuffer(), PeerLink("b", 0.0)

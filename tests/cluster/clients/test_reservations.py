@@ -5,10 +5,10 @@ from pamqp.commands import Basic, Channel
 
 from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
 from amqbroker.management.policies import set_policy
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import QUORUM
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM
 
 GROUPS = {"x-group-header": "customer"}
 ANN = Basic.Properties(delivery_mode=2, headers={"customer": "ann"})

@@ -3,9 +3,9 @@
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
 
 
 def replace_controller(cluster):

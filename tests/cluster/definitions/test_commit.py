@@ -2,7 +2,7 @@
 
 from amqbroker.cluster.definitions.log import Change, Version, pack_changes
 from amqbroker.cluster.transport.packing import Packer, Unpacker
-from tests.cluster.nodes import MemoryCluster
+from tests.support.cluster.memory import MemoryCluster
 
 
 def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
 
 
 def test_a_node_that_did_not_know_that_it_is_the_controller_is_asked_again():

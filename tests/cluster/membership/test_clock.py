@@ -3,8 +3,8 @@
 import pytest
 
 from amqbroker.cluster.membership.clock import REQUESTS_MAX, ClockComparison
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker
+from tests.support.cluster.access import broker
+from tests.support.cluster.memory import MemoryCluster
 
 
 def ahead_ms(cluster):

@@ -6,7 +6,7 @@ import pytest
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
-from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 
 class InMemory:

@@ -1,22 +1,12 @@
 """The choice of a node's id at startup."""
 
-from amqbroker.cluster.membership.node_id import IDS_RECORD, choose_node_id
-from amqbroker.cluster.transport.packing import Packer
-from amqbroker.store.local_records import local_key
+from amqbroker.cluster.membership.node_id import choose_node_id
 from amqbroker.store.recovery import Problem, Recovered
+from tests.support.cluster.identity import recovered_with
 
 OWN = "3f2a9c0e5b7d41868a1c2e4f6b8d0a13"
 OTHER = "c71e04b8a2f9435d9e60b7d3158cfa24"
 FILE = f"{OWN}\n".encode()
-
-
-def recovered_with(*ids: str) -> Recovered:
-    packer = Packer()
-    for each in ids:
-        packer.text(each)
-    recovered = Recovered()
-    recovered.definitions[local_key(IDS_RECORD)] = packer.take()
-    return recovered
 
 
 def test_the_id_survives_every_flipped_bit_and_truncation_of_its_file():

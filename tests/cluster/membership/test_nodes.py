@@ -3,7 +3,7 @@
 from amqbroker.cluster.membership.election import Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
-from tests.cluster.nodes import MemoryCluster
+from tests.support.cluster.memory import MemoryCluster
 
 
 def test_of_two_nodes_with_one_name_the_running_one_is_meant_or_the_other():

@@ -2,53 +2,20 @@
 
 import pytest
 
-from amqbroker.cluster.membership.slow_disks import RECOVERY_S
 from amqbroker.management.findings import BEHIND, SLOW_DISK_REASON, Findings
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.slow_disk import restore_speed, slow_down
-from tests.cluster.test_mirrored import bodies, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, queue
-from tests.core.house import items
-
-SLOW_TEXT = "the disk of node node-c is slow"
-FAST_TEXT = "the disk of node node-c is fast again"
-
-
-class Traffic:
-    """A quorum queue led by `b`, and a client that publishes to it twice a second."""
-
-    def __init__(self, names="abc"):
-        self.cluster = MemoryCluster(names)
-        self.ch = declared(self.cluster, "b")
-        self.ch.confirm()
-        self.count = 0
-        # The successive in-sync sets.
-        self.history = [in_sync(self.cluster, "b")]
-
-    def run(self, seconds):
-        for _ in range(2 * seconds):
-            self.ch.publish(b"%d" % self.count + bytes(1000), key="q", properties=PERSISTENT)
-            self.count += 1
-            self.cluster.advance(0.5)
-            if in_sync(self.cluster, "b") != self.history[-1]:
-                self.history.append(in_sync(self.cluster, "b"))
-
-    def logged(self, text, node="b"):
-        return sum(line.startswith(text) for line in self.cluster.nodes[node].log_lines)
+from tests.sim.slow_disks import scripted_mirrors
+from tests.sim.slow_disks.scripted_mirrors import SLOW_TEXT, Traffic, without_slow_mirror
+from tests.support.cluster.access import broker, queue
+from tests.support.cluster.replicas import bodies
+from tests.support.cluster.slow_disk import restore_speed, slow_down
+from tests.support.messages import PERSISTENT
+from tests.support.node import items
 
 
 @pytest.fixture
 def traffic():
     return Traffic()
-
-
-def without_slow_mirror():
-    traffic = Traffic()
-    slow_down(traffic.cluster.nodes["c"], 2.5)
-    traffic.run(15)
-    assert traffic.history == ["abc", "ab"], "the slow mirror is in sync"
-    return traffic
 
 
 def test_a_slow_mirror_is_reported_and_leaves_the_in_sync_set():
@@ -72,22 +39,11 @@ def test_a_mirror_that_has_left_is_sent_no_messages():
 
 
 def test_a_slow_mirror_stays_out_until_its_disk_is_fast():
-    traffic = without_slow_mirror()
-    traffic.run(3 * int(RECOVERY_S))
-    assert traffic.history == ["abc", "ab"], "the slow mirror has rejoined"
-    restore_speed(traffic.cluster.nodes["c"])
-    traffic.run(int(RECOVERY_S) + 3)
-    assert traffic.history == ["abc", "ab", "abc"]
-    assert traffic.logged(FAST_TEXT) == 1
-    assert len(bodies(traffic.cluster, "c")) == traffic.count
+    scripted_mirrors.rejoin_after_recovery()
 
 
 def test_a_disk_that_is_slow_only_under_load_rejoins_less_and_less_often():
-    traffic = Traffic()
-    slow_down(traffic.cluster.nodes["c"], 2.0, only_above_bytes=900)
-    traffic.run(110)
-    # It stays out for 10, 20, 40 and 80 seconds.
-    assert traffic.logged(SLOW_TEXT) == 4, "the mirror flaps"
+    scripted_mirrors.rejoin_with_backoff()
 
 
 def test_a_single_slow_write_removes_no_mirror(traffic):

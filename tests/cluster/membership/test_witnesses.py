@@ -7,7 +7,8 @@ from amqbroker.cluster.definitions.log import DIVERGED
 from amqbroker.cluster.membership.register import Member, Register, decode
 from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, WAIT, Witnesses
 from amqbroker.management.policies import set_policy
-from tests.cluster.disk_faults import (
+from tests.support.cluster.access import channel
+from tests.support.cluster.disk_faults import (
     confirmed,
     damage_journal,
     has_logged,
@@ -15,8 +16,7 @@ from tests.cluster.disk_faults import (
     start_in_turn,
     stop_in_turn,
 )
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import channel
+from tests.support.cluster.memory import MemoryCluster
 
 OLD, NEW = (1, 5), (1, 9)
 

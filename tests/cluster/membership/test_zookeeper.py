@@ -15,10 +15,10 @@ from amqbroker.cluster.membership.coordinator import CoordinatorError, Versioned
 from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.config import Tls
 from amqbroker.server.tls import make_client_context
-from tests.cluster.processes import Processes
-from tests.cluster.real_zookeeper import SETTINGS, RealZooKeeper, is_installed
-from tests.ports import free_port
-from tests.server.certificates import Authority
+from tests.support.auth.certificates import Authority
+from tests.support.cluster.processes import Processes
+from tests.support.cluster.zookeeper import SETTINGS, RealZooKeeper, is_installed
+from tests.support.ports import free_port
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
 

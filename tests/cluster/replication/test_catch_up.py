@@ -15,11 +15,12 @@ from amqbroker.management.policies import set_policy
 from amqbroker.queues.memory import READ_BYTES
 from amqbroker.queues.paging import READ_ATTEMPTS_MAX
 from amqbroker.queues.replica import attach
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync, small_memory
-from tests.cluster.test_sessions import broker, channel, queue
-from tests.core.house import make_message
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.paging import small_memory
+from tests.support.cluster.replicas import declared, in_sync
+from tests.support.factories import make_message
 
 COUNT = 300
 

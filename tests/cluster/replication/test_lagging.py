@@ -4,9 +4,9 @@ import pytest
 
 from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import QUORUM
-from tests.cluster.test_sessions import broker, channel
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM
 
 
 def behind(cluster, name):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import bodies, declared
-from tests.cluster.test_sessions import broker, queue
+from tests.support.cluster.access import broker, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import bodies, declared
 
 
 def test_messages_are_confirmed_up_to_the_slowest_disk():

@@ -2,8 +2,8 @@
 
 from collections import Counter
 
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
 
 QUORUM = {"x-queue-type": "quorum"}
 
@@ -56,7 +56,7 @@ class Watched(dict):
 
 def test_a_new_queue_costs_no_look_at_all_others(monkeypatch):
     # The harness's own check of the ledgers iterates over all queues.
-    monkeypatch.setattr("tests.semantics.balance.QUEUES_CHECKED_PER_TURN_MAX", -1)
+    monkeypatch.setattr("tests.support.balance.QUEUES_CHECKED_PER_TURN_MAX", -1)
     cluster = MemoryCluster()
     ch = channel(cluster, "c")
     ch.declare_queue("first", durable=True, arguments=QUORUM)

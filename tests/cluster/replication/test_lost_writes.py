@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.cluster.disk_faults import (
+from tests.support.cluster.access import broker
+from tests.support.cluster.disk_faults import (
     confirmed,
     has_logged,
     power_cut,
@@ -10,9 +11,8 @@ from tests.cluster.disk_faults import (
     snapshot,
     start_in_turn,
 )
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared
-from tests.cluster.test_sessions import broker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 
 
 @pytest.mark.parametrize("is_reverted", [False, True])

@@ -5,9 +5,10 @@ import pytest
 from amqbroker.cluster.replication.mirror import _is_settling
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import bodies, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import bodies, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 @pytest.fixture

@@ -6,9 +6,10 @@ from pamqp.commands import Basic
 from amqbroker.admin.commands.cluster import refused_publishes_warning
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.cluster.test_mirrored import QUORUM, bodies, declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
+from tests.support.messages import PERSISTENT
 
 
 def test_a_decision_that_came_to_nothing_is_forgotten():

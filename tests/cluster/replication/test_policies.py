@@ -3,8 +3,8 @@
 import pytest
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
 
 BALANCED = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
 FEWEST = {"x-queue-master-locator": "min-masters"}

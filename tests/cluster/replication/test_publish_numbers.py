@@ -6,8 +6,8 @@ import pytest
 
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.message import Entry
-from tests.semantics.transports import MemoryDisk
-from tests.store.helpers import make_message
+from tests.support.store.journal import make_message
+from tests.support.transports import MemoryDisk
 
 QUEUE, SOURCE = 1, 7
 OWN_SOURCE = 99

@@ -8,8 +8,9 @@ from amqbroker.management.policies import set_policy
 from amqbroker.queues.damage import report_damaged_segment
 from amqbroker.queues.replica import attach
 from amqbroker.store.local_records import local_key, write_local_record
-from tests.cluster import at_rest
-from tests.cluster.disk_faults import (
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.disk_faults import (
     HEAL_S,
     confirmed,
     contents,
@@ -21,9 +22,8 @@ from tests.cluster.disk_faults import (
     start_in_turn,
     stop_in_turn,
 )
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared, in_sync
 
 
 @pytest.fixture

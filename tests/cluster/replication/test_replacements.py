@@ -6,8 +6,8 @@ from amqbroker.cluster.definitions.log import Definitions
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.cluster.replication.replacements import Replacements, former_ids
 from amqbroker.queues.placement import Placement
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel, queue
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
 
 OLD = Member("old", "b", "b:1", 2)
 

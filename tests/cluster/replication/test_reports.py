@@ -4,8 +4,8 @@ import pytest
 
 from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management.policies import set_policy
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import broker, channel
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
 
 QUORUM = {"x-queue-type": "quorum"}
 

@@ -4,7 +4,8 @@ import pytest
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.cluster.disk_faults import (
+from tests.support.cluster.access import channel, queue
+from tests.support.cluster.disk_faults import (
     HEAL_S,
     confirmed,
     contents,
@@ -15,9 +16,8 @@ from tests.cluster.disk_faults import (
     start_in_turn,
     stop_in_turn,
 )
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync
-from tests.cluster.test_sessions import channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared, in_sync
 
 
 def restart_with(cluster, node, files):

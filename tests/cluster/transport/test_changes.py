@@ -7,7 +7,7 @@ from amqbroker.cluster.transport.changes import RUN_HEADER_BYTES, read_run
 from amqbroker.cluster.transport.packing import PacketError, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import RELEASED_MESSAGE, Entry, Message
-from tests.cluster.transport.test_peer_link import take
+from tests.cluster.transport.take_packet import take
 
 QUEUE, SOURCE = 256, 7
 

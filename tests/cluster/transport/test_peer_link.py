@@ -1,12 +1,8 @@
 """Acknowledgements and flow control on a connection between two nodes."""
 
-from amqbroker.cluster.transport.packets import Packet, PacketReader
+from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.peer_link import IN_FLIGHT_BYTES_MAX, UNACKED_BYTES_MAX, PeerLink
-
-
-def take(connection, position=1):
-    (packet,) = PacketReader().receive(connection.take_packet(position, 5.0))
-    return packet
+from tests.cluster.transport.take_packet import take
 
 
 def carry_out(connection, theirs, ours, *, is_awaited=True, size=100):

@@ -7,26 +7,26 @@ import msgspec
 from amqbroker.auth.permissions import CONFIGURE, QUEUE, READ, WRITE
 from amqbroker.config import Cluster
 from amqbroker.management import vhosts
-from tests.core.house import House, core
-from tests.management.conftest import hash_of
 from tests.management.imports import check, done, losses, policy
+from tests.support.default_node import hash_of
+from tests.support.node import MemoryNode
 
 
 def test_a_virtual_host_that_is_there_keeps_its_type_of_queue() -> None:
-    house = House()
-    vhosts.update_vhost(core(house.node), "/", default_queue_type="quorum")
-    done(house, {"vhosts": [{"name": "/"}]})
-    assert house.vhost().default_queue_type == "quorum"
-    done(house, {"vhosts": [{"name": "/", "metadata": {"default_queue_type": "classic"}}]})
-    assert house.vhost().default_queue_type == "classic"
+    node = MemoryNode()
+    vhosts.update_vhost(node.broker, "/", default_queue_type="quorum")
+    done(node, {"vhosts": [{"name": "/"}]})
+    assert node.vhost().default_queue_type == "quorum"
+    done(node, {"vhosts": [{"name": "/", "metadata": {"default_queue_type": "classic"}}]})
+    assert node.vhost().default_queue_type == "classic"
 
 
 def test_a_policy_of_unknown_settings_holds_in_the_place_of_others() -> None:
     """As there: what it says has no effect, but what others say must have none either."""
-    house = House()
-    house.channel().declare_queue("q", durable=True)
+    node = MemoryNode()
+    node.channel().declare_queue("q", durable=True)
     work = done(
-        house,
+        node,
         {
             "policies": [
                 policy("limit", "^q", {"max-length": 1}),
@@ -35,16 +35,16 @@ def test_a_policy_of_unknown_settings_holds_in_the_place_of_others() -> None:
         },
     )
     assert work.losses == []
-    assert house.queue("q").rules.max_length != 1
-    house.restart(clean=True)
-    assert house.queue("q").rules.max_length != 1
+    assert node.queue("q").rules.max_length != 1
+    node.restart(clean=True)
+    assert node.queue("q").rules.max_length != 1
 
 
 def test_import_continues_after_an_invalid_pattern() -> None:
-    house = House()
+    node = MemoryNode()
     topics = {"user": "u", "vhost": "/", "exchange": "amq.topic", "write": "[", "read": ".*"}
     work = done(
-        house,
+        node,
         {
             "users": [{"name": "u"}],
             "permissions": [
@@ -64,12 +64,12 @@ def test_import_continues_after_an_invalid_pattern() -> None:
         "permissions[0]: write allows nothing: invalid regular expression: missing closing "
         "parenthesis at character 1"
     )
-    user = core(house.node).users.users["u"]
+    user = node.broker.users.users["u"]
     assert [user.has_permission(right, QUEUE, "a", "/") for right in (CONFIGURE, WRITE, READ)] == [
         *(True, False, True)
     ]
     assert not user.topic_permissions["/"]["amq.topic"].allow(WRITE, "a")
-    assert list(house.vhost().policies.by_name) == ["good"]
+    assert list(node.vhost().policies.by_name) == ["good"]
     assert losses(work) == [
         "user 'u' in vhost '/': write allows nothing; write on topics of 'amq.topic' allows "
         "nothing",
@@ -78,24 +78,24 @@ def test_import_continues_after_an_invalid_pattern() -> None:
 
 
 def test_settings_of_mirrored_queues_have_an_effect_in_a_cluster() -> None:
-    house = House()
+    node = MemoryNode()
     document = {"policies": [policy("p", "", {"ha-mode": "all", "ha-sync-mode": "automatic"})]}
-    broker = core(house.node)
-    assert len(check(house, document).notes) == 2
+    broker = node.broker
+    assert len(check(node, document).notes) == 2
     broker.config = msgspec.structs.replace(broker.config, cluster=Cluster(name="east"))
-    assert check(house, document).notes == ["policies[0]: ha-sync-mode of policy 'p' has no effect"]
+    assert check(node, document).notes == ["policies[0]: ha-sync-mode of policy 'p' has no effect"]
 
 
 def test_an_import_logs_a_password_only_if_it_changes() -> None:
-    house = House()
+    node = MemoryNode()
     users = [
         {"name": "plain", "password": "one"},
         {"name": "hashed", "password_hash": hash_of("one")},
         {"name": "without"},
     ]
-    done(house, {"users": users})
-    done(house, {"users": users})
-    assert not [line for line in house.log_lines if "password" in line]
-    done(house, {"users": [{"name": "plain", "password": "two"}, {"name": "hashed"}]})
-    assert any("'plain' has a new password" in line for line in house.log_lines)
-    assert any("'hashed' no longer has a password" in line for line in house.log_lines)
+    done(node, {"users": users})
+    done(node, {"users": users})
+    assert not [line for line in node.log_lines if "password" in line]
+    done(node, {"users": [{"name": "plain", "password": "two"}, {"name": "hashed"}]})
+    assert any("'plain' has a new password" in line for line in node.log_lines)
+    assert any("'hashed' no longer has a password" in line for line in node.log_lines)

@@ -17,7 +17,7 @@ from amqbroker.management.definitions.export import (
     version_fields,
 )
 from amqbroker.management.definitions.importer import DefinitionsImport
-from tests.core.house import House, core
+from tests.support.node import MemoryNode, core
 
 
 def document_of(broker: Broker) -> dict[str, list[dict[str, object]]]:
@@ -30,10 +30,10 @@ def document_of(broker: Broker) -> dict[str, list[dict[str, object]]]:
     return found
 
 
-def furnished() -> House:
+def furnished() -> MemoryNode:
     """A node with something of everything."""
-    house = House()
-    broker = core(house.node)
+    node = MemoryNode()
+    broker = node.broker
     vhosts.add_vhost(broker, "v", "mine", ["a"], "quorum")
     vhosts.set_vhost_limits(broker, "v", {"max-queues": 7})
     users.add_user(broker, "ann", hash_password(b"s3cret", bytes(SALT_SIZE)), ["monitoring"])
@@ -45,7 +45,7 @@ def furnished() -> House:
     policies.set_operator_policy(broker, "v", "o", ".*", {"expires": 1000})
     parameters.import_parameter(broker, "/", "shovel", "s", {"a": [1]})
     parameters.set_global_parameter(broker, "g", "v")
-    ch = house.channel()
+    ch = node.channel()
     ch.declare_exchange("x", "topic", durable=True, arguments={"alternate-exchange": "amq.fanout"})
     ch.declare_exchange("passing", durable=False)
     ch.declare_exchange("inner", durable=True, internal=True)
@@ -60,7 +60,7 @@ def furnished() -> House:
     ch.bind("mine", "x", "m")
     ch.bind("mine too", "x", "m")
     ch.bind_exchange("x", "amq.fanout")
-    return house
+    return node
 
 
 def test_export_omits_only_exclusive_queues() -> None:
@@ -118,7 +118,7 @@ def test_a_hash_that_rabbitmq_does_not_know_is_apart() -> None:
 
 
 def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
-    assert version_fields(core(House().node), "1.2") == {
+    assert version_fields(core(MemoryNode().node), "1.2") == {
         "rabbit_version": "3.13.7",
         "rabbitmq_version": "3.13.7",
         "product_name": "amqbroker",
@@ -128,17 +128,17 @@ def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
 
 def test_export_and_import_round_trip() -> None:
     document = document_of(core(furnished().node))
-    house = House()
-    broker = core(house.node)
+    node = MemoryNode()
+    broker = node.broker
     work = DefinitionsImport(broker, {**version_fields(broker, "1"), **document})
     assert list(work.check())
     assert work.problems == []
     list(work.apply())
-    house.run()
+    node.run()
     assert work.failures == []
     assert document_of(broker) == document
-    house.restart(clean=False)
-    after = document_of(core(house.node))
+    node.restart(clean=False)
+    after = document_of(node.broker)
     # The users of the configuration have other salts after each start.
     for name in ("users", "permissions"):
         assert len(after[name]) == len(document[name])

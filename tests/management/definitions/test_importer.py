@@ -6,8 +6,8 @@ import pytest
 
 from amqbroker.auth.passwords import verify
 from amqbroker.management import vhosts
-from tests.core.house import House, core
 from tests.management.imports import binding, check, done
+from tests.support.node import MemoryNode
 
 # As `rabbitmqctl export_definitions` of RabbitMQ 3.10 writes it.
 RABBITMQ: dict[str, object] = {
@@ -102,11 +102,11 @@ RABBITMQ: dict[str, object] = {
 
 
 def test_a_file_of_rabbitmqs() -> None:
-    house = House()
-    work = done(house, RABBITMQ)
+    node = MemoryNode()
+    work = done(node, RABBITMQ)
     assert work.notes == []
     assert work.failures == []
-    broker = core(house.node)
+    broker = node.broker
     ann = broker.users.get("ann")
     assert ann is not None
     assert verify(ann.password_hash, b"test12")
@@ -120,9 +120,9 @@ def test_a_file_of_rabbitmqs() -> None:
     assert vhost.queues["strong"].arguments == {"x-queue-type": "quorum"}
     assert vhost.bindings_to(vhost.exchanges["x"].bindings()[0].destination)[0][0] == "x"
     assert work.counts["queues"] == 2
-    house.restart(clean=False)
-    assert list(core(house.node).vhosts["v"].queues) == ["q", "strong"]
-    again = done(house, RABBITMQ)
+    node.restart(clean=False)
+    assert list(node.broker.vhosts["v"].queues) == ["q", "strong"]
+    again = done(node, RABBITMQ)
     assert again.notes == []
     assert "queues" not in again.counts
 
@@ -272,23 +272,23 @@ WRONG: list[tuple[dict[str, object], str]] = [
 def test_a_mistake_is_named_with_its_path_and_nothing_is_changed(
     document: dict[str, object], problem: str
 ) -> None:
-    house = House()
+    node = MemoryNode()
     whole = {**document, "global_parameters": [{"name": "g", "value": 1}]}
-    work = check(house, whole)
+    work = check(node, whole)
     assert any(found.startswith(problem) for found in work.problems), work.problems
-    assert core(house.node).global_parameters == {}
+    assert node.broker.global_parameters == {}
 
 
 def test_no_definitions_at_all() -> None:
-    assert check(House(), []).problems == [
+    assert check(MemoryNode(), []).problems == [
         "definitions must be a JSON object with lists such as queues"
     ]
 
 
 def test_what_cannot_be_honoured_is_named() -> None:
-    house = House()
+    node = MemoryNode()
     work = done(
-        house,
+        node,
         {
             "exchanges": [{"name": "late", "vhost": "/", "type": "x-recent-history"}],
             "queues": [
@@ -339,7 +339,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
         "bindings[7]: there is no exchange 'hidden' in vhost '/'; skipped",
     ]
     assert work.counts["bindings"] == 1
-    assert list(house.vhost().policies.by_name) == ["ha", "fed"]
+    assert list(node.vhost().policies.by_name) == ["ha", "fed"]
     assert work.losses == [
         "message retention will differ: queue 's' in vhost '/': skipped because its type "
         "'log' is unsupported",
@@ -349,12 +349,12 @@ def test_what_cannot_be_honoured_is_named() -> None:
 
 
 def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.declare_exchange("x", durable=True)
     work = done(
-        house,
+        node,
         {
             "users": [{"name": "alice", "password": "new", "tags": ["a"]}],
             "queues": [{"name": "q", "vhost": "/", "arguments": {"x-max-length": 5}}],
@@ -367,7 +367,7 @@ def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
     )
     assert any(note.startswith("exchanges[0]: exchange 'x'") for note in work.notes)
     assert any("set in the configuration" in note for note in work.notes)
-    alice = core(house.node).users.get("alice")
+    alice = node.broker.users.get("alice")
     assert alice is not None
     assert verify(alice.password_hash, b"new")
     assert alice.tags == ("a",)
@@ -377,7 +377,7 @@ def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
 def test_a_key_that_is_not_known_is_named() -> None:
     """A default in the place of what was spelt wrong is no surprise then."""
     work = done(
-        House(),
+        MemoryNode(),
         {
             "queues": [{"name": "q", "vhost": "/", "autodelete": True}],
             "users": [{"name": "u", "permissions": {}}],
@@ -391,9 +391,9 @@ def test_a_key_that_is_not_known_is_named() -> None:
 
 def test_of_two_with_one_name_which_counts_is_named() -> None:
     """The first where what is there stays as it is, else the last."""
-    house = House()
+    node = MemoryNode()
     work = done(
-        house,
+        node,
         {
             "queues": [
                 {"name": "q", "vhost": "/", "arguments": {"x-max-length": 1}},
@@ -414,9 +414,9 @@ def test_of_two_with_one_name_which_counts_is_named() -> None:
         "exchanges[1]: conflicts with exchanges[0]; the first is used",
         "queues[2]: conflicts with queues[0]; the first is used",
     ]
-    assert house.queue("q").arguments == {"x-max-length": 1}
-    assert house.vhost().exchanges["x"].type_name == "headers"
-    user = core(house.node).users.get("u")
+    assert node.queue("q").arguments == {"x-max-length": 1}
+    assert node.vhost().exchanges["x"].type_name == "headers"
+    user = node.broker.users.get("u")
     assert user is not None
     assert user.tags == ("b",)
     assert (work.counts["queues"], work.counts["bindings"]) == (2, 1)
@@ -424,34 +424,34 @@ def test_of_two_with_one_name_which_counts_is_named() -> None:
 
 def test_what_stands_for_nothing() -> None:
     """null where a text has a default, and an empty list as the arguments: RabbitMQ takes both."""
-    house = House()
+    node = MemoryNode()
     queue = {"name": "q", "vhost": "/", "arguments": []}
-    done(house, {"vhosts": [{"name": "w", "description": None, "tags": None}], "queues": [queue]})
-    assert house.queue("q").arguments == {}
-    assert house.vhost("w").description == ""
-    assert house.vhost("w").tags == ()
+    done(node, {"vhosts": [{"name": "w", "description": None, "tags": None}], "queues": [queue]})
+    assert node.queue("q").arguments == {}
+    assert node.vhost("w").description == ""
+    assert node.vhost("w").tags == ()
 
 
 def test_a_file_of_one_virtual_host() -> None:
-    house = House()
+    node = MemoryNode()
     document = {"queues": [{"name": "q", "durable": True}]}
-    assert check(house, document).problems == ["queues[0].vhost: is missing"]
-    done(house, document, "other")
-    assert list(house.vhost("other").queues) == ["q"]
+    assert check(node, document).problems == ["queues[0].vhost: is missing"]
+    done(node, document, "other")
+    assert list(node.vhost("other").queues) == ["q"]
 
 
 def test_what_changed_meanwhile_is_a_failure_of_its_own() -> None:
-    house = House()
-    broker = core(house.node)
+    node = MemoryNode()
+    broker = node.broker
     document = {
         "queues": [{"name": "q", "vhost": "/"}],
         "policies": [
             {"vhost": "other", "name": "p", "pattern": "", "definition": {"max-length": 1}}
         ],
     }
-    work = check(house, document)
+    work = check(node, document)
     vhosts.delete_vhost(broker, "other")
     for _ in work.apply():
         pass
     assert work.failures == ["policies[0]: Virtual host 'other' does not exist"]
-    assert "q" in house.vhost().queues
+    assert "q" in node.vhost().queues

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.core.house import House
 from tests.management.imports import done, losses
+from tests.support.node import MemoryNode
 
 # Operator policies only set limits: the exchange for dead letters is left out.
 LOSING = {"dead-letter-exchange": "d", "max-length": 9}
@@ -18,13 +18,13 @@ def operator_policy(
 
 
 def test_queues_that_keep_other_messages_are_named() -> None:
-    house = House()
-    ch = house.channel()
+    node = MemoryNode()
+    ch = node.channel()
     ch.declare_queue("there", durable=True, arguments={"x-max-length": 5, "x-expires": 9000})
     ch.declare_queue("alike", durable=True, auto_delete=True)
     ch.declare_exchange("x", "fanout", durable=True)
     work = done(
-        house,
+        node,
         {
             "queues": [
                 {"name": "there", "vhost": "/", "arguments": {"x-max-length": 3}},
@@ -48,15 +48,15 @@ def test_queues_that_keep_other_messages_are_named() -> None:
         "future queues that policy 'later' in vhost '/' matches: "
         "dead-letter-exchange has no effect",
     ]
-    assert house.queue("o").rules.max_length == 9
+    assert node.queue("o").rules.max_length == 9
 
 
 def test_an_existing_policy_decides_before_an_imported_one() -> None:
-    house = House()
-    house.channel().declare_queue("q", durable=True)
+    node = MemoryNode()
+    node.channel().declare_queue("q", durable=True)
     own = operator_policy("own", "^q", {"max-length": 9}, priority=1)
-    done(house, {"parameters": [own]})
-    work = done(house, {"parameters": [operator_policy("losing", "^q", LOSING)]})
+    done(node, {"parameters": [own]})
+    work = done(node, {"parameters": [operator_policy("losing", "^q", LOSING)]})
     assert losses(work) == [
         "future queues that policy 'losing' in vhost '/' matches: "
         "dead-letter-exchange has no effect"
@@ -70,18 +70,18 @@ def test_queues_of_the_deduplication_plug_in_are_named() -> None:
         for name in ("on", "off")
     ]
     document = {"rabbit_version": "3.13.7", "queues": queues}
-    assert losses(done(House(), document)) == [
+    assert losses(done(MemoryNode(), document)) == [
         "queue 'on' in vhost '/': RabbitMQ's deduplication plugin forgets an id when its message "
         "leaves the queue, but here the id is remembered for 300000 ms (x-cache-ttl), and later "
         "messages with it are dropped"
     ]
-    assert losses(done(House(), {**document, "product_name": "amqbroker"})) == []
+    assert losses(done(MemoryNode(), {**document, "product_name": "amqbroker"})) == []
 
 
 def test_a_policy_of_the_deduplication_plug_in_is_named() -> None:
     definition = {"x-message-deduplication": True}
     policy = {"vhost": "/", "name": "p", "pattern": "q", "definition": definition}
-    work = done(House(), {"queues": [{"name": "q", "vhost": "/"}], "policies": [policy]})
+    work = done(MemoryNode(), {"queues": [{"name": "q", "vhost": "/"}], "policies": [policy]})
     assert losses(work) == [
         "queue 'q' in vhost '/': x-message-deduplication of policy 'p' has no effect"
     ]

@@ -5,9 +5,7 @@ from pamqp.commands import Queue
 
 from amqbroker.queues.memory import SMALL_READ_BYTES
 from amqbroker.queues.streams.buffers import BUDGET_DIVISOR
-from tests.core.house import core
-
-from .clients import Reader, declare, publish
+from tests.support.queues.streams import Reader, declare, publish
 
 COUNT = 24
 SIZE = 9000
@@ -15,22 +13,22 @@ BUDGET = 3 * SMALL_READ_BYTES
 
 
 @pytest.fixture
-def memory(house):
+def memory(node):
     """The memory of a node with the streams `s` and `t`, whose messages are all in segments."""
     for name in "st":
-        publish(declare(house.channel(), name=name), range(COUNT), SIZE, name)
-        house.queue(name).stream.storage.replica().move_to_segments(0)
-    house.advance(1.1)
-    memory = core(house.node).memory
+        publish(declare(node.channel(), name=name), range(COUNT), SIZE, name)
+        node.queue(name).stream.storage.replica().move_to_segments(0)
+    node.advance(1.1)
+    memory = node.broker.memory
     assert memory.bytes == 0
     memory.bytes_max = BUDGET * BUDGET_DIVISOR
     return memory
 
 
 @pytest.mark.parametrize("budget", [0, BUDGET])
-def test_lagging_readers_receive_every_message_within_the_budget(house, memory, budget):
+def test_lagging_readers_receive_every_message_within_the_budget(node, memory, budget):
     memory.bytes_max = budget * BUDGET_DIVISOR
-    readers = [Reader(house.channel(), prefetch=1, name=name) for name in "st" * 4]
+    readers = [Reader(node.channel(), prefetch=1, name=name) for name in "st" * 4]
     for count in range(1, COUNT + 1):
         for reader in readers:
             assert memory.bytes <= budget
@@ -39,46 +37,46 @@ def test_lagging_readers_receive_every_message_within_the_budget(house, memory, 
     assert memory.bytes == memory.stream_buffers.bytes == 0
 
 
-def test_reads_in_flight_count_towards_the_budget(house, memory):
-    house.disk_is_slow = True
-    readers = [Reader(house.channel(), prefetch=1, name=name) for name in "st" * 4]
+def test_reads_in_flight_count_towards_the_budget(node, memory):
+    node.disk_is_slow = True
+    readers = [Reader(node.channel(), prefetch=1, name=name) for name in "st" * 4]
     assert memory.stream_buffers.bytes == BUDGET
-    house.disk_is_slow = False
-    house.run()
+    node.disk_is_slow = False
+    node.run()
     assert [reader.numbers() for reader in readers] == [[0]] * 8
 
 
-def test_deleting_a_stream_passes_its_memory_to_waiting_readers(house, memory):
-    house.disk_is_slow = True
-    *_, last = [Reader(house.channel(), prefetch=1, name=name) for name in "ssssst"]
-    house.channel().send(Queue.Delete(queue="s"))
-    house.disk_is_slow = False
-    house.run()
+def test_deleting_a_stream_passes_its_memory_to_waiting_readers(node, memory):
+    node.disk_is_slow = True
+    *_, last = [Reader(node.channel(), prefetch=1, name=name) for name in "ssssst"]
+    node.channel().send(Queue.Delete(queue="s"))
+    node.disk_is_slow = False
+    node.run()
     assert last.numbers() == [0]
     assert memory.stream_buffers.bytes == SMALL_READ_BYTES
 
 
-def test_a_failing_read_does_not_keep_other_readers_waiting(house, memory):
+def test_a_failing_read_does_not_keep_other_readers_waiting(node, memory):
     memory.bytes_max = 0
-    name = house.queue("s").stream.storage.segments()[0].name
-    data = house._disk.segments.pop(name)
-    failing = Reader(house.channel())
-    assert Reader(house.channel(), name="t").drain() == list(range(COUNT))
-    house._disk.segments[name] = data
-    house.advance(1.0)
+    name = node.queue("s").stream.storage.segments()[0].name
+    data = node._disk.segments.pop(name)
+    failing = Reader(node.channel())
+    assert Reader(node.channel(), name="t").drain() == list(range(COUNT))
+    node._disk.segments[name] = data
+    node.advance(1.0)
     assert failing.drain() == list(range(COUNT))
 
 
-def test_an_evicted_reader_skips_only_the_damaged_block(house, memory):
+def test_an_evicted_reader_skips_only_the_damaged_block(node, memory):
     memory.bytes_max = 0
-    house._disk.segments[house.queue("s").stream.storage.segments()[0].name][5 * SIZE] ^= 1
-    assert Reader(house.channel(), prefetch=1).drain() == [*range(4), *range(8, COUNT)]
-    assert len([line for line in house.log_lines if "skips the messages" in line]) == 1
+    node._disk.segments[node.queue("s").stream.storage.segments()[0].name][5 * SIZE] ^= 1
+    assert Reader(node.channel(), prefetch=1).drain() == [*range(4), *range(8, COUNT)]
+    assert len([line for line in node.log_lines if "skips the messages" in line]) == 1
 
 
-def test_lowering_the_memory_limit_evicts_idle_pieces(house, memory):
+def test_lowering_the_memory_limit_evicts_idle_pieces(node, memory):
     for _ in range(3):
-        Reader(house.channel(), prefetch=1)
+        Reader(node.channel(), prefetch=1)
     assert memory.bytes == BUDGET
-    house.node.limit_memory(1 << 30, SMALL_READ_BYTES * BUDGET_DIVISOR)
+    node.node.limit_memory(1 << 30, SMALL_READ_BYTES * BUDGET_DIVISOR)
     assert memory.bytes == SMALL_READ_BYTES

@@ -17,159 +17,159 @@ from amqbroker.store.features import STREAMS
 from amqbroker.store.records import BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
 from amqbroker.transfer.leases import Leases
 from amqbroker.values import LateTimestamp
-from tests.core.house import PERSISTENT, core, items
-from tests.core.test_power_cuts import CutHouse
-from tests.store.helpers import SEED
+from tests.support.disk_nodes import PowerCutNode
+from tests.support.messages import PERSISTENT
+from tests.support.node import items
+from tests.support.queues.streams import BILLING, OFFSET, Reader, declare, publish
+from tests.support.store.journal import SEED
 
-from .clients import BILLING, OFFSET, Reader, declare, publish
 
-
-def test_a_message_is_delivered_once_it_is_on_disk(house):
-    ch = declare(house.channel())
-    reader = Reader(house.channel())
-    house.disk_is_slow = True
+def test_a_message_is_delivered_once_it_is_on_disk(node):
+    ch = declare(node.channel())
+    reader = Reader(node.channel())
+    node.disk_is_slow = True
     publish(ch, [0])
-    assert (reader.numbers(), house.queue("s").stream.last_offset()) == ([], None)
-    house.disk_is_slow = False
-    assert (reader.numbers(), house.queue("s").stream.last_offset()) == ([0], 0)
+    assert (reader.numbers(), node.queue("s").stream.last_offset()) == ([], None)
+    node.disk_is_slow = False
+    assert (reader.numbers(), node.queue("s").stream.last_offset()) == ([0], 0)
 
 
-def test_arrival_times_do_not_follow_a_small_step_back(house):
-    ch = declare(house.channel())
+def test_arrival_times_do_not_follow_a_small_step_back(node):
+    ch = declare(node.channel())
     publish(ch, [0])
-    house.clock_set_s = -50.0
-    house.restart(clean=False)
-    publish(house.channel(), [1])
-    first, second = Reader(house.channel()).receive()
+    node.clock_set_s = -50.0
+    node.restart(clean=False)
+    publish(node.channel(), [1])
+    first, second = Reader(node.channel()).receive()
     assert first.headers["x-stream-time"] == second.headers["x-stream-time"]
 
 
-def test_a_timestamp_after_the_year_9999_starts_at_the_next_message(house):
-    publish(declare(house.channel()), range(2))
+def test_a_timestamp_after_the_year_9999_starts_at_the_next_message(node):
+    publish(declare(node.channel()), range(2))
     arguments = {OFFSET: LateTimestamp(1_700_000_000_000)}
     check_subscription("queue 's'", arguments)
-    start = house.queue("s").stream.starting_point(Subscription(arguments))
+    start = node.queue("s").stream.starting_point(Subscription(arguments))
     assert (start.next_offset, start.since_ms) == (2, 0)
 
 
-def test_a_paused_stream_delivers_nothing(house):
-    publish(declare(house.channel()), [0])
-    queue = house.queue("s")
+def test_a_paused_stream_delivers_nothing(node):
+    publish(declare(node.channel()), [0])
+    queue = node.queue("s")
     queue.set_settings(Settings(queue.arguments, is_paused=True))
-    reader = Reader(house.channel())
+    reader = Reader(node.channel())
     assert reader.numbers() == []
     queue.set_settings(Settings(queue.arguments))
     queue.wake()
     assert reader.numbers() == [0]
 
 
-def test_a_consumer_timeout_passes_the_turn_to_the_next_consumer(house):
-    publish(declare(house.channel(), {"x-consumer-timeout": 5000}), [0])
-    Reader(house.channel(), arguments=BILLING)
-    standby = Reader(house.channel(), arguments=BILLING)
-    house.advance(7.0)
+def test_a_consumer_timeout_passes_the_turn_to_the_next_consumer(node):
+    publish(declare(node.channel(), {"x-consumer-timeout": 5000}), [0])
+    Reader(node.channel(), arguments=BILLING)
+    standby = Reader(node.channel(), arguments=BILLING)
+    node.advance(7.0)
     assert standby.numbers() == [0]
 
 
-def test_all_messages_count_as_ready(house):
-    publish(declare(house.channel()), range(5))
-    Reader(house.channel(), prefetch=2)
-    counts = house.node.counts()
+def test_all_messages_count_as_ready(node):
+    publish(declare(node.channel()), range(5))
+    Reader(node.channel(), prefetch=2)
+    counts = node.node.counts()
     assert (counts.ready, counts.unacked) == (5, 0)
 
 
-def test_operators_cannot_take_messages_out_of_a_stream(house):
-    declare(house.channel())
+def test_operators_cannot_take_messages_out_of_a_stream(node):
+    declare(node.channel())
     with pytest.raises(ManagementError, match="purge not supported by stream queues"):
-        purge_queue(core(house.node), "/", "s")
+        purge_queue(node.broker, "/", "s")
     with pytest.raises(AmqpError, match="leasing not supported by stream queues"):
-        Leases(core(house.node)).open("l", house.vhost(), house.queue("s"), 1, list)
+        Leases(node.broker).open("l", node.vhost(), node.queue("s"), 1, list)
 
 
-def test_the_partitions_of_a_queue_can_be_streams(house):
-    ch = house.channel()
+def test_the_partitions_of_a_queue_can_be_streams(node):
+    ch = node.channel()
     arguments = {"x-partitions": 2, "x-partition-arguments": {"x-queue-type": "stream"}}
     ch.declare_exchange("events", "x-consistent-hash", durable=True, arguments=arguments)
     for number in range(20):
         ch.publish(b"%d" % number, exchange="events", key=str(number))
-    readers = [Reader(house.channel(), name=name) for name in house.vhost().queues]
+    readers = [Reader(node.channel(), name=name) for name in node.vhost().queues]
     assert sorted(readers[0].numbers() + readers[1].numbers()) == list(range(20))
     assert [reader.offsets()[0] for reader in readers] == [0, 0]
 
 
-def test_deduplication_ids_survive_a_restart(house):
-    declare(house.channel(), {"x-message-deduplication": True})
+def test_deduplication_ids_survive_a_restart(node):
+    declare(node.channel(), {"x-message-deduplication": True})
     for number in range(2):
-        publish(house.channel(), [number], headers={"x-deduplication-header": "same"})
-        house.restart(clean=False)
-    assert Reader(house.channel()).numbers() == [0]
+        publish(node.channel(), [number], headers={"x-deduplication-header": "same"})
+        node.restart(clean=False)
+    assert Reader(node.channel()).numbers() == [0]
 
 
-def test_only_links_receive_the_link_ids_of_a_stream(house):
-    publish(declare(house.channel(), {"x-link-ids": True}), [0])
-    house.restart(clean=False)
+def test_only_links_receive_the_link_ids_of_a_stream(node):
+    publish(declare(node.channel(), {"x-link-ids": True}), [0])
+    node.restart(clean=False)
     for is_link in (False, True):
-        (message,) = Reader(house.channel(), arguments={"x-link-ids": is_link}).receive()
+        (message,) = Reader(node.channel(), arguments={"x-link-ids": is_link}).receive()
         assert ("x-link-id" in message.headers, message.headers[OFFSET]) == (is_link, 0)
 
 
 def test_the_first_stream_marks_the_data_directory():
-    house = CutHouse(Random(0))
-    declare(declare(house.channel()), name="second")
-    assert len([line for line in house.log_lines if "can no longer open it" in line]) == 1
-    assert house.folder.open()[1].features & STREAMS
+    node = PowerCutNode(Random(0))
+    declare(declare(node.channel()), name="second")
+    assert len([line for line in node.log_lines if "can no longer open it" in line]) == 1
+    assert node.folder.open()[1].features & STREAMS
 
 
-def test_idle_streams_are_paged_out_under_memory_pressure(house):
-    memory = core(house.node).memory
+def test_idle_streams_are_paged_out_under_memory_pressure(node):
+    memory = node.broker.memory
     memory.bytes_max = 100_000
-    ch = house.channel()
+    ch = node.channel()
     for number in range(50):
         publish(declare(ch, name=f"s{number}"), range(2), 5000, name=f"s{number}")
     assert memory.bytes <= memory.bytes_max
-    assert Reader(house.channel(), name="s0").numbers() == [0, 1]
+    assert Reader(node.channel(), name="s0").numbers() == [0, 1]
 
 
-def test_idle_streams_do_not_keep_journal_files(house):
-    core(house.node).journal.file_bytes_max = 50_000
-    ch = house.channel()
+def test_idle_streams_do_not_keep_journal_files(node):
+    node.broker.journal.file_bytes_max = 50_000
+    ch = node.channel()
     publish(declare(ch, name="short"), [0], name="short")
     publish(declare(ch, name="long"), range(SEGMENT_MESSAGES_MIN), name="long")
     ch.declare_queue("busy", durable=True)
     for _ in range(40):
         ch.publish(bytes(50_000), key="busy", properties=PERSISTENT)
         ch.purge("busy")
-    assert len(house._disk.files) <= 10
-    assert not house.queue("long").stream.storage.entries()
-    house.restart(clean=False)
-    assert Reader(house.channel(), name="short").numbers() == [0]
-    assert Reader(house.channel(), name="long").numbers() == list(range(SEGMENT_MESSAGES_MIN))
+    assert len(node._disk.files) <= 10
+    assert not node.queue("long").stream.storage.entries()
+    node.restart(clean=False)
+    assert Reader(node.channel(), name="short").numbers() == [0]
+    assert Reader(node.channel(), name="long").numbers() == list(range(SEGMENT_MESSAGES_MIN))
 
 
-def test_a_torn_batch_leaves_no_gap_where_messages_went_straight_to_a_segment(house):
-    ch = declare(house.channel())
-    house.disk_is_slow = True
+def test_a_torn_batch_leaves_no_gap_where_messages_went_straight_to_a_segment(node):
+    ch = declare(node.channel())
+    node.disk_is_slow = True
     publish(ch, [0])
     publish(ch, [1])
-    house.queue("s").stream.storage.replica().move_to_segments(0)
+    node.queue("s").stream.storage.replica().move_to_segments(0)
     publish(ch, [2, 3], BLOCK_BYTES)
-    house.disk_is_slow = False
-    house.run()
-    journal = house._disk.files[max(house._disk.files)]
+    node.disk_is_slow = False
+    node.run()
+    journal = node._disk.files[max(node._disk.files)]
     del journal[journal.rindex(BLOCK_MARKER) :]
-    house.restart(clean=False)
-    publish(house.channel(), [4])
-    reader = Reader(house.channel())
+    node.restart(clean=False)
+    publish(node.channel(), [4])
+    reader = Reader(node.channel())
     assert (reader.offsets(), reader.numbers()) == ([0, 1], [0, 4])
 
 
 def test_offsets_that_a_damaged_journal_may_have_lost_are_not_reused():
-    house = CutHouse(Random(0), (1 << 20,))
-    core(house.node).memory.bytes_max = 1 << 20
-    ch = declare(house.channel())
+    node = PowerCutNode(Random(0), (1 << 20,))
+    node.broker.memory.bytes_max = 1 << 20
+    ch = declare(node.channel())
     publish(ch, [0])
     publish(ch, [1])
-    disk = house.folder.disk
+    disk = node.folder.disk
     name = max(name for name in disk.list_names() if name.startswith(JOURNAL_PREFIX))
     newest_block = disk.content(name).rindex(BLOCK_MARKER)
     # A later block shows that the damage is not a torn write.
@@ -179,35 +179,35 @@ def test_offsets_that_a_damaged_journal_may_have_lost_are_not_reused():
     disk.put(name, bytes(data))
 
     def open_damaged():
-        recovered, journal, house.folder._files = open_directory(
+        recovered, journal, node.folder._files = open_directory(
             disk, SEED, 1 << 20, disk.keys.keyring()
         )
         return journal, recovered
 
-    house.folder.open = open_damaged
-    house.restart(clean=False)
-    publish(house.channel(), [2])
-    assert Reader(house.channel()).offsets() == [0, 1 + OFFSETS_PER_RESERVATION]
-    assert any("may have lost its newest messages" in line for line in house.log_lines)
+    node.folder.open = open_damaged
+    node.restart(clean=False)
+    publish(node.channel(), [2])
+    assert Reader(node.channel()).offsets() == [0, 1 + OFFSETS_PER_RESERVATION]
+    assert any("may have lost its newest messages" in line for line in node.log_lines)
 
 
 class CrashRun:
     """A stream with retention and a named consumer, on a disk that loses power at one call."""
 
     def __init__(self, seed, size_limit):
-        self.house = CutHouse(Random(seed), (600, 2000))
-        declare(self.house.channel(), {"x-max-length-bytes": size_limit})
+        self.node = PowerCutNode(Random(seed), (600, 2000))
+        declare(self.node.channel(), {"x-max-length-bytes": size_limit})
         self.number_by_offset = {}
         self.confirmed = []
         self.acknowledged = set()
         self.published = 0
 
     def work(self):
-        house = self.house
-        core(house.node).memory.bytes_max = 1 << 20
-        core(house.node).memory.replica_journal_bytes_max = 1500
-        reader = Reader(house.channel(), arguments=BILLING)
-        publisher = house.channel()
+        node = self.node
+        node.broker.memory.bytes_max = 1 << 20
+        node.broker.memory.replica_journal_bytes_max = 1500
+        reader = Reader(node.channel(), arguments=BILLING)
+        publisher = node.channel()
         publisher.confirm()
         try:
             for _ in range(3):
@@ -222,12 +222,12 @@ class CrashRun:
                     if int(message.body) not in self.acknowledged:
                         self.acknowledged.add(int(message.body))
                         reader.ch.ack(message.tag)
-                house.advance(1.0)
+                node.advance(1.0)
         finally:
             # Take what the node had sent before the power failed.
-            house.paused = True
+            node.paused = True
             self.check_offsets(reader)
-            house.paused = False
+            node.paused = False
 
     def check_offsets(self, reader):
         for offset, number in zip(reader.offsets(), reader.numbers(), strict=True):
@@ -240,7 +240,7 @@ def test_a_crash_at_any_disk_call_reuses_no_offset_and_skips_no_message(size_lim
     while has_crashed:
         call += 1
         run = CrashRun(call, size_limit)
-        disk = run.house.folder.disk
+        disk = run.node.folder.disk
         disk.fail_at_call = disk.calls + call
         try:
             run.work()
@@ -248,14 +248,14 @@ def test_a_crash_at_any_disk_call_reuses_no_offset_and_skips_no_message(size_lim
         except DiskError:
             pass
         disk.fail_at_call = 0
-        run.house.cut_power()
-        reader = Reader(run.house.channel())
-        publish(run.house.channel(), [1000])
+        run.node.cut_power()
+        reader = Reader(run.node.channel())
+        publish(run.node.channel(), [1000])
         run.check_offsets(reader)
         offsets = reader.offsets()
         assert offsets == list(range(offsets[0], offsets[-1] + 1))
         if size_limit > 0:
             assert set(run.confirmed) <= set(reader.numbers())
-            resumed = Reader(run.house.channel(), arguments=BILLING).numbers()
+            resumed = Reader(run.node.channel(), arguments=BILLING).numbers()
             assert set(reader.numbers()) <= run.acknowledged | set(resumed)
     assert call > 20

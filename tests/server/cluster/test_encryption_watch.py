@@ -5,10 +5,10 @@ from types import SimpleNamespace
 from click.testing import CliRunner
 
 from amqbroker import cli, testing
-from tests.api.alerts import scrape
-from tests.api.client import Api
-from tests.server.process import wait_until
-from tests.store.keys import make_key
+from tests.support.admin.api import Api
+from tests.support.admin.metrics import scrape
+from tests.support.process import wait_until
+from tests.support.store.keys import make_key
 
 LISTENERS = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
 WARNING = "node node-1 stores messages and definitions in plaintext"

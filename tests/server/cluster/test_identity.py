@@ -6,7 +6,7 @@ from amqbroker.errors import DiskError
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.recovery import Recovered
-from tests.cluster.membership.test_node_id import recovered_with
+from tests.support.cluster.identity import recovered_with
 
 
 def test_a_directory_keeps_its_id(tmp_path):

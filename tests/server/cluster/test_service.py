@@ -17,32 +17,17 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import PacketWriter
 from amqbroker.cluster.transport.packing import Packer
 from amqbroker.server.cluster.handshake import PeerHandshake
-from tests.api.client import Api
-from tests.cli.rabbitmq.commands import invoke
-from tests.cluster.processes import SECRET, Processes
-from tests.cluster.real_zookeeper import RealZooKeeper, is_installed
-from tests.cluster.test_sessions import PERSISTENT
-from tests.ports import free_port
-from tests.server.process import broker_process, wait_until
+from tests.support.admin.api import Api
+from tests.support.admin.rabbitmqctl import invoke
+from tests.support.cluster.processes import SECRET, Processes
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+from tests.support.messages import PERSISTENT
+from tests.support.ports import free_port
+from tests.support.process import broker_process, wait_until
 
 RANDOM = random.Random(1).randbytes(100_000)
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
-
-
-@pytest.fixture(scope="module")
-def zookeeper(tmp_path_factory):
-    """One server for all tests here; each has a cluster of its own."""
-    server = RealZooKeeper(tmp_path_factory.mktemp("zookeeper"))
-    server.start_all()
-    yield server
-    server.stop()
-
-
-@pytest.fixture
-def cluster(tmp_path, zookeeper):
-    with Processes(tmp_path, zookeeper) as cluster:
-        yield cluster
 
 
 def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(cluster):

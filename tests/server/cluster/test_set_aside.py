@@ -14,12 +14,11 @@ from amqbroker.server.startup import serve
 from amqbroker.store.directory import REASON_NAME
 from amqbroker.store.files import RealDisk
 from amqbroker.store.inspect import inspect_directory
-from tests.cluster.processes import SECRET
-from tests.cluster.real_zookeeper import is_installed
-from tests.cluster.test_sessions import PERSISTENT
-from tests.queues.streams.clients import declare, publish
-from tests.server.cluster.test_service import cluster, zookeeper  # noqa: F401 (fixtures)
-from tests.server.process import broker_process, wait_until
+from tests.support.cluster.processes import SECRET
+from tests.support.cluster.zookeeper import is_installed
+from tests.support.messages import PERSISTENT
+from tests.support.process import broker_process, wait_until
+from tests.support.queues.streams import declare, publish
 
 REASON = "this node has confirmed messages that the cluster lacks"
 BODIES = [b"%04d" % number * 2500 for number in range(300)]
@@ -81,7 +80,7 @@ def shovel(queue, port):
     return source | {"dest-uri": f"amqp://127.0.0.1:{port}", "dest-queue": "rescued"}
 
 
-def test_a_single_broker_on_the_copy_returns_the_messages_to_the_cluster(cluster, caplog):  # noqa: F811
+def test_a_single_broker_on_the_copy_returns_the_messages_to_the_cluster(cluster, caplog):
     leader = cluster.start("a", sections=SMALL_MEMORY)
     mirror = cluster.start("b", sections=SMALL_MEMORY)
     ch = leader.channel()
@@ -123,7 +122,7 @@ def test_a_single_broker_on_the_copy_returns_the_messages_to_the_cluster(cluster
         assert ch.get_bodies("rescued") == [b"0", b"1", b"2"]
 
 
-def test_a_failed_copy_is_logged_and_tried_again(cluster, caplog, monkeypatch):  # noqa: F811
+def test_a_failed_copy_is_logged_and_tried_again(cluster, caplog, monkeypatch):
     node = cluster.start("a")
     node.stop()
     (node.data_dir / "set-aside-20200101T000000Z.partial").mkdir()

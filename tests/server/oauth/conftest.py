@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.testing import broker
-from tests.auth.provider import API_ONLY, Issuer
+from tests.support.auth.provider import API_ONLY, Issuer
 
 
 @pytest.fixture(scope="module")

@@ -8,8 +8,8 @@ import pytest
 
 from amqbroker.admin.control import CommandError
 from amqbroker.testing import cluster
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY, EVERYTHING
+from tests.support.admin.api import Api
+from tests.support.auth.provider import API_ONLY, EVERYTHING
 
 
 def connect(running, token):

@@ -9,7 +9,7 @@ import trustme
 
 from amqbroker.config.model import OAuth
 from amqbroker.server.oauth.documents import DocumentClient, ProviderError
-from tests.auth.provider import Issuer
+from tests.support.auth.provider import Issuer
 
 LOGIN = b"Basic " + b64encode(b"ann:s3cret")
 

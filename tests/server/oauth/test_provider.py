@@ -11,7 +11,7 @@ import trustme
 from amqbroker.config.model import OAuth
 from amqbroker.server.oauth import provider as provider_module
 from amqbroker.server.oauth.provider import DISCOVERY_PATH, RETRY_INTERVAL_S, Provider
-from tests.auth.provider import Issuer
+from tests.support.auth.provider import Issuer
 
 
 @pytest.fixture

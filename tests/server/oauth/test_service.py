@@ -9,8 +9,8 @@ from click.testing import CliRunner
 from amqbroker.cli.serve import check_config
 from amqbroker.server.listeners import StartConfigError
 from amqbroker.testing import broker
-from tests.api.client import Api
-from tests.auth.provider import API_ONLY
+from tests.support.admin.api import Api
+from tests.support.auth.provider import API_ONLY
 
 
 def test_a_missing_extra_names_the_install_command(trusted, monkeypatch):

@@ -8,8 +8,8 @@ from amqbroker.cluster.replication.replica_states import UNVERIFIED
 from amqbroker.queues import damage, paging
 from amqbroker.queues.streams import stream
 from amqbroker.store import journal
-from tests.cluster import nodes
 from tests.sim.bad_disks import scripted
+from tests.support.cluster import memory as nodes
 
 
 def _replaced(owner, attribute, value):

@@ -10,7 +10,7 @@ from amqbroker.store.mark import MARK_NAME, read_mark
 from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_number
 from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE, IoError
-from tests.store.keys import blocks_of
+from tests.support.store.keys import blocks_of
 
 JOURNAL, MARK, SNAPSHOT, NODE_ID = "journal", "mark", "snapshot", "node id"
 SEGMENT, STREAM_SEGMENT = "segment", "stream segment"

@@ -2,7 +2,7 @@
 
 from amqbroker.errors import DiskError
 from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S
-from tests.store.fake_disk import FakeDisk
+from tests.support.store.fake_disk import FakeDisk
 
 READ, WRITE, SYNC = "read", "write to", "sync"
 

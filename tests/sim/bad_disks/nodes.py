@@ -18,9 +18,9 @@ from amqbroker.server.cluster.service import first_connection_id
 from amqbroker.store.directory import ID_FILE_NAME, open_directory
 from amqbroker.store.records import SEED_BYTES
 from amqbroker.store.writer import MARK_DELAY_S, JournalWriter
-from tests.cluster.nodes import ClusterNode
-from tests.semantics.transports import WALL_AT_ZERO, NodeTransport
 from tests.sim.bad_disks.disk import BadDisk
+from tests.support.cluster.memory import ClusterNode
+from tests.support.transports import WALL_AT_ZERO, NodeTransport
 
 # Small files, so that a short run rotates its journal and writes snapshots.
 JOURNAL_FILE_BYTES = 6000

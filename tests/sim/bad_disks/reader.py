@@ -3,8 +3,8 @@
 from pamqp import commands
 from pamqp.commands import Basic
 
-from tests.semantics.peer import Message
 from tests.sim.parts import log_in
+from tests.support.peer import Message
 
 # The start of the body of a publish that repeats the id of a confirmed message.
 DUPLICATE = b"duplicate of "

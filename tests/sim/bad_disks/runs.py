@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.cluster import at_rest
 from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
 from tests.sim.bad_disks.definitions import Definitions
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE
@@ -19,6 +18,7 @@ from tests.sim.bad_disks.schedules import Schedules
 from tests.sim.bad_disks.streams import Streams
 from tests.sim.features import runs
 from tests.sim.features.faults import TICKS
+from tests.support.cluster import at_rest
 
 REPLICAS = 3
 # Once all nodes are started, the cluster heals within this time.

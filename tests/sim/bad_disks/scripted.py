@@ -6,7 +6,8 @@ from amqbroker.cluster.replication.catch_up import IN_FLIGHT_BYTES_MAX
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replica import attach
-from tests.cluster.disk_faults import (
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.disk_faults import (
     HEAL_S,
     LEAVE_S,
     confirmed,
@@ -21,9 +22,9 @@ from tests.cluster.disk_faults import (
     start_in_turn,
     stop_in_turn,
 )
-from tests.cluster.nodes import ClusterNode, MemoryCluster
-from tests.cluster.test_mirrored import declared, in_sync
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster.memory import ClusterNode, MemoryCluster
+from tests.support.cluster.replicas import declared, in_sync
+from tests.support.messages import PERSISTENT
 
 LOST = "confirmed and lost"
 

@@ -6,10 +6,10 @@ from typing import NamedTuple
 from pamqp import commands
 from pamqp.commands import Basic, Confirm, Tx
 
-from tests.semantics.peer import Message
 from tests.sim.features.ledger import Record
 from tests.sim.features.queues import DELAYED_EXCHANGE, OUTPUT
 from tests.sim.parts import log_in
+from tests.support.peer import Message
 
 GROUPS = ("ann", "bob", "eve")
 DELAYS_MS = (1, 40, 555, 999, 2345)

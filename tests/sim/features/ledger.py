@@ -6,8 +6,8 @@ from collections import Counter, defaultdict
 from pamqp.commands import Basic
 
 from amqbroker.store.records import journal_name
-from tests.semantics.transports import MemoryDisk
 from tests.sim.features.queues import DEAD, GROUP, ID, MOVED
+from tests.support.transports import MemoryDisk
 
 BODY = re.compile(rb"<[a-z]+\d+\.\d+\+?>")
 

@@ -1,7 +1,7 @@
 """Queues with randomly drawn options, and the guarantees that follow from these options."""
 
 from amqbroker.management.policies import set_policy
-from tests.semantics.peer import Peer
+from tests.support.peer import Peer
 
 ID, GROUP = "x-deduplication-header", "customer"
 DELAYED_EXCHANGE = "later"

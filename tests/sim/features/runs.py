@@ -3,8 +3,6 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.cluster import at_rest
-from tests.semantics.peer import Peer
 from tests.sim.features.clients import (
     Publisher,
     TransactionalPublisher,
@@ -17,6 +15,8 @@ from tests.sim.features.ledger import Ledger
 from tests.sim.features.operator import Operator
 from tests.sim.features.queues import draw_queues
 from tests.sim.messages import SlowCluster, check_loads
+from tests.support.cluster import at_rest
+from tests.support.peer import Peer
 
 # A cluster without new failures answers a publish within this time.
 ANSWER_S = 10.0

@@ -2,10 +2,10 @@
 
 from pamqp.commands import Basic, Channel, Confirm, Connection, Queue
 
-from tests.semantics.peer import Message
 from tests.sim.features.queues import GROUP, ID
 from tests.sim.parts import log_in
-from tests.wire.odd_headers import LATIN_1, publish_with
+from tests.support.odd_headers import LATIN_1, publish_with
+from tests.support.peer import Message
 
 
 def properties_of(body):

@@ -3,11 +3,11 @@
 from unittest.mock import patch
 
 from amqbroker.management.parameters import set_global_parameter
-from tests.semantics.peer import Peer
 from tests.sim.features.faults import LONG_TICKS, Faults
 from tests.sim.features.runs import Cluster
-from tests.store import keys
-from tests.transfer.relay.network import Network
+from tests.support.links.network import Network
+from tests.support.peer import Peer
+from tests.support.store import keys
 
 HEARTBEAT_S = 1
 REST_STEP_S = 0.25

@@ -6,15 +6,15 @@ from unittest.mock import patch
 from pamqp import frame
 
 from amqbroker.transfer.relay.status import RUNNING
-from tests.cluster import at_rest
-from tests.semantics.peer import Message
 from tests.sim.features.queues import DEAD
 from tests.sim.sites.clients import Publisher, Worker, properties_of
 from tests.sim.sites.federation import Federation, Homes
 from tests.sim.sites.ledger import Ledger
 from tests.sim.sites.network import Sites
 from tests.sim.sites.shovels import FailingDestinations, FailingSources, Shovels
-from tests.wire.odd_headers import LATIN_1
+from tests.support.cluster import at_rest
+from tests.support.odd_headers import LATIN_1
+from tests.support.peer import Message
 
 KINDS = {
     "shovels": Shovels,

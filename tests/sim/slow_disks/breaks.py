@@ -5,9 +5,7 @@ from amqbroker.cluster.clients import definition_waits, forwarding, queue_acks
 from amqbroker.cluster.membership import slow_disks
 from amqbroker.cluster.replication import leader
 from amqbroker.core.cluster_api import POSITION_MAX
-from tests.cluster.clients import test_queue_acks
-from tests.cluster.membership import test_slow_disks
-from tests.sim.slow_disks import runs
+from tests.sim.slow_disks import runs, scripted_confirms, scripted_mirrors
 
 
 def _never_separate(patch):
@@ -87,8 +85,8 @@ def _short_run(seed):
     runs.with_other_faults(seed, steps=300)
 
 
-def _scripted(test):
-    return lambda _seed: test()
+def _scripted(run):
+    return lambda _seed: run()
 
 
 # Each violation, and the run that detects it.
@@ -101,35 +99,29 @@ _TABLE = {
     "slow-needed-mirror-leaves": (_spare_needed_mirror, runs.one_slow_disk),
     "slow-ignores-definitions": (
         _ignore_definitions,
-        _scripted(test_queue_acks.test_a_publish_waits_for_the_declaration_of_its_queue),
+        _scripted(scripted_confirms.publish_during_declaration),
     ),
     "slow-pauses-all": (
         _pause_all_publishers,
-        _scripted(
-            test_queue_acks.test_backpressure_pauses_only_the_publishers_that_wait_for_the_slow_disk
-        ),
+        _scripted(scripted_confirms.selective_backpressure),
     ),
     "slow-ignores-silence": (
         _ignore_silence,
-        lambda _seed: test_queue_acks.test_a_blocked_event_loop_delays_no_other_queue(
-            test_queue_acks.with_queues(), "alone b"
+        lambda _seed: scripted_confirms.blocked_event_loop(
+            scripted_confirms.with_queues(), "alone b"
         ),
     ),
     "slow-never-probed": (
         _never_probe,
-        _scripted(test_slow_disks.test_a_slow_mirror_stays_out_until_its_disk_is_fast),
+        _scripted(scripted_mirrors.rejoin_after_recovery),
     ),
     "slow-no-backoff": (
         _never_back_off,
-        _scripted(
-            test_slow_disks.test_a_disk_that_is_slow_only_under_load_rejoins_less_and_less_often
-        ),
+        _scripted(scripted_mirrors.rejoin_with_backoff),
     ),
     "drop-before-declaration": (
         _drop_early_publish,
-        _scripted(
-            test_queue_acks.test_a_publish_that_overtakes_the_declaration_of_its_queue_is_not_lost
-        ),
+        _scripted(scripted_confirms.publish_overtakes_declaration),
     ),
 }
 BREAKS = {name: violation for name, (violation, _) in _TABLE.items()}

@@ -6,10 +6,10 @@
 
 from pamqp.commands import Exchange, Queue
 
-from tests.cluster.slow_disk import restore_speed, slow_down
-from tests.semantics.peer import Peer
 from tests.sim import messages
 from tests.sim.slow_disks.workload import SlowDisks
+from tests.support.cluster.slow_disk import restore_speed, slow_down
+from tests.support.peer import Peer
 
 # The time in which a slow write is noticed, plus the delays of the simulated links.
 DELAY_MAX_S = 1.0

@@ -7,10 +7,10 @@ replica. Each publisher uses one queue, and records how long its confirms take.
 from pamqp.commands import Basic, Confirm
 
 from amqbroker.management.policies import set_policy
-from tests.cluster.slow_disk import restore_speed, slow_down
-from tests.semantics.peer import Peer
 from tests.sim.parts import Part
 from tests.sim.transactions import PERSISTENT, Caller
+from tests.support.cluster.slow_disk import restore_speed, slow_down
+from tests.support.peer import Peer
 
 
 class Publisher(Caller):

@@ -2,9 +2,9 @@
 
 from pamqp.commands import Basic, Confirm, Tx
 
-from tests.semantics.peer import Message
 from tests.sim.streams.history import FIRST, NEXT, Subscription
 from tests.sim.transactions import Caller
+from tests.support.peer import Message
 
 # Publishers write to EVENTS and RECENT, and a transactional consumer of EVENTS writes to RESULTS.
 EVENTS, RECENT, RESULTS = "events", "recent", "results"

@@ -1,11 +1,11 @@
 """The kinds of run with streams. They use the failures and phases of features/runs.py."""
 
-from tests.cluster import at_rest
 from tests.sim.features import runs
 from tests.sim.features.operator import Operator
 from tests.sim.messages import check_loads
 from tests.sim.streams.faults import StreamFaults
 from tests.sim.streams.workload import Streams
+from tests.support.cluster import at_rest
 
 KINDS = {
     "stream-failures": runs.Kind(

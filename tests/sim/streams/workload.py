@@ -1,8 +1,6 @@
 """Streams with random options, their clients, and the checks at the end of a run."""
 
 from amqbroker.management.policies import set_policy
-from tests.core.house import items
-from tests.semantics.peer import Peer
 from tests.sim.features.ledger import RecordingDisk
 from tests.sim.parts import Part
 from tests.sim.streams.clients import (
@@ -20,6 +18,8 @@ from tests.sim.streams.clients import (
     result_of,
 )
 from tests.sim.streams.history import FIRST, NEVER, NEXT, History, Subscription
+from tests.support.node import items
+from tests.support.peer import Peer
 
 # The size limit holds about 25 messages in the journal.
 SIZE_LIMIT = 4400

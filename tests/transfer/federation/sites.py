@@ -5,10 +5,10 @@ from pamqp.commands import Basic
 from amqbroker.management.parameters import set_global_parameter
 from amqbroker.management.policies import clear_policy, set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
-from tests.core.house import items
-from tests.semantics.messages import Message
-from tests.semantics.peer import Peer
-from tests.transfer.relay.network import Network, controller_of, nodes_of
+from tests.support.links.network import Network, controller_of, nodes_of
+from tests.support.messages import Message
+from tests.support.node import items
+from tests.support.peer import Peer
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 QUORUM = {"x-queue-type": "quorum"}

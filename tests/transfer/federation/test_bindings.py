@@ -3,9 +3,9 @@
 import pytest
 from pamqp.commands import Exchange
 
-from tests.semantics.transports import NodeBroker
+from tests.support.links.sites import FULL, imitate_rabbitmq, numbers
+from tests.support.transports import NodeBroker
 from tests.transfer.federation.sites import ALL_UPSTREAMS, Sites
-from tests.transfer.relay.sites import FULL, imitate_rabbitmq, numbers
 
 
 def federate(exchange_type, binding=None, queue=None, is_rabbitmq=False):

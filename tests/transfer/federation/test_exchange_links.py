@@ -8,11 +8,11 @@ from amqbroker.management.parameters import clear_parameter, set_global_paramete
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.wire import methods as m
-from tests.cluster.nodes import MemoryCluster
-from tests.core.test_older_nodes import run_version
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.links.network import controller_of
+from tests.support.transports import NodeBroker
 from tests.transfer.federation.sites import ALL_UPSTREAMS, QUORUM, Sites, numbered
-from tests.transfer.relay.network import controller_of
 
 BUFFER = "federation: x -> west"
 

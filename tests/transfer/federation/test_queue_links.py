@@ -3,8 +3,8 @@
 import pytest
 from pamqp.commands import Basic
 
-from tests.cluster.nodes import MemoryCluster
-from tests.semantics.transports import NodeBroker
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.transports import NodeBroker
 from tests.transfer.federation.sites import ALL_UPSTREAMS, QUORUM, Sites, bodies, numbered
 
 

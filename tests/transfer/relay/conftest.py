@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.transfer.relay.sites import Sites
+from tests.support.links.sites import Sites
 
 
 @pytest.fixture

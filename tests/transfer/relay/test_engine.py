@@ -14,9 +14,9 @@ from amqbroker.management.parameters import (
     set_parameter,
     set_paused,
 )
-from tests.cluster.nodes import MemoryCluster
-from tests.core.test_older_nodes import run_version
-from tests.transfer.relay.sites import FAR, Sites, numbers, shovel_value
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
+from tests.support.links.sites import FAR, Sites, numbers, shovel_value
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.management.parameters import set_paused
-from tests.transfer.relay.sites import FULL, imitate_rabbitmq, numbers
+from tests.support.links.sites import FULL, imitate_rabbitmq, numbers
 
 NO_SECOND_ATTEMPT = {"x-queue-type": "quorum", "x-delivery-limit": 0}
 

@@ -6,7 +6,7 @@ from pamqp.commands import Basic
 
 from amqbroker.management.parameters import clear_parameter, set_paused
 from amqbroker.transfer.relay.window import WINDOW_BYTES_MAX
-from tests.transfer.relay.sites import FAR, FULL, numbers
+from tests.support.links.sites import FAR, FULL, numbers
 
 # A source queue that drops a message the first time it is returned.
 NO_SECOND_ATTEMPT = {"x-queue-type": "quorum", "x-delivery-limit": 0}

@@ -4,9 +4,9 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.parameters import clear_parameter, set_paused
-from tests.cluster.nodes import MemoryCluster
-from tests.transfer.relay.network import controller_of
-from tests.transfer.relay.sites import FAR, FULL, Sites, numbers
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.links.network import controller_of
+from tests.support.links.sites import FAR, FULL, Sites, numbers
 
 STREAM = {"x-queue-type": "stream"}
 FIRST = {"x-stream-offset": "first"}

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 from pamqp.commands import Basic
 
-from tests.transfer.relay.sites import imitate_rabbitmq, numbers
-from tests.wire.odd_headers import LATIN_1, publish_with
+from tests.support.links.sites import imitate_rabbitmq, numbers
+from tests.support.odd_headers import LATIN_1, publish_with
 
 
 @pytest.mark.parametrize("is_rabbitmq", [False, True])

@@ -18,7 +18,7 @@ from amqbroker.management.parameters import (
     parameter_as_seen_by,
     set_paused,
 )
-from tests.transfer.relay.sites import LOCAL, shovel_value
+from tests.support.links.sites import LOCAL, shovel_value
 
 # The user `alice` may use only the names that start with `mine-`.
 WITHIN_HERE = {"dest_uri": LOCAL, "src_queue": "mine-in", "dest_queue": None}

@@ -9,7 +9,7 @@ from amqbroker.transfer.relay.window import Window
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.outbox import Outbox
 from amqbroker.wire.properties import encode_header
-from tests.transfer.relay.sites import numbers
+from tests.support.links.sites import numbers
 
 STREAM = {"x-queue-type": "stream"}
 FIRST = {"x-stream-offset": "first"}

@@ -4,9 +4,9 @@ import pytest
 
 from amqbroker.transfer.relay.spec import InvalidLinkError
 from amqbroker.transfer.shovels.settings import read_settings
-from tests.cluster.nodes import MemoryCluster
-from tests.transfer.relay.network import controller_of
-from tests.transfer.relay.sites import Sites, numbers, shovel_value
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.links.network import controller_of
+from tests.support.links.sites import Sites, numbers, shovel_value
 
 
 @pytest.fixture

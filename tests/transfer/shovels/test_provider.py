@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Exchange
 
 from amqbroker.management.parameters import import_parameter
-from tests.transfer.relay.sites import FAR, LOCAL, Sites, numbers
+from tests.support.links.sites import FAR, LOCAL, Sites, numbers
 
 
 @pytest.fixture

@@ -1,0 +1,16 @@
+"""Requests to the health checks of the HTTP API."""
+
+from __future__ import annotations
+
+import http.client
+import json
+from contextlib import closing
+
+GUEST = {"Authorization": "Basic Z3Vlc3Q6Z3Vlc3Q="}
+
+
+def get(port, path, headers=None):
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+        connection.request("GET", path, headers=headers or {})
+        response = connection.getresponse()
+        return response.status, json.loads(response.read())

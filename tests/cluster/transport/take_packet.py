@@ -1,0 +1,10 @@
+"""Decodes the next packet that a node would send to a peer."""
+
+from __future__ import annotations
+
+from amqbroker.cluster.transport.packets import PacketReader
+
+
+def take(connection, position=1):
+    (packet,) = PacketReader().receive(connection.take_packet(position, 5.0))
+    return packet

@@ -1,0 +1,36 @@
+"""Declares, fills and consumes from a queue with message groups."""
+
+from __future__ import annotations
+
+from pamqp.commands import Basic
+
+from tests.support.messages import Message as Delivery
+
+GROUPS = {"x-group-header": "customer"}
+
+
+def declare(ch, **arguments):
+    """The queue `q` with groups."""
+    arguments = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
+    ch.declare_queue("q", durable=True, arguments={**GROUPS, **arguments})
+
+
+def publish(ch, *bodies):
+    """Messages whose key is what stands before the first digit."""
+    with ch.peer.one_write():
+        for body in bodies:
+            headers = {"customer": body.rstrip(b"0123456789").decode()}
+            properties = Basic.Properties(headers=headers, delivery_mode=2)
+            ch.publish(body, key="q", properties=properties)
+
+
+def bodies(ch):
+    """The deliveries that came, by their bodies; each with its tag."""
+    return {item.body: item.tag for _, item in taken(ch)}
+
+
+def taken(ch):
+    found = [(number, item) for number, item in ch.peer.waiting() if isinstance(item, Delivery)]
+    for number, _ in found:
+        ch.peer._inbox[number].popleft()
+    return found

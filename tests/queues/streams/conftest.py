@@ -1,5 +1,0 @@
-"""Fixtures for the stream tests."""
-
-from tests.core.conftest import house
-
-__all__ = ["house"]

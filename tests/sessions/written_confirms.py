@@ -1,0 +1,20 @@
+"""Decodes the confirms in an outbox."""
+
+from __future__ import annotations
+
+from pamqp import commands, frame
+
+from amqbroker.wire.outbox import Outbox
+
+
+def written_confirms(out: Outbox) -> list[tuple[str, int, bool]]:
+    """What was written: method, tag and multiple of each."""
+    data = b"".join(out.take())
+    found = []
+    while data:
+        used, channel, method = frame.unmarshal(data)
+        assert channel == 7
+        assert isinstance(method, commands.Basic.Ack | commands.Basic.Nack)
+        found.append((method.name, method.delivery_tag or 0, bool(method.multiple)))
+        data = data[used:]
+    return found

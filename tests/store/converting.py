@@ -1,0 +1,19 @@
+"""Converts a fake disk from one keyring to another."""
+
+from __future__ import annotations
+
+from amqbroker.store.conversion import Conversion
+from amqbroker.store.keyring import Keyring
+from tests.support.store.fake_disk import FakeDisk, contents
+from tests.support.store.journal import SEED
+
+
+def converted(source: FakeDisk, old: Keyring | None, new: Keyring | None) -> FakeDisk:
+    """Convert a disk, and cut the copy's power as soon as it is complete."""
+    before = contents(source)
+    target = FakeDisk()
+    conversion = Conversion(source, old, new, SEED)
+    assert sum(conversion.write_to(target)) == conversion.total_bytes
+    assert contents(source) == before
+    target.crash()
+    return target

@@ -1,0 +1,1 @@
+"""Code that tests, interop suites and benchmarks share. See docs/internals/TESTS.md."""

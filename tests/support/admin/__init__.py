@@ -1,0 +1,1 @@
+"""Clients of the control socket, the command-line tools and the HTTP API."""

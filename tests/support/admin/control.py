@@ -1,0 +1,37 @@
+"""Commands on the control socket of a broker process."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+
+from amqbroker.cli.client import ControlClient, Response
+from tests.support.process import BrokerProcess
+
+
+def ask(process: BrokerProcess, command: str, **arguments: object) -> Response:
+    """The result of a command."""
+    with ControlClient(process.data_dir, 60) as client:
+        return client.ask(command, arguments)
+
+
+def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list[object]]:
+    """The rows of a list."""
+    found: list[list[object]] = []
+    with ControlClient(process.data_dir, 15) as client:
+        answer = client.ask(command, arguments, found.extend)
+    assert answer["result"]["rows"] == len(found)  # type: ignore[index]
+    return found
+
+
+def error_of(answer: Response) -> tuple[object, object]:
+    """Code and text."""
+    error = answer["error"]
+    assert isinstance(error, dict)
+    return error["code"], error["text"]
+
+
+def publish(process: BrokerProcess, key: str, body: bytes, **more: object) -> Response:
+    """Publish to the default exchange."""
+    encoded = b64encode(body).decode()
+    arguments = {"vhost": "/", "exchange": "", "routing_key": key, "body_base64": encoded}
+    return ask(process, "publish", **arguments, **more)

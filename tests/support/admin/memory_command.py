@@ -1,0 +1,33 @@
+"""Runs a control command on an in-memory node, one turn at a time."""
+
+from __future__ import annotations
+
+from amqbroker.admin.registry import CommandError
+from tests.sim.administrators import commands_of
+
+
+class Command:
+    """A command of the control socket, turn by turn."""
+
+    def __init__(self, cluster, node, command, **arguments):
+        known = commands_of(cluster.nodes[node])[1]
+        self.running = known.run_locally(command, {"vhost": "/", **arguments})
+        self.cluster, self.result, self.error = cluster, None, ""
+        self.go_on()
+
+    def go_on(self):
+        try:
+            self.running.send(None)
+        except StopIteration as end:
+            self.result = end.value
+        except CommandError as error:
+            self.error = error.text
+
+    def end(self, seconds=20.0):
+        """What it says within this time; None for nothing."""
+        for _ in range(int(seconds / 0.5)):
+            if self.result is not None or self.error:
+                break
+            self.cluster.advance(0.5)
+            self.go_on()
+        return self.error or self.result

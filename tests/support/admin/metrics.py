@@ -1,0 +1,49 @@
+"""Scrapes a node's metrics, and evaluates config/alerts.yaml on them with promtool."""
+
+import json
+import re
+import shutil
+import subprocess
+import urllib.request
+from pathlib import Path
+
+import pytest
+
+RULES = Path(__file__).parents[3] / "config" / "alerts.yaml"
+# These depend on the machine.
+IGNORED = "DiskFull|FewFilesLeft"
+needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="needs promtool")
+
+
+def scrape(url):
+    """Return the samples that have no label except `status` or `reason`."""
+    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
+        text = answer.read().decode()
+    return dict(re.findall(r'^(rabbitmq_\w+(?:\{(?:status|reason)="\w+"\})?) (\S+)$', text, re.M))
+
+
+def assert_firing(folder, samples, *alerts, earlier=None):
+    """These alerts fire, and no others, if the samples stay as they are for 20 minutes.
+
+    With `earlier`, the first ten minutes have those samples instead.
+    """
+    first = earlier or samples
+    series = [
+        {"series": name, "values": f"{first[name]}x10 {value}x9"} for name, value in samples.items()
+    ]
+    check = {
+        "expr": f'count by (alertname) (ALERTS{{alertstate="firing", alertname!~"{IGNORED}"}})',
+        "eval_time": "20m",
+        "exp_samples": [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in alerts],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    file = folder / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    command = ["promtool", "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def metrics(url):
+    with urllib.request.urlopen(url, timeout=5) as response:
+        return response.read().decode().splitlines()

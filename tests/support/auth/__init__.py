@@ -1,0 +1,1 @@
+"""Certificates, identity providers and authorization services."""

@@ -1,0 +1,20 @@
+"""Access to the channels, brokers and queues of a `MemoryCluster`, by node name."""
+
+from __future__ import annotations
+
+from tests.support.peer import Peer
+
+
+def channel(cluster, name):
+    peer = Peer(cluster.nodes[name].transport())
+    peer.handshake()
+    return peer.open_channel()
+
+
+def broker(cluster, node):
+    return cluster.nodes[node].node.broker
+
+
+def queue(cluster, node, name="q"):
+    """One node's view of a queue."""
+    return broker(cluster, node).vhosts["/"].queues[name]

@@ -1,0 +1,27 @@
+"""Publishes to a replicated queue with deduplication."""
+
+from __future__ import annotations
+
+from pamqp.commands import Basic
+
+from tests.support.cluster.access import channel
+
+ONCE = {"x-queue-type": "quorum", "x-message-deduplication": True}
+
+
+def publish(ch, *values):
+    """Publish messages until they are confirmed."""
+    ch.confirm()
+    for value in values:
+        properties = Basic.Properties(headers={"x-deduplication-header": value}, delivery_mode=2)
+        ch.publish(b"%d" % value, key="q", properties=properties)
+    ch.peer.send_raw(b"")
+
+
+def confirmed(cluster, node, *values):
+    """Publish these on a channel of their own."""
+    ch = channel(cluster, node)
+    publish(ch, *values)
+    cluster.advance(1.0)
+    ch.expect_confirms(len(values))
+    return ch

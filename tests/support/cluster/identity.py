@@ -1,0 +1,17 @@
+"""Recovered data that contains node ids."""
+
+from __future__ import annotations
+
+from amqbroker.cluster.membership.node_id import IDS_RECORD
+from amqbroker.cluster.transport.packing import Packer
+from amqbroker.store.local_records import local_key
+from amqbroker.store.recovery import Recovered
+
+
+def recovered_with(*ids: str) -> Recovered:
+    packer = Packer()
+    for each in ids:
+        packer.text(each)
+    recovered = Recovered()
+    recovered.definitions[local_key(IDS_RECORD)] = packer.take()
+    return recovered

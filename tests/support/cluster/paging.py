@@ -1,0 +1,21 @@
+"""Memory limits that make the nodes of a `MemoryCluster` page messages out."""
+
+from __future__ import annotations
+
+
+def small_memory(cluster):
+    """Queues go to disk soon, on leaders and mirrors."""
+    for node in cluster.nodes.values():
+        memory = node.node.broker.memory
+        memory.replica_journal_bytes_max = 20_000
+        memory.bytes_max = 100_000
+        memory.segment_messages_min = 2
+        memory.eager_spill_bytes = 5_000
+
+
+def without_memory(cluster):
+    """All messages go to disk, on leaders and mirrors."""
+    for node in cluster.nodes.values():
+        memory = node.node.broker.memory
+        memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_spill_bytes = 0
+        memory.head_eviction_min_bytes, memory.segment_messages_min = 1, 2

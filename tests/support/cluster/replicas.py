@@ -1,0 +1,32 @@
+"""Declares and inspects the replicated queues of a `MemoryCluster`."""
+
+from __future__ import annotations
+
+from tests.support.cluster.access import channel, queue
+
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def declared(cluster, node, name="q", **arguments):
+    """A mirrored queue that this node leads, and a channel of that node."""
+    ch = channel(cluster, node)
+    ch.declare_queue(name, durable=True, arguments=QUORUM | arguments)
+    cluster.advance(1.0)
+    return ch
+
+
+def in_sync(cluster, node="a", name="q"):
+    return "".join(sorted(queue(cluster, node, name).placement.in_sync))
+
+
+def bodies(cluster, node, name="q"):
+    """The messages that a node has on disk of a queue, in order."""
+    found = queue(cluster, node, name).line.log.observer.entries
+    return [found[index].message.body for index in sorted(found)]
+
+
+def kill_leader(cluster):
+    name = queue(cluster, cluster.up()[0].name).leader
+    cluster.nodes[name].stop()
+    cluster.advance(8.0)
+    return name

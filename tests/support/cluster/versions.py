@@ -1,0 +1,12 @@
+"""Makes a node of a `MemoryCluster` announce another release."""
+
+from __future__ import annotations
+
+
+def run_version(cluster, node, version, away_s=1.0):
+    """Another version of the broker is installed on this node."""
+    cluster.nodes[node].stop()
+    cluster.advance(away_s)
+    cluster.nodes[node].start()
+    cluster.nodes[node].node.cluster.version = version
+    cluster.advance(5.0)

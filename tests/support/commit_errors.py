@@ -1,0 +1,8 @@
+"""The reply texts of a failed `tx.commit`."""
+
+from __future__ import annotations
+
+from amqbroker.sessions.commit_checks import REVOKED_TEXT
+
+TIMED_OUT = f"PRECONDITION_FAILED - {REVOKED_TEXT}"
+REFUSED = "PRECONDITION_FAILED - partial tx completion"

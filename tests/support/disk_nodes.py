@@ -1,0 +1,116 @@
+"""In-memory nodes that run the real storage code on a `FakeDisk`."""
+
+from __future__ import annotations
+
+from random import Random
+
+from amqbroker.queues.memory import EAGER_SPILL_BYTES, FileRead
+from amqbroker.store.compaction_policy import SPARSE_DIVISOR
+from amqbroker.store.directory import JournalFiles, open_directory
+from amqbroker.store.journal import Batch, Journal
+from amqbroker.store.pinned_disk import PinnedDisk
+from amqbroker.store.recovery import Recovered
+from tests.support.node import MemoryNode, core
+from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.journal import SEED
+
+
+class FolderDisk:
+    """A fake disk in the place of a MemoryDisk."""
+
+    def __init__(self, journal_bytes: int, is_encrypted: bool = False) -> None:
+        self.disk = FakeDisk(is_encrypted=is_encrypted)
+        self.holding = PinnedDisk(self.disk)
+        self._journal_bytes = journal_bytes
+        self._files: JournalFiles | None = None
+
+    def open(self) -> tuple[Journal, Recovered]:
+        """Start on what the disk has."""
+        self.holding = PinnedDisk(self.disk)
+        recovered, journal, self._files = open_directory(
+            self.holding, SEED, self._journal_bytes, self.disk.keys.keyring()
+        )
+        assert recovered.problems == []
+        return journal, recovered
+
+    def write(self, batch: Batch) -> None:
+        """Carry out a batch."""
+        assert self._files is not None
+        self._files.write(batch)
+
+    def read_at(self, name: str, offset: int, length: int) -> bytes:
+        """A piece of a segment."""
+        return self.disk.read_at(name, offset, length)
+
+
+class PowerCutNode(MemoryNode):
+    """A node on a fake disk, with journal files of one of these sizes."""
+
+    def __init__(
+        self,
+        random: Random,
+        journal_bytes: tuple[int, ...] = (600, 2_000, 20_000),
+        *,
+        is_encrypted: bool = False,
+    ) -> None:
+        self._draws = random
+        self.folder = FolderDisk(random.choice(journal_bytes), is_encrypted)
+        super().__init__()
+
+    def __del__(self) -> None:
+        # The garbage collector does not see entries: a hundred thousand nodes would fill memory.
+        self.node.release()
+
+    def _start(self) -> None:
+        self._disk = self.folder  # type: ignore[assignment]
+        super()._start()
+        self.node.start_verification()
+        core(self.node).journal.compaction_policy.sparse_divisor = self._draws.choice(
+            [1, SPARSE_DIVISOR]
+        )
+        memory = core(self.node).memory
+        memory.bytes_max = self._draws.choice([0, 0, 3_000, 20_000])
+        memory.read_bytes = self._draws.choice([1, 300])
+        memory.outbox.messages_max = self._draws.choice([2, 5, 40])
+        memory.eager_spill_bytes = self._draws.choice([0, 1_000, EAGER_SPILL_BYTES])
+        memory.head_eviction_min_bytes = 1
+        memory.segment_messages_min = self._draws.choice([1, 2, 4])
+
+    def _read(self, request: FileRead) -> None:
+        """The power fails with the disk: nobody hears of the error."""
+        data = self.folder.read_at(request.name, request.offset, request.length)
+        self.node.messages_read(request, data, "", self.now)
+
+    def cut_power(self) -> None:
+        """Lose what the disk may lose, and start again."""
+        assert core(self.node).turn.damage.found_count == 0
+        draws = self._draws
+        self.folder.disk.crash(
+            kept_bytes=draws.choice([0, 7, 100, 1 << 20]),
+            # File systems keep the order of changes to a folder; how many, nobody knows.
+            kept_changes=(1 << draws.randint(0, 12)) - 1,
+            zeros=draws.choice([0, 30]),
+            overwrites=draws.choice([0, 1, 5, 0b110, ~0]),
+        )
+        self.restart(clean=False)
+
+
+class SmallDiskNode(MemoryNode):
+    """A node on a fake disk."""
+
+    def __init__(self) -> None:
+        self.folder = FolderDisk(64 * 1024)
+        super().__init__()
+
+    def _start(self) -> None:
+        self._disk = self.folder  # type: ignore[assignment]
+        super()._start()
+
+    def leave_room(self, size: int) -> None:
+        """The disk takes so much more."""
+        leave_room(self.folder, size)
+
+
+def leave_room(folder: FolderDisk, size: int) -> None:
+    """The disk takes so much more."""
+    folder.disk.capacity_bytes += size - folder.disk.free_bytes()

@@ -1,0 +1,1 @@
+"""In-memory brokers that shovels and federation connect."""

@@ -1,0 +1,34 @@
+"""Runs a move between two queues of an in-memory node."""
+
+from __future__ import annotations
+
+from amqbroker.transfer.moves import Move
+from amqbroker.transfer.selection import Selection
+from tests.support.node import MemoryNode
+
+
+def begin(node: MemoryNode, source: str, target: str = "", **where: object) -> Move:
+    """A move that has not taken anything."""
+    queue = node.queue(target) if target else None
+    return Move(node.broker, node.vhost(), node.queue(source), queue, Selection(where))
+
+
+def carry_out(node: MemoryNode, move: Move, count: int = 100) -> int:
+    """Take so many messages, and let go of those that have arrived; how many did not."""
+    move.send_batch(count, 1000)
+    node.run()
+    assert move.is_batch_resolved()
+    refused = len(move.settle())
+    node.run()
+    return refused
+
+
+def finish(node, move):
+    """Carry a move out to its end."""
+    for _ in range(1000):
+        if move.is_done:
+            break
+        carry_out(node, move)
+    assert move.is_done
+    move.end()
+    node.run()

@@ -1,0 +1,97 @@
+"""Nodes that page every message out, and steps that fill and damage their segments."""
+
+from __future__ import annotations
+
+from pamqp.common import FieldTable
+
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode, core
+from tests.support.peer import Channel
+
+COUNT = 600
+
+
+class PagingNode(MemoryNode):
+    """A node that puts on disk all that waits."""
+
+    def _start(self) -> None:
+        super()._start()
+        memory = core(self.node).memory
+        memory.bytes_max = 0
+        memory.read_bytes = 1
+        memory.outbox.messages_max = 3
+        memory.eager_spill_bytes = 0
+        memory.head_eviction_min_bytes = 1
+        memory.segment_messages_min = 2
+
+
+class LateDiskNode(PagingNode):
+    """And whose disk takes a turn for each batch."""
+
+    def _write_journal(self) -> bool:
+        if self._batch is None:
+            self._batch = self.node.take_batch(self.now)
+            return self._batch is not None
+        return super()._write_journal()
+
+
+def press(node: MemoryNode) -> None:
+    """There is no memory for messages any more."""
+    memory = node.broker.memory
+    memory.bytes_max = 0
+    memory.head_eviction_min_bytes = 1
+    node.queue("q").wake()
+    node.run()
+    node.advance(0.1)
+
+
+def fill(ch: Channel, *bodies: bytes, queue: str = "q", durable: bool = True) -> None:
+    """Messages in a queue, all of them on disk."""
+    ch.declare_queue(queue, durable=durable)
+    for body in bodies:
+        ch.publish(body, key=queue, properties=PERSISTENT)
+    ch.sync(queue)
+
+
+def segment_of(node: MemoryNode, number: int = 1) -> str:
+    """The name of a segment of queue "q"."""
+    return f"queues/{node.queue('q').id}-{number}.seg"
+
+
+def damage(node: MemoryNode, offset: int, number: int = 1) -> None:
+    """One bit of a segment."""
+    segments = node._disk.segments
+    data = bytearray(segments[segment_of(node, number)])
+    data[offset] ^= 1
+    segments[segment_of(node, number)] = bytes(data)
+
+
+def rejected(node: MemoryNode, ch: Channel, arguments: FieldTable | None = None) -> list[int]:
+    """The tags of messages that are out for delivery, and only on disk."""
+    ch.declare_queue("dead", durable=True)
+    dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    ch.declare_queue("q", durable=True, arguments={**dies, **(arguments or {})})
+    for number in range(COUNT):
+        ch.publish(b"%d " % number + bytes(1000), key="q", properties=PERSISTENT)
+    tags = [ch.must_get("q").tag for _ in range(COUNT)]
+    press(node)
+    assert node.broker.memory.evicted_unacked_count == COUNT
+    return tags
+
+
+def numbers(ch: Channel, name: str = "dead") -> list[int]:
+    """What is in a queue."""
+    return [int(body.split(b" ")[0]) for body in ch.get_bodies(name)]
+
+
+def count_reads(node: MemoryNode) -> list[str]:
+    """The segments that are read from now on, piece by piece."""
+    reads: list[str] = []
+    read_at = node._disk.read_at
+
+    def counting(name: str, offset: int, length: int) -> bytes:
+        reads.append(name)
+        return read_at(name, offset, length)
+
+    node._disk.read_at = counting  # type: ignore[method-assign]
+    return reads

@@ -1,0 +1,14 @@
+"""Takes a statistics sample on an in-memory node."""
+
+from __future__ import annotations
+
+from amqbroker.sessions.sampling import SamplingPass
+from amqbroker.traffic import SAMPLE_INTERVAL_S
+
+
+def sample(node):
+    """All figures of this moment."""
+    node.advance(float(SAMPLE_INTERVAL_S))
+    found = SamplingPass(node.broker)
+    while found.step():
+        pass

@@ -1,0 +1,1 @@
+"""The fake disk, and journals and segments on it."""
