@@ -14,7 +14,7 @@ ONCE: FieldTable = {"x-message-deduplication": True, "x-cache-ttl": 10_000}
 
 
 def publish(ch: Channel, value: object, body: bytes = b"m", key: str = "q", mode: int = 2) -> None:
-    """Publish a message with this id."""
+    """Publish a message with the given deduplication id."""
     headers = {HEADER: value}
     ch.publish(body, key=key, properties=Basic.Properties(headers=headers, delivery_mode=mode))  # type: ignore[arg-type]
 

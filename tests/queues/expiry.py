@@ -9,12 +9,12 @@ from tests.support.peer import Channel
 
 
 def lives(ms: int) -> Basic.Properties:
-    """A durable message with this expiration."""
+    """Return the properties of a persistent message with the given expiration."""
     return Basic.Properties(delivery_mode=2, expiration=str(ms))
 
 
 def timers(node: MemoryNode) -> int:
-    """How many deadlines are set that nobody took back."""
+    """Return the number of timers that are not cancelled."""
     return sum(not timer.cancelled for timer in node.broker.timers._heap)
 
 

@@ -10,13 +10,13 @@ GROUPS = {"x-group-header": "customer"}
 
 
 def declare(ch, **arguments):
-    """The queue `q` with groups."""
+    """Declare the queue `q` with message groups."""
     arguments = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     ch.declare_queue("q", durable=True, arguments={**GROUPS, **arguments})
 
 
 def publish(ch, *bodies):
-    """Messages whose key is what stands before the first digit."""
+    """Publish messages whose group key is the part of the body before the digits."""
     with ch.peer.one_write():
         for body in bodies:
             headers = {"customer": body.rstrip(b"0123456789").decode()}
@@ -25,7 +25,7 @@ def publish(ch, *bodies):
 
 
 def bodies(ch):
-    """The deliveries that came, by their bodies; each with its tag."""
+    """Take the received deliveries, and return their tags by body."""
     return {item.body: item.tag for _, item in taken(ch)}
 
 

@@ -9,7 +9,7 @@ WAITING = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
 
 
 def policy(node, **settings):
-    """Set the only policy."""
+    """Set the policy `p`, which matches every queue."""
     definition = {name.replace("_", "-"): value for name, value in settings.items()}
     set_policy(node.broker, node.vhost(), Policy("p", "", ALL, 0, definition), False)
     node.run()

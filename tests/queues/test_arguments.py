@@ -70,7 +70,7 @@ def _refusal(arguments: Table) -> str:
         {"x-unheard-of": [1, {"a": None}], "other": b"\xff"},
     ],
 )
-def test_accepted(arguments: Table) -> None:
+def test_valid_arguments_are_accepted(arguments: Table) -> None:
     check_queue_arguments(Q, arguments)
 
 
@@ -109,7 +109,7 @@ def test_accepted(arguments: Table) -> None:
         ("x-queue-type", [], "{unacceptable_type,array}"),
     ],
 )
-def test_refused(key: str, value: object, reason: str) -> None:
+def test_an_invalid_argument_is_refused_with_a_reason(key: str, value: object, reason: str) -> None:
     assert _refusal({key: value}) == f"invalid arg '{key}' for {Q}: {reason}"
 
 
@@ -124,7 +124,7 @@ def test_refused(key: str, value: object, reason: str) -> None:
         ("x-max-in-memory-bytes", -1, "{value_negative,-1}"),
     ],
 )
-def test_refused_for_a_quorum_queue(key: str, value: object, reason: str) -> None:
+def test_an_invalid_quorum_queue_argument_is_refused(key: str, value: object, reason: str) -> None:
     refusal = _refusal({key: value, "x-queue-type": "quorum"})
     assert refusal == f"invalid arg '{key}' for {Q}: {reason}"
 
@@ -139,7 +139,7 @@ def test_refused_for_a_quorum_queue(key: str, value: object, reason: str) -> Non
         ("classic", "x-dead-letter-strategy"),
     ],
 )
-def test_a_known_argument_of_another_type_is_refused(kind: str, key: str) -> None:
+def test_an_argument_of_another_queue_type_is_refused(kind: str, key: str) -> None:
     value: object = "lazy" if key == "x-queue-mode" else 5
     assert _refusal({"x-queue-type": kind, key: value}) == (
         f"invalid arg '{key}' for {Q} of queue type rabbit_{kind}_queue"
@@ -179,31 +179,31 @@ def test_a_known_argument_of_another_type_is_refused(kind: str, key: str) -> Non
         ({"x-max-age": "1D"}, "x-max-age is not supported by classic queues"),
     ],
 )
-def test_plain_words_for_administrators(arguments: Table, plain: str) -> None:
+def test_argument_errors_have_a_plain_explanation(arguments: Table, plain: str) -> None:
     with pytest.raises(ChannelException) as caught:
         check_queue_arguments(Q, arguments)
     assert caught.value.plain_explanation == f"{Q}: {plain}"
 
 
-def test_a_wrong_value_is_told_before_a_wrong_name() -> None:
+def test_an_invalid_value_is_reported_before_an_unsupported_argument() -> None:
     assert "'x-expires'" in _refusal({"x-max-age": "1D", "x-expires": 0})
     assert "'x-queue-type'" in _refusal({"x-expires": 0, "x-queue-type": "log"})
 
 
 @pytest.mark.parametrize("key", ["x-message-ttl", "x-expires", "x-max-length", "x-max-priority"])
 @pytest.mark.parametrize("moment", [datetime(2024, 1, 1, tzinfo=UTC), LateTimestamp(2**64 - 1)])
-def test_a_timestamp_is_no_number(key: str, moment: object) -> None:
+def test_a_timestamp_is_refused_for_an_integer_argument(key: str, moment: object) -> None:
     reason = '"expected integer, got timestamp"'
     assert _refusal({key: moment}) == f"invalid arg '{key}' for {Q}: {reason}"
 
 
-def test_the_known_arguments_are_those_of_both_types_and_more() -> None:
+def test_known_arguments_include_all_classic_and_quorum_arguments() -> None:
     assert {*CLASSIC_TYPE.arguments, *QUORUM_TYPE.arguments} < set(ARGUMENTS)
 
 
 @given(st.dictionaries(st.sampled_from(list(ARGUMENTS)), VALUES, max_size=4))
-def test_nothing_but_a_channel_exception(arguments: Table) -> None:
-    """Whatever a client sends; and what it sends is the same as itself."""
+def test_arbitrary_arguments_raise_only_channel_exceptions(arguments: Table) -> None:
+    """Also, every argument table is equivalent to itself."""
     assert isinstance(queue_type(arguments), str)
     with contextlib.suppress(ChannelException):
         check_queue_arguments(Q, arguments)
@@ -227,7 +227,7 @@ def _difference(received: Table, current: Table) -> str:
         ({"x-consumer-timeout": 10_000}, {}),
     ],
 )
-def test_equivalent(received: Table, current: Table) -> None:
+def test_equivalent_arguments_pass_the_redeclaration_check(received: Table, current: Table) -> None:
     check_equivalent_arguments(Q, received, current, CLASSIC_TYPE.arguments)
 
 
@@ -268,11 +268,13 @@ def test_equivalent(received: Table, current: Table) -> None:
         ),
     ],
 )
-def test_inequivalent(received: Table, current: Table, difference: str) -> None:
+def test_inequivalent_arguments_are_reported_with_both_values(
+    received: Table, current: Table, difference: str
+) -> None:
     assert _difference(received, current) == f"inequivalent arg {difference.format(Q)}"
 
 
-def test_flags_are_compared_by_name() -> None:
+def test_an_inequivalent_flag_is_reported_by_name() -> None:
     check_equivalent_flag("durable", Q, True, True)
     with pytest.raises(ChannelException) as caught:
         check_equivalent_flag("durable", Q, True, False)
@@ -298,6 +300,8 @@ def test_flags_are_compared_by_name() -> None:
         ("a", "b", False),
     ],
 )
-def test_values_are_the_same_as_amqp_values(left: object, right: object, same: bool) -> None:
+def test_argument_values_are_compared_by_amqp_type_and_value(
+    left: object, right: object, same: bool
+) -> None:
     assert same_value(left, right) is same
     assert same_value(Decimal("1.0"), Decimal("1.0"))

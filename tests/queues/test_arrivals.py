@@ -1,4 +1,4 @@
-"""The age of the oldest message of a line."""
+"""Tracking of arrival times, which gives the age of a queue's oldest message."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,8 +7,8 @@ from amqbroker.queues.arrivals import CHECKPOINTS_MAX, ArrivalTimes
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
-def test_the_age_is_exact_while_all_moments_are_remembered(steps):
-    """Each step adds some messages, and takes some."""
+def test_the_age_is_exact_below_the_checkpoint_limit(steps):
+    """Each step enqueues and dequeues some messages."""
     arrivals = ArrivalTimes()
     first = last = 0
     came = []
@@ -20,7 +20,7 @@ def test_the_age_is_exact_while_all_moments_are_remembered(steps):
         assert arrivals.age(99.0, first) == (99.0 - came[first] if first < last else 0.0)
 
 
-def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
+def test_the_age_counts_from_the_first_sample_that_saw_the_message():
     arrivals = ArrivalTimes()
     arrivals.record(10.0, 0, 3)
     arrivals.record(20.0, 0, 3)
@@ -30,21 +30,21 @@ def test_the_age_is_that_of_the_first_moment_at_which_the_message_was_there():
     assert arrivals.age(40.0, 8) == 0.0
 
 
-def test_an_empty_line_has_no_age():
+def test_an_empty_line_reports_an_age_of_zero():
     arrivals = ArrivalTimes()
     arrivals.record(10.0, 0, 3)
     arrivals.record(20.0, 3, 3)
     assert arrivals.age(30.0, 3) == 0.0
 
 
-def test_while_nothing_comes_no_age_is_forgotten():
+def test_idle_samples_do_not_evict_arrival_checkpoints():
     arrivals = ArrivalTimes()
     for moment in range(1, 2000):
         arrivals.record(float(moment), 0, min(moment, 5))
     assert [arrivals.age(2000.0, index) for index in range(6)] == [1999, 1998, 1997, 1996, 1995, 0]
 
 
-def test_few_moments_are_remembered_and_the_first_one_always():
+def test_checkpoints_are_bounded_and_the_oldest_is_kept():
     arrivals = ArrivalTimes()
     for moment in range(1, 1000):
         arrivals.record(float(moment), 0, moment)
@@ -55,8 +55,8 @@ def test_few_moments_are_remembered_and_the_first_one_always():
         assert 0.8 * exact - 16 <= arrivals.age(1000.0, first) <= exact
 
 
-def test_an_old_message_in_another_state_does_not_blur_the_age_of_ready_ones() -> None:
-    """One message comes each second and waits for 30; message 20 stays unacknowledged."""
+def test_an_old_unacked_message_does_not_distort_the_age_of_ready_ones() -> None:
+    """One message arrives per second and waits 30 s. Message 20 stays unacknowledged."""
     arrivals = ArrivalTimes()
     for now in range(5000):
         first = max(now - 30, 0)

@@ -13,8 +13,8 @@ from amqbroker.queues.backoff import Backoff, read_backoff
 INTEGER_MAX = 2**63 - 1
 
 
-def waits(backoff: Backoff | None, count: int = 6) -> list[int]:
-    """The waits after the first returns of a message that its client failed to process."""
+def delays(backoff: Backoff | None, count: int = 6) -> list[int]:
+    """Return the delays after each of the first `count` failed deliveries."""
     assert backoff is not None
     return [int(backoff.delay_ms(number, True)) for number in range(1, count + 1)]
 
@@ -34,13 +34,15 @@ def waits(backoff: Backoff | None, count: int = 6) -> list[int]:
 def test_backoff_grows_up_to_the_maximum(
     shortest: int, longest: int, multiplier: int, expected: list[int]
 ) -> None:
-    assert waits(Backoff("all", shortest, longest, multiplier)) == expected
+    assert delays(Backoff("all", shortest, longest, multiplier)) == expected
 
 
 @pytest.mark.parametrize(
     ("kind", "failed", "returned"), [("all", 5, 5), ("failed", 5, 0), ("returned", 0, 5)]
 )
-def test_the_type_says_which_returns_wait(kind: str, failed: int, returned: int) -> None:
+def test_the_retry_type_selects_which_requeues_are_delayed(
+    kind: str, failed: int, returned: int
+) -> None:
     backoff = Backoff(kind, 5, 0, 0)
     assert (backoff.delay_ms(1, True), backoff.delay_ms(1, False)) == (failed, returned)
 
@@ -51,10 +53,9 @@ def test_the_type_says_which_returns_wait(kind: str, failed: int, returned: int)
     st.integers(0, INTEGER_MAX),
     st.integers(1, INTEGER_MAX - 1),
 )
-def test_a_wait_is_never_shorter_than_the_one_before(
+def test_retry_delays_never_decrease_or_exceed_the_timer_maximum(
     shortest: int, longest: int, multiplier: int, returns: int
 ) -> None:
-    """Nor longer than a timer can be, however large the numbers are."""
     backoff = Backoff("all", shortest, longest, multiplier)
     first, second = backoff.delay_ms(returns, True), backoff.delay_ms(returns + 1, True)
     assert 1 <= first <= second <= TIME_MS_MAX
@@ -73,10 +74,10 @@ def test_a_wait_is_never_shorter_than_the_one_before(
         ({"type": "all", "min": 1}, {"multiplier": 3}, [1, 3, 9]),
     ],
 )
-def test_arguments_and_policies_together(
+def test_retry_arguments_are_merged_with_the_policy(
     arguments: Table, definition: Table, expected: list[int]
 ) -> None:
-    assert waits(_read(arguments, definition), 3) == expected
+    assert delays(_read(arguments, definition), 3) == expected
 
 
 @pytest.mark.parametrize(
@@ -87,7 +88,7 @@ def test_arguments_and_policies_together(
         ({"type": "disabled", "min": 10}, {}),
         ({"type": "all", "min": 10}, {"type": "disabled"}),
         ({}, {"type": "all"}),
-        # As an earlier release may have stored them.
+        # Invalid values that an earlier release may have stored.
         ({"type": "some", "min": 10}, {}),
         ({"type": 5, "min": 10}, {}),
         ({"type": "all", "min": "10"}, {}),
@@ -95,7 +96,9 @@ def test_arguments_and_policies_together(
         ({"type": "all", "min": -1}, {}),
     ],
 )
-def test_nothing_waits(arguments: Table, definition: Table) -> None:
+def test_disabled_or_invalid_retry_settings_give_no_backoff(
+    arguments: Table, definition: Table
+) -> None:
     assert _read(arguments, definition) is None
 
 

@@ -1,4 +1,4 @@
-"""A clock that was wrong for a moment neither keeps messages for long nor removes them early."""
+"""A temporarily wrong clock neither delays expiry for long nor expires messages early."""
 
 import pytest
 from pamqp.commands import Basic
@@ -27,7 +27,7 @@ def restart(node):
 
 @pytest.fixture(params=["while running", "before a crash", "while stopped"])
 def correct_clock(request, node):
-    """A function that sets the clock right."""
+    """Return a function that corrects the clock."""
 
     def correct():
         node.node.check_clock(node.now)
@@ -49,7 +49,7 @@ def count(request, node):
     return request.param
 
 
-def test_retention_continues_after_a_stamp_in_the_future(node, correct_clock, count):
+def test_retention_continues_after_a_future_timestamp(node, correct_clock, count):
     ch = declare(node.channel(), {"x-max-age": "100s"})
     set_clock(node, YEAR_S)
     publish(ch, range(count), SIZE)
@@ -64,7 +64,7 @@ def test_retention_continues_after_a_stamp_in_the_future(node, correct_clock, co
     assert node.queue("s").stream.first_offset() is None
 
 
-def test_a_seek_passes_over_a_stamp_in_the_future(node, correct_clock, count):
+def test_a_seek_by_age_skips_a_future_timestamp(node, correct_clock, count):
     ch = declare(node.channel())
     set_clock(node, YEAR_S)
     publish(ch, range(count), SIZE)
@@ -76,7 +76,7 @@ def test_a_seek_passes_over_a_stamp_in_the_future(node, correct_clock, count):
         assert Reader(node.channel(), age).drain() == list(range(first * count, 3 * count))
 
 
-def test_restarts_do_not_renew_a_stamp_in_the_future(node):
+def test_restarts_do_not_extend_the_retention_of_a_future_timestamp(node):
     ch = declare(node.channel(), {"x-max-age": "100s"})
     set_clock(node, YEAR_S)
     publish(ch, [0])
@@ -98,7 +98,7 @@ def test_a_clock_that_was_behind_removes_nothing_from_a_stream(node, correct_clo
     correct_clock()
     node.advance(2)
     assert Reader(node.channel(), "1h").drain() == list(range(2 * count))
-    # The messages with the old stamps also stay once they are the first ones.
+    # The messages with old timestamps also stay once they reach the head of the stream.
     policy = {"max-length-bytes": count * (SIZE + 200)} if count > 1 else {"max-length-bytes": SIZE}
     set_policy(node.broker, "/", "p", "^s$", policy, 0, "streams")
     node.advance(80)
@@ -141,7 +141,7 @@ def test_a_deadline_in_the_future_does_not_block_expiry(
     assert node.queue("q").ready_count() == 0
 
 
-def test_a_policy_that_is_applied_at_startup_is_not_a_lowered_ttl(node, ch, correct_clock):
+def test_a_ttl_policy_applied_at_startup_does_not_postpone_expiry(node, ch, correct_clock):
     ch.declare_queue("q", durable=True, arguments={"x-message-ttl": 500_000})
     set_options(node, {"message-ttl": 100_000})
     set_clock(node, YEAR_S)
@@ -151,7 +151,7 @@ def test_a_policy_that_is_applied_at_startup_is_not_a_lowered_ttl(node, ch, corr
     assert node.queue("q").ready_count() == 0
 
 
-def test_a_delay_that_began_in_the_future_ends(node, ch, correct_clock):
+def test_a_delay_started_under_a_fast_clock_still_ends(node, ch, correct_clock):
     arguments = {"x-delayed-type": "fanout"}
     ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)
     ch.declare_queue("q", durable=True)
@@ -166,7 +166,7 @@ def test_a_delay_that_began_in_the_future_ends(node, ch, correct_clock):
         assert node.queue("q").ready_count() == count
 
 
-def test_an_id_from_the_future_is_forgotten(node, ch, correct_clock):
+def test_a_deduplication_id_stored_under_a_fast_clock_still_expires(node, ch, correct_clock):
     arguments = {"x-message-deduplication": True, "x-cache-ttl": 100_000}
     ch.declare_queue("q", durable=True, arguments=arguments)
     set_clock(node, YEAR_S)

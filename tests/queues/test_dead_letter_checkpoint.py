@@ -1,4 +1,4 @@
-"""Waiting dead letters continue where they were after a restart or a leader change."""
+"""Pending dead letters resume from a checkpoint after a restart or a leader change."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def channel(cluster, node):
     return peer.open_channel()
 
 
-def test_a_record_has_the_facts_it_was_made_from():
+def test_a_checkpoint_round_trips_through_its_encoding():
     entries = [make_entry(make_queue(), index) for index in range(3)]
     checkpoint = DeadLetterCheckpoint(b"")
     checkpoint.add(DIED, entries[0], 2)
@@ -43,7 +43,7 @@ def test_a_record_has_the_facts_it_was_made_from():
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_unroutable_dead_letters_are_not_delivered_after_a_restart(node, ch, clean):
+def test_unroutable_dead_letters_stay_pending_after_a_restart(node, ch, clean):
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     ch.fill("q", b"live", properties=PERSISTENT)
@@ -69,7 +69,7 @@ def test_restored_dead_letters_do_not_count_towards_the_length_limit(node, ch):
 
 
 @pytest.mark.parametrize("arguments", [AT_LEAST_ONCE, {"x-dead-letter-exchange": "dlx"}])
-def test_a_clean_restart_repeats_no_copy(node, ch, arguments):
+def test_a_clean_restart_does_not_duplicate_dead_letters(node, ch, arguments):
     add_target(ch, "audit")
     add_target(ch, "small", ONE_AT_A_TIME)
     ch.declare_queue("q", durable=True, arguments={**arguments, "x-message-ttl": 100})
@@ -83,7 +83,7 @@ def test_a_clean_restart_repeats_no_copy(node, ch, arguments):
     assert stored_record(node.queue("q")) == b""
 
 
-def test_the_record_is_deleted_with_its_queue(node, ch):
+def test_the_checkpoint_is_deleted_with_its_queue(node, ch):
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     queue = node.queue("q")
     reject(ch, BODIES)
@@ -112,7 +112,7 @@ def test_a_new_leader_continues_from_the_checkpoint():
     assert ch.get_bodies("small") == BODIES
 
 
-def test_dead_letters_outlive_their_leader_and_a_remote_target():
+def test_pending_dead_letters_survive_target_deletion_and_failover():
     cluster = MemoryCluster()
     add_target(channel(cluster, "b"), "full", {**QUORUM, **FULL})
     ch = channel(cluster, "a")

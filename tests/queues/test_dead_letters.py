@@ -23,7 +23,7 @@ REASONS = st.sampled_from(["expired", "maxlen", "rejected", "delivery_limit"])
 
 
 def make_message(exchange: str = "x", key: str = "k", **values: FieldValue) -> Message:
-    """A message with these properties."""
+    """Return a message with the given properties."""
     address = bytes([len(exchange.encode())]) + exchange.encode()
     address += bytes([len(key.encode())]) + key.encode()
     return Message(1, address, 0, properties.encode_header(4, values), b"body", True)
@@ -37,25 +37,25 @@ def die(
     key: str | None = None,
     believe: bool = False,
 ) -> DeadLetter:
-    """A death at NOW."""
+    """Dead-letter a message at the time `NOW`."""
     return build_dead_letter(message, Death(queue, reason, SECONDS, exchange, key, believe))
 
 
 def headers_of(message: Message) -> FieldTable:
-    """The headers of a message that has some."""
+    """Return a message's headers, which must exist."""
     headers = properties.headers_of(message.header)
     assert headers is not None
     return headers
 
 
 def deaths_of(message: Message) -> list[FieldTable]:
-    """The x-death header."""
+    """Return the `x-death` header."""
     deaths = headers_of(message)["x-death"]
     assert isinstance(deaths, list)
     return deaths  # type: ignore[return-value]
 
 
-def test_a_letter_shares_the_body_and_goes_to_the_exchange() -> None:
+def test_a_dead_letter_shares_the_body_and_is_addressed_to_the_dlx() -> None:
     message = make_message()
     letter = die(message)
     assert letter.message.body is message.body
@@ -64,8 +64,8 @@ def test_a_letter_shares_the_body_and_goes_to_the_exchange() -> None:
     assert (letter.message.persistent, letter.message.bits) == (True, 0)
 
 
-def test_the_octets_of_a_first_death() -> None:
-    """In the types of RabbitMQ: long, longstr, timestamp, array of longstr."""
+def test_the_first_x_death_entry_is_encoded_as_in_rabbitmq() -> None:
+    """The field types are long, longstr, timestamp and array of longstr."""
     header = die(make_message("x", "k", expiration="5")).message.header
     seconds = SECONDS.to_bytes(8, "big")
     entry = (
@@ -79,14 +79,14 @@ def test_the_octets_of_a_first_death() -> None:
 
 
 @dataclass
-class Naive:
-    """A message's history as lists and dicts."""
+class DeathHistoryModel:
+    """A reference model of a message's `x-death` history."""
 
     deaths: list[FieldTable] = field(default_factory=list)
     first: tuple[str, str, str] | None = None
 
     def die(self, queue: str, reason: str, exchange: str, keys: list[str]) -> None:
-        """One more death."""
+        """Record one dead-lettering."""
         for death in self.deaths:
             if (death["queue"], death["reason"]) == (queue, reason):
                 self.deaths.remove(death)
@@ -105,7 +105,7 @@ class Naive:
         self.first = self.first or (reason, queue, exchange)
 
     def is_cycle(self, queue: str) -> bool:
-        """Whether it died there, and was not rejected since, nor then."""
+        """Return whether the message has died in `queue`, with no rejection then or since."""
         for place, death in enumerate(self.deaths):
             if death["queue"] == queue:
                 newer = self.deaths[: place + 1]
@@ -117,11 +117,11 @@ class Naive:
     all_tables,
     st.lists(st.tuples(QUEUES, REASONS, st.sampled_from([None, "é", "k2"])), min_size=1),
 )
-def test_histories_are_those_of_a_slow_model(
+def test_death_histories_match_the_reference_model(
     table: FieldTable, deaths: list[tuple[str, str, str | None]]
 ) -> None:
     message = make_message("x", "k", headers={**table, "CC": ["c1"]}, priority=3)
-    model = Naive()
+    model = DeathHistoryModel()
     exchange, keys = "x", ["k", "c1"]
     for queue, reason, key in deaths:
         model.die(queue, reason, exchange, keys)
@@ -136,7 +136,7 @@ def test_histories_are_those_of_a_slow_model(
             assert headers[f"x-first-death-{name}"] == value
         assert headers["x-last-death-reason"] == reason
         assert headers["x-last-death-queue"] == queue
-        # A table may have any of the names that dying writes.
+        # The generated table may contain headers that dead-lettering overwrites.
         kept = {
             name: value for name, value in table.items() if name not in headers or name[:2] != "x-"
         }
@@ -173,7 +173,7 @@ VALUES = st.sampled_from(
         )
     )
 )
-def test_letters_that_share_are_as_if_they_did_not(
+def test_the_caching_builder_builds_the_same_dead_letters_as_the_uncached_one(
     messages: list[tuple[str, FieldTable, bytes, Death]],
 ) -> None:
     maker = DeadLetterBuilder()
@@ -188,13 +188,14 @@ def test_letters_that_share_are_as_if_they_did_not(
                 assert getattr(made.message, name) == getattr(alone.message, name)
             assert (made.keys, made.has_bcc) == (alone.keys, alone.has_bcc)
             assert made.deaths.entries == alone.deaths.entries
-            # One that died once more.
+            # The next iteration dead-letters the result again.
             message = made.message
 
 
 @given(all_tables.filter(lambda table: "x-death" not in table), st.booleans())
-def test_no_publish_has_a_history(table: FieldTable, mark: bool) -> None:
-    """Whatever order its headers come in, once it passed the publish."""
+def test_x_death_from_a_publisher_is_ignored_in_any_header_order(
+    table: FieldTable, mark: bool
+) -> None:
     forged: FieldTable = {"x-last-death-reason": "expired"} if mark else {}
     forged["x-death"] = [{"queue": "q", "reason": "expired", "count": 7}]
     message = make_message("x", "k", headers={**forged, **table})
@@ -207,26 +208,26 @@ def test_no_publish_has_a_history(table: FieldTable, mark: bool) -> None:
     assert not letter.deaths.is_cycle("other")
 
 
-def test_a_mark_alone_stays_where_it_is_and_means_nothing() -> None:
+def test_a_death_marker_without_x_death_is_left_in_place_and_ignored() -> None:
     message = make_message("x", "k", headers={"x-last-death-reason": "expired"})
     header = subject.demote_marker(message.header)
     assert header == message.header
     assert len(deaths_of(die(message).message)) == 1
 
 
-def test_a_letter_keeps_its_history_and_a_republished_one_does_not() -> None:
+def test_republishing_a_dead_letter_resets_its_death_count() -> None:
     letter = die(make_message()).message
     assert [death["count"] for death in deaths_of(die(letter).message)] == [2]
     letter.header = subject.demote_marker(letter.header)
     assert [death["count"] for death in deaths_of(die(letter).message)] == [1]
 
 
-def test_hidden_keys_are_shown_to_nobody() -> None:
+def test_bcc_keys_route_dead_letters_but_stay_out_of_x_death() -> None:
     message = make_message("x", "k", headers={"a": 1, "BCC": ["c", 2], "b": "BCC"})
     assert subject.has_bcc(message.header)
     shown = subject.without_bcc(message.header)
     assert properties.headers_of(shown) == {"a": 1, "b": "BCC"}
-    # It has the octets of one still, but that is a value.
+    # The header still contains the bytes "BCC", but as a value.
     assert subject.without_bcc(shown) is shown
     letter = die(message)
     assert (letter.keys, letter.has_bcc) == (["k", "c"], True)
@@ -237,7 +238,7 @@ def test_hidden_keys_are_shown_to_nobody() -> None:
     assert "BCC" not in headers_of(keyed.message)
 
 
-def test_publishers_can_be_believed() -> None:
+def test_a_trusted_x_death_keeps_counting_after_a_republish() -> None:
     letter = die(make_message()).message
     letter.header = subject.demote_marker(letter.header)
     again = die(letter, believe=True).message
@@ -258,7 +259,7 @@ def test_publishers_can_be_believed() -> None:
         [{"queue": "a", "reason": 1, "count": 1}, {"queue": 1, "reason": "a", "count": 1}],
     ],
 )
-def test_believed_histories_may_be_of_any_shape(value: FieldValue) -> None:
+def test_malformed_trusted_x_death_entries_are_discarded(value: FieldValue) -> None:
     message = make_message("x", "k", headers={"x-death": value})
     letter = die(message, believe=True)
     (death,) = deaths_of(letter.message)
@@ -266,8 +267,8 @@ def test_believed_histories_may_be_of_any_shape(value: FieldValue) -> None:
     assert not letter.deaths.is_cycle("q")
 
 
-def test_believed_histories_have_one_entry_for_each_queue_and_reason() -> None:
-    """Entries that no broker of today has written are forgotten: they would never be joined."""
+def test_a_trusted_x_death_keeps_one_entry_per_queue_and_reason() -> None:
+    """Duplicate entries and entries without a count are dropped."""
     old: FieldTable = {"queue": "old", "reason": "expired", "exchange": "", "routing-keys": ["k"]}
     deaths = [{**old, "random": 1}, {**old, "random": 2}, {**old, "count": 3}, {**old, "count": 4}]
     message = make_message(headers={"x-death": [*deaths, {**old, "reason": "maxlen", "count": 5}]})
@@ -277,13 +278,13 @@ def test_believed_histories_have_one_entry_for_each_queue_and_reason() -> None:
 
 
 @pytest.mark.parametrize("count", [(1 << 63) - 2, (1 << 63) - 1])
-def test_believed_counts_end_where_integers_do(count: int) -> None:
+def test_a_trusted_death_count_saturates_at_the_int64_maximum(count: int) -> None:
     death: FieldTable = {"queue": "q", "reason": "rejected", "count": count}
     letter = die(make_message(headers={"x-death": [death]}), believe=True)
     assert deaths_of(letter.message)[0]["count"] == (1 << 63) - 1
 
 
-def test_names_that_are_not_utf8_pass_through() -> None:
+def test_non_utf8_names_are_preserved_in_x_death() -> None:
     message = make_message()
     message.address = b"\x02x\xff\x02k\xfe"
     letter = die(message, "q\udcfd")
@@ -295,13 +296,13 @@ def test_names_that_are_not_utf8_pass_through() -> None:
     assert deaths_of(again.message)[0]["count"] == 2
 
 
-def test_a_configured_key_that_is_too_long_is_cut() -> None:
+def test_an_overlong_dead_letter_routing_key_is_truncated() -> None:
     letter = die(make_message(), key="k" * 300)
     assert letter.message.address == b"\x03dlx\xff" + b"k" * 255
 
 
-def test_a_key_that_looks_like_an_entry_is_none() -> None:
-    """The octets of a table in a routing key are not mistaken for a death."""
+def test_a_routing_key_is_not_mistaken_for_an_x_death_entry() -> None:
+    """The routing key contains the encoded fields of such an entry."""
     message = make_message("x", "\x06reasonS\0\0\0\x08rejected\x05queueS\0\0\0\x01b")
     letter = die(message, "a", "expired")
     assert letter.deaths.is_cycle("a")

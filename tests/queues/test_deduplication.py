@@ -24,14 +24,14 @@ def known(node: MemoryNode, name: str = "q") -> int:
     return ids_of(node, name).count()
 
 
-def tell_all(
+def replicate_ids(
     leader: deduplication.DeduplicationCache, mirror: deduplication.DeduplicationCache
 ) -> None:
     for records in leader.records():
         mirror.add_records(records)
 
 
-def test_a_message_that_comes_again_is_confirmed_and_dropped(ch: Channel, node: MemoryNode) -> None:
+def test_a_duplicate_is_confirmed_and_dropped(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     ch.confirm()
     for value in ("a", "b", "a"):
@@ -46,7 +46,9 @@ def test_a_message_that_comes_again_is_confirmed_and_dropped(ch: Channel, node: 
     assert ids_of(node).dropped_count == 2
 
 
-def test_the_confirm_waits_for_the_first_copy(ch: Channel, node: MemoryNode) -> None:
+def test_the_confirm_of_a_duplicate_waits_until_the_original_is_durable(
+    ch: Channel, node: MemoryNode
+) -> None:
     declare(ch)
     ch.confirm()
     node.disk_is_slow = True
@@ -58,14 +60,14 @@ def test_the_confirm_waits_for_the_first_copy(ch: Channel, node: MemoryNode) -> 
     ch.expect_confirms(2)
 
 
-def test_values_of_different_types_are_different(ch: Channel) -> None:
+def test_values_of_different_types_are_different_ids(ch: Channel) -> None:
     declare(ch)
     for value in (1, "1", True, 1.0, [1], {"a": 1}, bytearray(b"\xff"), 1):
         publish(ch, value)
     assert len(ch.get_bodies("q")) == 7
 
 
-def test_an_id_is_forgotten_after_its_time(ch: Channel, node: MemoryNode) -> None:
+def test_an_id_expires_after_the_cache_ttl(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     publish(ch, "a")
     node.advance(9)
@@ -80,7 +82,7 @@ def test_an_id_is_forgotten_after_its_time(ch: Channel, node: MemoryNode) -> Non
     assert node.broker.timers.next_deadline() is None
 
 
-def test_a_refused_message_leaves_no_id(ch: Channel) -> None:
+def test_the_id_of_a_nacked_message_is_not_cached(ch: Channel) -> None:
     declare(ch, **{"x-max-length": 1, "x-overflow": "reject-publish"})
     ch.confirm()
     publish(ch, 1, b"1")
@@ -94,7 +96,7 @@ def test_a_refused_message_leaves_no_id(ch: Channel) -> None:
 
 
 def test_dead_letters_bypass_deduplication(ch: Channel) -> None:
-    """Its id is remembered in the queue where it died."""
+    """The dead letter returns to the queue that has already cached its id."""
     ch.declare_queue("dead", arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "back"})
     ch.declare_exchange("back", "fanout")
     declare(ch, **{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
@@ -106,7 +108,7 @@ def test_dead_letters_bypass_deduplication(ch: Channel) -> None:
     assert ch.get("q") is None
 
 
-def test_the_oldest_ids_make_room(ch: Channel, node: MemoryNode) -> None:
+def test_a_full_cache_evicts_the_oldest_ids(ch: Channel, node: MemoryNode) -> None:
     declare(ch, **{"x-cache-size": 2})
     for value in (1, 2, 3, 3):
         publish(ch, value)
@@ -118,7 +120,7 @@ def test_the_oldest_ids_make_room(ch: Channel, node: MemoryNode) -> None:
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_ids_outlive_a_restart(ch: Channel, node: MemoryNode, clean: bool) -> None:
+def test_deduplication_ids_survive_a_restart(ch: Channel, node: MemoryNode, clean: bool) -> None:
     declare(ch)
     ch.declare_queue("transient", arguments=ONCE)
     for value in range(5):
@@ -132,7 +134,7 @@ def test_ids_outlive_a_restart(ch: Channel, node: MemoryNode, clean: bool) -> No
     assert known(node) == 5
     for value in range(5):
         publish(ch, value)
-    # The publisher of a transient message cannot know that it was there.
+    # The id of a transient message is lost with the message, so a resend is accepted.
     publish(ch, "transient", mode=1)
     assert len(ch.get_bodies("q")) == 1
     node.advance(6)
@@ -142,7 +144,7 @@ def test_ids_outlive_a_restart(ch: Channel, node: MemoryNode, clean: bool) -> No
 
 
 @needs_interpreted
-def test_many_entries_become_one(
+def test_merged_id_records_survive_a_restart_and_expire(
     ch: Channel, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deduplication, "MERGE_COUNT", 4)
@@ -167,7 +169,7 @@ def test_many_entries_become_one(
     assert node.broker.journal.logs[-node.queue("q").id].live == {}
 
 
-def test_a_policy_turns_it_on_and_off(ch: Channel, node: MemoryNode) -> None:
+def test_a_policy_turns_deduplication_on_and_off(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     publish(ch, 1)
     broker = node.broker
@@ -193,7 +195,7 @@ def test_a_policy_turns_it_on_and_off(ch: Channel, node: MemoryNode) -> None:
 
 @pytest.mark.parametrize("restarts_while_off", [False, True])
 @pytest.mark.parametrize("clean", [False, True])
-def test_ids_stay_forgotten_after_it_was_off(
+def test_turning_deduplication_off_discards_the_cached_ids(
     ch: Channel, node: MemoryNode, clean: bool, restarts_while_off: bool
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -215,7 +217,9 @@ def test_ids_stay_forgotten_after_it_was_off(
     assert ch.get_bodies("q") == [b"0", b"1", b"2"]
 
 
-def test_deleting_a_queue_closes_the_log_of_its_former_ids(ch: Channel, node: MemoryNode) -> None:
+def test_deleting_a_queue_closes_the_id_log_left_by_a_cleared_policy(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True)
     set_policy(node.broker, "/", "once", "q", {"message-deduplication": True})
     publish(ch, 1)
@@ -224,7 +228,7 @@ def test_deleting_a_queue_closes_the_log_of_its_former_ids(ch: Channel, node: Me
     assert node.broker.journal.logs == {}
 
 
-def test_another_header_begins_anew(ch: Channel, node: MemoryNode) -> None:
+def test_changing_the_deduplication_header_clears_the_cache(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     publish(ch, 1)
     queue = node.queue("q")
@@ -235,7 +239,7 @@ def test_another_header_begins_anew(ch: Channel, node: MemoryNode) -> None:
     assert len(ch.get_bodies("q")) == 3
 
 
-def test_a_deleted_queue_leaves_nothing(ch: Channel, node: MemoryNode) -> None:
+def test_deleting_a_queue_discards_its_deduplication_ids(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     publish(ch, 1)
     ch.delete_queue("q")
@@ -247,7 +251,7 @@ def test_a_deleted_queue_leaves_nothing(ch: Channel, node: MemoryNode) -> None:
     assert len(node.broker.journal.logs) == 2
 
 
-def test_a_copy_that_goes_leaves_no_id(ch: Channel, node: MemoryNode) -> None:
+def test_a_cleared_cache_accepts_a_known_id_again(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     publish(ch, 1)
     found = ids_of(node)
@@ -256,7 +260,7 @@ def test_a_copy_that_goes_leaves_no_id(ch: Channel, node: MemoryNode) -> None:
     assert len(ch.get_bodies("q")) == 2
 
 
-def test_priorities_share_the_ids(ch: Channel, node: MemoryNode) -> None:
+def test_all_priorities_share_one_deduplication_cache(ch: Channel, node: MemoryNode) -> None:
     declare(ch, **{"x-max-priority": 3})
     for priority in (3, 0, 3):
         ch.publish(key="q", properties=Basic.Properties(headers={HEADER: 1}, priority=priority))
@@ -267,7 +271,7 @@ def test_priorities_share_the_ids(ch: Channel, node: MemoryNode) -> None:
     assert len(ch.get_bodies("q")) == 1
 
 
-def test_a_queue_that_does_not_last_forgets_single_ids(ch: Channel, node: MemoryNode) -> None:
+def test_a_transient_queue_removes_ids_by_index_range(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", arguments=ONCE)
     for value in range(4):
         publish(ch, value)
@@ -276,7 +280,7 @@ def test_a_queue_that_does_not_last_forgets_single_ids(ch: Channel, node: Memory
     assert known(node) == 2
 
 
-def test_what_is_forgotten_stays_forgotten(ch: Channel, node: MemoryNode) -> None:
+def test_removed_ids_stay_removed_after_a_crash(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     for value in range(6):
         publish(ch, value)
@@ -291,8 +295,8 @@ def test_what_is_forgotten_stays_forgotten(ch: Channel, node: MemoryNode) -> Non
     assert ch.get_bodies("q") == [b"2", b"3"]
 
 
-def test_ids_that_stay_are_there_after_a_crash_on_a_full_disk() -> None:
-    """Those that are forgotten at that time share a record with them."""
+def test_removing_ids_on_a_full_disk_loses_no_other_id_in_a_crash() -> None:
+    """The removed ids share a journal record with the remaining ones."""
     node = SmallDiskNode()
     ch = node.channel()
     declare(ch)
@@ -300,7 +304,7 @@ def test_ids_that_stay_are_there_after_a_crash_on_a_full_disk() -> None:
         for value in range(6):
             publish(ch, value)
     node.advance(0.1)
-    # Enough for what makes room.
+    # Only records that free space still fit.
     node.leave_room(100)
     found = ids_of(node)
     found.remove_range(0, 2, 3)
@@ -310,14 +314,14 @@ def test_ids_that_stay_are_there_after_a_crash_on_a_full_disk() -> None:
     assert known(node) == 6
 
 
-def test_another_node_learns_what_it_does_not_know(ch: Channel, node: MemoryNode) -> None:
+def test_a_mirror_stores_the_ids_that_its_leader_sends(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     declare(ch, "copy")
     for value in range(3):
         publish(ch, value)
     publish(ch, 1, key="copy")
     leader, mirror = ids_of(node), ids_of(node, "copy")
-    tell_all(leader, mirror)
+    replicate_ids(leader, mirror)
     node.run()
     node.restart(clean=False)
     ch = node.channel()
@@ -327,10 +331,10 @@ def test_another_node_learns_what_it_does_not_know(ch: Channel, node: MemoryNode
 
 
 @pytest.mark.parametrize("has_told_all", [True, False])
-def test_a_mirror_knows_what_its_leader_does(
+def test_a_completed_sync_replaces_the_mirrors_ids_with_the_leaders(
     ch: Channel, node: MemoryNode, has_told_all: bool
 ) -> None:
-    """Or what it knew itself, if that leader is gone before it has told everything."""
+    """After an aborted sync, the mirror keeps its own ids."""
     declare(ch)
     declare(ch, "copy")
     publish(ch, 1)
@@ -338,7 +342,7 @@ def test_a_mirror_knows_what_its_leader_does(
         publish(ch, value, key="copy")
     leader, mirror = ids_of(node), ids_of(node, "copy")
     mirror.begin_sync()
-    tell_all(leader, mirror)
+    replicate_ids(leader, mirror)
     if has_told_all:
         mirror.finish_sync()
     mirror.abort_sync()
@@ -348,15 +352,15 @@ def test_a_mirror_knows_what_its_leader_does(
         node.restart(clean=False)
 
 
-def test_ids_of_a_leader_that_was_followed_for_a_moment_are_forgotten(
+def test_a_second_sync_in_one_turn_discards_the_previous_leaders_ids(
     ch: Channel, node: MemoryNode
 ) -> None:
-    """Its successor, which the same packet brings, may lack their messages."""
+    """The new leader may not have the messages with those ids."""
     declare(ch)
     declare(ch, "copy")
     publish(ch, 1)
     leader, mirror = ids_of(node), ids_of(node, "copy")
-    tell_all(leader, mirror)
+    replicate_ids(leader, mirror)
     mirror.begin_sync()
     mirror.finish_sync()
     node.run()
@@ -365,9 +369,11 @@ def test_ids_of_a_leader_that_was_followed_for_a_moment_are_forgotten(
         node.restart(clean=False)
 
 
-class Ids:
-    """A broker with two queues that remember ids, and the ids that each must know: their deadlines,
-    the indexes of their messages, and whether they outlive a restart."""
+class DeduplicationModel:
+    """A broker with two deduplicating queues, and a model of their caches.
+
+    For each id, the model has the deadline, the message index and whether it is persistent.
+    """
 
     def __init__(self, chance: random.Random) -> None:
         self.chance = chance
@@ -381,7 +387,7 @@ class Ids:
         return ids_of(self.node, name)
 
     def publish(self, name: str) -> None:
-        """Publish some in one turn: those that the queue knows are dropped."""
+        """Publish several messages in one turn, and check that duplicates are dropped."""
         queue, known = self.node.queue(name), self.known[name]
         dropped, index = self.seen(name).dropped_count, int(queue.line.next_index)
         wall_ms = queue.turn.wall_ms()
@@ -398,7 +404,7 @@ class Ids:
         assert (self.seen(name).dropped_count, queue.line.next_index) == (dropped, index)
 
     def forget(self, name: str) -> None:
-        """No node has the newest messages, or nothing is to be forgotten."""
+        """Remove the ids of up to five of the newest messages, as after a failover."""
         end = int(self.node.queue(name).line.next_index)
         first = end - self.chance.randrange(6)
         known = self.known[name].items()
@@ -409,16 +415,16 @@ class Ids:
         assert self.seen(name).entries() == before
 
     def follow(self, name: str, leader: str) -> None:
-        """Learn all that another queue knows, which may be gone before it has told that."""
+        """Sync the ids from another queue. The sync may be aborted."""
         wall_ms = self.node.queue(name).turn.wall_ms()
         told = {value: each for value, each in self.known[leader].items() if each[0] > wall_ms}
         if any(wall_ms - 2000 < each[0] <= wall_ms for each in self.known[leader].values()):
-            # It may still tell those.
+            # The leader may still send ids that have only just expired.
             return
         follower = self.seen(name)
         for _ in range(self.chance.choice((1, 2))):
             follower.begin_sync()
-            tell_all(self.seen(leader), follower)
+            replicate_ids(self.seen(leader), follower)
             if self.chance.random() < 0.5:
                 self.node.run()
         if self.chance.random() < 0.5:
@@ -435,7 +441,7 @@ class Ids:
             self.known[name] = {value: each for value, each in known.items() if each[2]}
 
     def step(self) -> None:
-        """Anything may happen."""
+        """Perform one random operation."""
         name, other = self.chance.sample(("q", "r"), 2)
         event = self.chance.random()
         if event < 0.6:
@@ -454,8 +460,8 @@ class Ids:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_it_knows_the_ids_that_a_simple_model_knows(seed: int) -> None:
-    ids = Ids(random.Random(seed))
+def test_the_deduplication_cache_matches_the_reference_model(seed: int) -> None:
+    ids = DeduplicationModel(random.Random(seed))
     for _ in range(100):
         ids.step()
     ids.node.advance(30)
@@ -464,7 +470,7 @@ def test_it_knows_the_ids_that_a_simple_model_knows(seed: int) -> None:
         assert core(ids.node.node).journal.logs[-ids.node.queue(name).id].live == {}
 
 
-def test_a_mirror_that_was_told_twice_forgets_in_time(ch: Channel, node: MemoryNode) -> None:
+def test_ids_that_a_mirror_received_twice_expire_on_time(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     declare(ch, "copy")
     found = ids_of(node, "copy")
@@ -473,14 +479,14 @@ def test_a_mirror_that_was_told_twice_forgets_in_time(ch: Channel, node: MemoryN
     publish(ch, 2)
     for _ in range(2):
         found.begin_sync()
-        tell_all(ids_of(node), found)
+        replicate_ids(ids_of(node), found)
         found.finish_sync()
         node.advance(6)
         assert known(node, "copy") == known(node)
     assert (known(node, "copy"), found.entries()) == (0, [])
 
 
-def test_a_withdrawn_dead_letter_leaves_the_id_of_its_first_arrival(
+def test_withdrawing_a_dead_letter_keeps_the_id_of_the_original_message(
     ch: Channel, node: MemoryNode
 ) -> None:
     declare(ch, **{"x-dead-letter-exchange": ""})
@@ -493,7 +499,7 @@ def test_a_withdrawn_dead_letter_leaves_the_id_of_its_first_arrival(
     assert ids_of(node).dropped_count == 1
 
 
-def test_a_mirror_learns_the_later_deadline_of_an_id_that_came_twice(
+def test_a_mirror_gets_the_later_deadline_of_an_id_that_was_cached_twice(
     ch: Channel, node: MemoryNode
 ) -> None:
     declare(ch, **{"x-dead-letter-exchange": ""})
@@ -502,14 +508,14 @@ def test_a_mirror_learns_the_later_deadline_of_an_id_that_came_twice(
     node.advance(8)
     ch.reject(ch.must_get("q").tag, requeue=False)
     node.advance(1)
-    tell_all(ids_of(node), ids_of(node, "copy"))
+    replicate_ids(ids_of(node), ids_of(node, "copy"))
     node.advance(5)
     publish(ch, 1, key="copy")
     assert ch.get("copy") is None
 
 
 def test_a_dead_letter_may_return_through_a_delayed_exchange(ch: Channel, node: MemoryNode) -> None:
-    """A publisher's duplicate that takes the same way is dropped."""
+    """A published duplicate that passes through the same exchange is dropped."""
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     declare(ch, **{"x-dead-letter-exchange": "later"})
     ch.bind("q", "later", "q")
@@ -522,18 +528,18 @@ def test_a_dead_letter_may_return_through_a_delayed_exchange(ch: Channel, node: 
     assert ch.get_bodies("q") == [b"first"]
 
 
-def remember(node: MemoryNode, count: int) -> None:
-    """Let the queue remember so many ids for an hour, and have no messages."""
+def cache_ids(node: MemoryNode, count: int) -> None:
+    """Cache `count` ids for an hour, without enqueuing messages."""
     deadline = node.queue("q").turn.wall_ms() + 3_600_000
     records = [struct.pack(">qqB", deadline, n, 0) + digest_of(b"%d" % n) for n in range(count)]
     ids_of(node).add_records(b"".join(records))
     node.run()
 
 
-def test_the_account_and_the_alarm_name_the_ids(ch: Channel, node: MemoryNode) -> None:
+def test_memory_usage_and_the_alarm_report_deduplication_ids(ch: Channel, node: MemoryNode) -> None:
     declare(ch)
     declare(ch, "few")
-    remember(node, 10_000)
+    cache_ids(node, 10_000)
     publish(ch, 1, key="few")
     ch.purge("few")
     parts = node.node.memory_usage().by_category()
@@ -548,10 +554,12 @@ def test_the_account_and_the_alarm_name_the_ids(ch: Channel, node: MemoryNode) -
     assert known(node) == 10_000
 
 
-def test_a_smaller_cache_frees_the_memory_without_a_publish(ch: Channel, node: MemoryNode) -> None:
-    """Publishers are blocked by then."""
+def test_lowering_the_cache_size_frees_memory_without_a_publish(
+    ch: Channel, node: MemoryNode
+) -> None:
+    """During a memory alarm, no publish would arrive to trigger the eviction."""
     declare(ch)
-    remember(node, 10_000)
+    cache_ids(node, 10_000)
     set_policy(node.broker, "/", "less", "q", {"cache-size": 100})
     for _ in range(5):
         node.advance(0.1)

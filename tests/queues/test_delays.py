@@ -32,13 +32,13 @@ def _ready(ch: Channel) -> int | None:
 
 
 def _waiting(node: MemoryNode) -> dict[int, int]:
-    """How many messages wait, by the time to live of their queue."""
+    """Return the number of delayed messages by the TTL of their delay queue."""
     queues = node.broker.vhosts["/"].delay_queues
     return {ttl: int(queue.ready_count()) for (_, ttl), queue in queues.items()}
 
 
 @given(delay=st.integers(1, DELAY_MS_MAX))
-def test_steps_are_round_and_few(delay: int) -> None:
+def test_any_delay_splits_into_at_most_ten_rounded_steps(delay: int) -> None:
     steps = 0
     while delay > 0:
         step = round_delay(delay)
@@ -51,11 +51,11 @@ def test_steps_are_round_and_few(delay: int) -> None:
 
 
 @pytest.mark.parametrize(("delay", "ttl"), [(5000, 5000), (4990, 5000), (4500, 4000), (1, 2)])
-def test_the_queue_for_a_delay(delay: int, ttl: int) -> None:
+def test_a_delay_is_rounded_to_the_ttl_of_a_delay_queue(delay: int, ttl: int) -> None:
     assert round_delay(delay) == ttl
 
 
-def test_a_delay_is_kept_to_the_millisecond_over_several_steps() -> None:
+def test_a_delay_that_spans_several_delay_queues_ends_on_time() -> None:
     node = MemoryNode()
     ch = node.channel()
     _declare(ch)
@@ -69,7 +69,7 @@ def test_a_delay_is_kept_to_the_millisecond_over_several_steps() -> None:
     assert set(_waiting(node).values()) == {0}
 
 
-def test_many_wait_on_disk() -> None:
+def test_delayed_messages_are_paged_out_and_survive_a_restart() -> None:
     node = PagingNode()
     ch = node.channel()
     _declare(ch)
@@ -85,7 +85,7 @@ def test_many_wait_on_disk() -> None:
     assert ch.get_bodies("q") == bodies
 
 
-def test_what_a_full_queue_refuses_waits_for_room() -> None:
+def test_a_delayed_message_refused_by_a_full_queue_is_retried() -> None:
     node = MemoryNode()
     ch = node.channel()
     _declare(ch, max_length=1, overflow="reject-publish")
@@ -111,7 +111,7 @@ def test_delay_queues_are_hidden_from_clients_and_policies() -> None:
     assert node.node.counts().queues == 1
 
 
-def test_what_an_exchange_delays_goes_with_it_for_ever() -> None:
+def test_deleting_a_delayed_exchange_deletes_its_delayed_messages() -> None:
     node = MemoryNode()
     ch = node.channel()
     _declare(ch)

@@ -1,4 +1,4 @@
-"""The log lines about drops that nobody configured."""
+"""Rate-limited logging of messages that are dropped without a configured reason."""
 
 from amqbroker.queues import drops, reasons
 from amqbroker.queues.turn import Turn
@@ -32,7 +32,7 @@ def test_a_day_of_constant_drops_logs_few_lines():
     assert 48 <= len(lines(turn)) <= 55
 
 
-def test_many_exchanges_share_one_limit_on_lines_and_series():
+def test_drop_log_lines_and_series_are_bounded_across_exchanges():
     turn = Turn()
     for number in range(2 * drops.SERIES_MAX):
         drop(turn, f"x{number}")
@@ -40,7 +40,7 @@ def test_many_exchanges_share_one_limit_on_lines_and_series():
     assert len(turn.ledger.drops.current()) == drops.SERIES_MAX
 
 
-def test_a_series_ends_after_an_hour_without_drops():
+def test_a_drop_series_ends_after_an_hour_without_drops():
     turn = Turn()
     drop(turn)
     turn.now += drops.SERIES_END_S

@@ -9,7 +9,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_a_new_entry_is_ready_and_nobody_has_it() -> None:
+def test_a_new_entry_is_ready_and_has_no_consumer() -> None:
     queue = make_queue(queue_id=4)
     entry = make_entry(queue, 17)
     assert (entry.line, entry.queue_id, entry.index, entry.state) == (queue.line, 4, 17, VOLATILE)
@@ -18,8 +18,7 @@ def test_a_new_entry_is_ready_and_nobody_has_it() -> None:
     assert not entry.redelivered
 
 
-def test_an_entry_follows_its_message_out_and_back(node: MemoryNode, ch: Channel) -> None:
-    """The same entry: it keeps its index, and forgets who had it."""
+def test_a_requeued_entry_is_reused_and_loses_its_consumer(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"m")
     entry = node.queue("q").line.ready.entries()[0]
@@ -35,11 +34,11 @@ def test_an_entry_follows_its_message_out_and_back(node: MemoryNode, ch: Channel
     ch.cancel("t")
     ch.nack(tag)
     assert node.queue("q").line.ready.entries() == [entry]
-    _assert_at_home(entry)
+    _assert_not_outstanding(entry)
     assert entry.redelivered
 
 
-def _assert_at_home(entry: QueueEntry) -> None:
+def _assert_not_outstanding(entry: QueueEntry) -> None:
     assert (entry.consumer, entry.outstanding, entry.counts_in_global_prefetch) == (
         None,
         False,

@@ -10,7 +10,7 @@ from tests.support.node import MemoryNode
 
 
 def blocked_on_disk(size, count):
-    """A node whose queue `q` has so many blocked messages, all in one segment."""
+    """Return a node whose queue `q` has `count` blocked messages in one segment."""
     node = MemoryNode()
     ch = node.channel()
     declare(ch)
@@ -41,7 +41,7 @@ def read(node, absent, entry, change=lambda data: data):
 
 
 @pytest.mark.parametrize(("size", "count", "reads_max"), [(1000, 300, 20), (100_000, 3, 6)])
-def test_messages_in_order_cost_one_pass(size, count, reads_max):
+def test_reading_evicted_messages_in_order_scans_the_segment_once(size, count, reads_max):
     node, entries = blocked_on_disk(size, count)
     absent = EvictedMessageReader()
     found = [read(node, absent, entry) for entry in entries]
@@ -51,7 +51,7 @@ def test_messages_in_order_cost_one_pass(size, count, reads_max):
 
 
 @pytest.mark.parametrize("change", [lambda data: b"", lambda data: bytes(len(data))])
-def test_the_search_ends_in_a_damaged_file(change):
+def test_a_lookup_in_a_corrupt_segment_terminates(change):
     node, entries = blocked_on_disk(1000, 10)
     assert read(node, EvictedMessageReader(), entries[3], change)[0] is None
 
@@ -64,7 +64,7 @@ def test_damage_is_reported_with_its_file_and_offset():
     assert absent.problems[0].startswith(f"{name}, offset ")
 
 
-def test_a_failed_search_does_not_end_the_next_one():
+def test_a_failed_lookup_does_not_affect_the_next_one():
     node, entries = blocked_on_disk(1000, 10)
     absent = EvictedMessageReader()
     assert read(node, absent, entries[3], lambda data: b"")[0] is None

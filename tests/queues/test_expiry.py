@@ -17,7 +17,7 @@ from tests.support.queues.paging import PagingNode, count_reads
 LIVES_FOREVER = PERSISTENT
 
 
-def test_a_queue_has_one_timer_at_most_and_none_without_a_deadline(
+def test_a_queue_has_at_most_one_expiry_timer_and_none_without_a_deadline(
     node: MemoryNode, ch: Channel
 ) -> None:
     before = timers(node)
@@ -35,7 +35,7 @@ def test_a_queue_has_one_timer_at_most_and_none_without_a_deadline(
     assert timers(node) == before
 
 
-def test_an_earlier_deadline_moves_the_timer(node: MemoryNode, ch: Channel) -> None:
+def test_an_earlier_deadline_reschedules_the_expiry_timer(node: MemoryNode, ch: Channel) -> None:
     before = timers(node)
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=lives(500))
@@ -49,7 +49,7 @@ def test_an_earlier_deadline_moves_the_timer(node: MemoryNode, ch: Channel) -> N
     assert ready(ch) == 1
 
 
-def test_a_deleted_queue_leaves_no_timer(node: MemoryNode, ch: Channel) -> None:
+def test_deleting_a_queue_cancels_its_expiry_timer(node: MemoryNode, ch: Channel) -> None:
     before = timers(node)
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=lives(60_000))
@@ -58,7 +58,7 @@ def test_a_deleted_queue_leaves_no_timer(node: MemoryNode, ch: Channel) -> None:
     assert timers(node) == before
 
 
-def test_no_turn_drops_more_than_its_share(node: MemoryNode, ch: Channel) -> None:
+def test_expiry_drops_a_bounded_number_of_messages_per_turn(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     count = 2 * DROPS_PER_TURN + 5
     ch.fill("q", *[b"m"] * count, properties=lives(100))
@@ -72,7 +72,7 @@ def test_no_turn_drops_more_than_its_share(node: MemoryNode, ch: Channel) -> Non
     assert queue.ready_count() == 0
 
 
-def test_a_get_waits_until_all_that_has_expired_is_gone(node: MemoryNode, ch: Channel) -> None:
+def test_a_get_waits_until_all_expired_messages_are_dropped(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[b"old"] * (DROPS_PER_TURN + 5), properties=lives(100))
     ch.fill("q", b"new")
@@ -87,8 +87,8 @@ def test_a_get_waits_until_all_that_has_expired_is_gone(node: MemoryNode, ch: Ch
     assert declared.message_count == 0  # type: ignore[union-attr]
 
 
-def test_no_more_is_dropped_than_is_dead_lettered(node: MemoryNode, ch: Channel) -> None:
-    """And a queue that has nothing to drop goes on meanwhile."""
+def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Channel) -> None:
+    """A queue without expired messages is not held up meanwhile."""
     turn = node.broker.turn
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     for queue in ("q", "alive"):
@@ -114,7 +114,9 @@ def test_no_more_is_dropped_than_is_dead_lettered(node: MemoryNode, ch: Channel)
     assert ready(ch, "dead") == count
 
 
-def test_what_expired_while_the_broker_was_down_is_gone(node: MemoryNode, ch: Channel) -> None:
+def test_messages_that_expire_during_downtime_are_dropped_at_startup(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", properties=lives(500))
     ch.fill("q", b"2", properties=lives(5000))
@@ -131,7 +133,7 @@ def test_what_expired_while_the_broker_was_down_is_gone(node: MemoryNode, ch: Ch
     assert ready(node.channel()) == 0
 
 
-def test_a_lower_time_to_live_is_for_later_messages(node: MemoryNode, ch: Channel) -> None:
+def test_a_lowered_ttl_applies_only_to_later_messages(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1")
     node.queue("q").set_rules(Rules({"x-message-ttl": 100}))
@@ -145,11 +147,11 @@ def test_a_lower_time_to_live_is_for_later_messages(node: MemoryNode, ch: Channe
     assert ch.get_bodies("q") == [b"3"]
 
 
-# Queues that are on disk.
+# Paged-out queues.
 
 
 def on_disk(*lifetimes: int) -> tuple[PagingNode, Channel]:
-    """A queue with durable messages, three a segment, 0 for one that lives forever."""
+    """Return a paged-out queue with three messages per segment. A lifetime of 0 means no TTL."""
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -160,14 +162,14 @@ def on_disk(*lifetimes: int) -> tuple[PagingNode, Channel]:
     return node, ch
 
 
-def test_a_head_on_disk_expires_without_a_consumer() -> None:
+def test_a_paged_out_head_expires_without_a_consumer() -> None:
     node, ch = on_disk(500, 0, 500)
     node.advance(1.0)
     assert ready(ch) == 2
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_nothing_is_read_before_the_first_deadline_of_a_segment() -> None:
+def test_a_segment_is_not_read_before_its_first_deadline() -> None:
     node, _ = on_disk(500, 600, 0)
     reads = count_reads(node)
     node.advance(0.4)
@@ -177,7 +179,7 @@ def test_nothing_is_read_before_the_first_deadline_of_a_segment() -> None:
     assert node.queue("q").ready_count() == 2
 
 
-def test_queues_whose_messages_do_not_expire_are_not_read_for_it() -> None:
+def test_expiry_reads_no_segment_while_the_head_has_no_ttl() -> None:
     node, _ = on_disk(0, 0, 0, 500)
     reads = count_reads(node)
     node.advance(10.0)
@@ -185,7 +187,7 @@ def test_queues_whose_messages_do_not_expire_are_not_read_for_it() -> None:
     assert node.queue("q").ready_count() == 4
 
 
-def test_segments_of_which_all_has_expired_go_unread() -> None:
+def test_fully_expired_segments_are_deleted_without_being_read() -> None:
     node, ch = on_disk(*[500] * 7, 5000)
     reads = count_reads(node)
     node.advance(1.0)
@@ -198,7 +200,7 @@ def test_segments_of_which_all_has_expired_go_unread() -> None:
     assert node._disk.segments == {}
 
 
-def test_with_a_dead_letter_exchange_all_segments_are_read() -> None:
+def test_expired_segments_are_read_if_there_is_a_dead_letter_exchange() -> None:
     node, ch = on_disk(*[500] * 6)
     node.queue("q").set_rules(Rules({"x-dead-letter-exchange": "amq.fanout"}))
     reads = count_reads(node)
@@ -207,7 +209,7 @@ def test_with_a_dead_letter_exchange_all_segments_are_read() -> None:
     assert len(set(reads)) == 2
 
 
-def test_segments_of_a_stopped_broker_expire() -> None:
+def test_segments_that_expired_during_downtime_are_deleted_unread() -> None:
     node, _ = on_disk(*[500] * 7, 0)
     node.restart(clean=False)
     reads = count_reads(node)
@@ -215,7 +217,7 @@ def test_segments_of_a_stopped_broker_expire() -> None:
     assert not [name for name in reads if not name.endswith("-3.seg")]
 
 
-def test_after_a_start_a_head_on_disk_has_its_timer() -> None:
+def test_a_paged_out_head_expires_after_a_restart() -> None:
     node, _ = on_disk(3000, 3000, 0)
     node.restart(clean=True)
     ch = node.channel()
@@ -224,7 +226,7 @@ def test_after_a_start_a_head_on_disk_has_its_timer() -> None:
     assert ready(ch) == 1
 
 
-def test_expiry_goes_on_when_a_read_failed() -> None:
+def test_expiry_resumes_after_a_failed_read() -> None:
     node, ch = on_disk(500, 0)
     node.disk_is_slow = True
     node.advance(1.0)
@@ -235,7 +237,7 @@ def test_expiry_goes_on_when_a_read_failed() -> None:
     assert ready(ch) == 1
 
 
-def test_what_came_back_expires_before_what_is_on_disk() -> None:
+def test_a_requeued_message_expires_ahead_of_paged_out_messages() -> None:
     node, ch = on_disk(2000, 0, 0)
     first = ch.must_get("q")
     node.advance(1.0)
@@ -246,8 +248,7 @@ def test_what_came_back_expires_before_what_is_on_disk() -> None:
     assert ready(ch) == 2
 
 
-def test_reading_for_expiry_stops_at_a_head_that_lives() -> None:
-    """A window of the head is read, not the queue."""
+def test_expiry_stops_reading_at_the_first_unexpired_message() -> None:
     node, _ = on_disk(*[0, 500, 0] * 20)
     reads = count_reads(node)
     node.advance(10.0)
@@ -255,8 +256,10 @@ def test_reading_for_expiry_stops_at_a_head_that_lives() -> None:
     assert node.queue("q").ready_count() == 60
 
 
-def test_a_get_uncovers_what_has_expired(node: MemoryNode, ch: Channel) -> None:
-    """And what will: nothing else may happen to the queue."""
+def test_a_get_triggers_expiry_of_the_messages_behind_the_head(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """It also sets the timer for the new head, because the queue may then stay idle."""
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     ch.publish(b"late", key="q", properties=Basic.Properties(expiration="0"))
@@ -269,32 +272,32 @@ def test_a_get_uncovers_what_has_expired(node: MemoryNode, ch: Channel) -> None:
     assert node.queue("q").ready_count() == 0
 
 
-def has_rules(node: MemoryNode) -> bool:
-    """Whether the queue looks for messages that have expired."""
+def checks_expiry(node: MemoryNode) -> bool:
+    """Return whether the queue checks for expired messages."""
     return node.queue("q").needs_message_checks
 
 
-def test_a_queue_looks_for_expiry_only_while_something_may_expire(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_expiry_checks_run_only_while_a_message_can_expire(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", properties=lives(1000))
     ch.fill("q", b"2")
-    assert has_rules(node)
+    assert checks_expiry(node)
     tag = ch.must_get("q").tag
-    assert has_rules(node)
+    assert checks_expiry(node)
     assert ch.must_get("q", no_ack=True).body == b"2"
     node.advance(0.1)
-    assert not has_rules(node)
-    # What comes back may still expire.
+    assert not checks_expiry(node)
+    # A requeued message can still expire.
     ch.nack(tag)
-    assert has_rules(node)
+    assert checks_expiry(node)
     node.advance(1.0)
     assert ready(ch) == 0
-    assert not has_rules(node)
+    assert not checks_expiry(node)
 
 
-def test_a_commit_that_comes_late_expires_all_the_same(node: MemoryNode, ch: Channel) -> None:
+def test_a_message_committed_after_expiry_checks_stopped_still_expires(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     publisher = node.channel()
     publisher.call(Tx.Select(), Tx.SelectOk)
@@ -309,8 +312,10 @@ def test_a_commit_that_comes_late_expires_all_the_same(node: MemoryNode, ch: Cha
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_a_deadline_is_of_the_time_of_day_at_the_publish(clean: bool, node: MemoryNode) -> None:
-    """The machine slept before, or its clock was set."""
+def test_a_deadline_is_based_on_the_wall_clock_at_publish_time(
+    clean: bool, node: MemoryNode
+) -> None:
+    """The machine was suspended, or its clock was set, before the publish."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     node.clock_set_s = 8 * 3600
@@ -321,7 +326,7 @@ def test_a_deadline_is_of_the_time_of_day_at_the_publish(clean: bool, node: Memo
     assert node.queue("q").ready_count() == 0
 
 
-def test_what_expired_while_the_machine_slept_goes_when_it_wakes(
+def test_messages_that_expire_during_a_suspend_are_dropped_on_resume(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")

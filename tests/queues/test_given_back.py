@@ -14,7 +14,7 @@ COUNT = 300
 
 
 def fill(node: MemoryNode, ch: Channel, name: str, *, durable: bool = True) -> list[bytes]:
-    """Messages in a queue, all of them on disk."""
+    """Fill a queue, and page out all of its messages."""
     ch.declare_queue(name, durable=durable)
     bodies = [b"%d " % number + BODY for number in range(COUNT)]
     for body in bodies:
@@ -28,7 +28,7 @@ def fill(node: MemoryNode, ch: Channel, name: str, *, durable: bool = True) -> l
 
 
 def fetch(ch: Channel, count: int = 2 * COUNT, **arguments: str) -> tuple[list[bytes], list[int]]:
-    """Messages of a new queue that were all fetched: bodies and tags."""
+    """Fill a new queue and get every message without acking. Return the bodies and tags."""
     named: FieldTable = {"x-" + key.replace("_", "-"): arguments[key] for key in arguments}
     ch.declare_queue("q", durable=True, arguments=named)
     bodies = [b"%d " % number + BODY for number in range(count)]
@@ -38,14 +38,16 @@ def fetch(ch: Channel, count: int = 2 * COUNT, **arguments: str) -> tuple[list[b
 
 
 def press(node: MemoryNode, bytes_max: int = 0) -> None:
-    """There is no memory for messages any more."""
+    """Lower the message memory limit, and let paging run."""
     node.broker.memory.bytes_max = bytes_max
     node.run()
     node.queue("q").wake()
     node.advance(0.1)
 
 
-def test_busy_consumers_have_small_windows(node: MemoryNode, ch: Channel) -> None:
+def test_read_ahead_is_small_for_a_consumer_at_its_prefetch_limit(
+    node: MemoryNode, ch: Channel
+) -> None:
     fill(node, ch, "q")
     ch.qos(1)
     ch.consume("q")
@@ -53,7 +55,7 @@ def test_busy_consumers_have_small_windows(node: MemoryNode, ch: Channel) -> Non
     assert node.queue("q").line.ready.on_disk_count > COUNT // 2
 
 
-def test_windows_of_busy_consumers_are_given_back(node: MemoryNode, ch: Channel) -> None:
+def test_read_ahead_is_evicted_under_memory_pressure(node: MemoryNode, ch: Channel) -> None:
     bodies = fill(node, ch, "q")
     ch.qos(1)
     ch.consume("q")
@@ -62,7 +64,7 @@ def test_windows_of_busy_consumers_are_given_back(node: MemoryNode, ch: Channel)
     memory.head_eviction_min_bytes = 1000
     assert memory.bytes > 20_000
     press(node)
-    # What is out for delivery stays.
+    # The unacked message stays in memory.
     assert memory.bytes < 2000
     found = [bodies[0]]
     while len(found) < COUNT:
@@ -76,9 +78,9 @@ def test_windows_of_busy_consumers_are_given_back(node: MemoryNode, ch: Channel)
     assert node._disk.segments == {}
 
 
-def test_a_purge_settles_what_came_back_and_is_on_disk(node: MemoryNode, ch: Channel) -> None:
+def test_a_purge_settles_requeued_messages_that_were_evicted(node: MemoryNode, ch: Channel) -> None:
     fill(node, ch, "q")
-    # Segments stay as long as one of their messages is held.
+    # A segment is kept while any of its messages is unacked.
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     ch.nack(tags[-2], multiple=True)
     press(node)
@@ -88,7 +90,9 @@ def test_a_purge_settles_what_came_back_and_is_on_disk(node: MemoryNode, ch: Cha
     assert len(node.channel().get_bodies("q")) == 1
 
 
-def test_what_comes_back_from_segments_goes_there_again(node: MemoryNode, ch: Channel) -> None:
+def test_requeued_messages_from_segments_are_evicted_without_a_rewrite(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies = fill(node, ch, "q")
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     ch.nack(tags[-1], multiple=True)
@@ -104,7 +108,9 @@ def test_what_comes_back_from_segments_goes_there_again(node: MemoryNode, ch: Ch
     assert ch.get_bodies("q") == bodies[1:]
 
 
-def test_what_comes_back_and_was_never_on_disk_goes_there(node: MemoryNode, ch: Channel) -> None:
+def test_requeued_messages_that_were_never_paged_out_are_paged_out(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies, tags = fetch(ch)
     ch.nack(tags[-1], multiple=True)
     press(node)
@@ -113,7 +119,9 @@ def test_what_comes_back_and_was_never_on_disk_goes_there(node: MemoryNode, ch: 
     assert node.channel().get_bodies("q") == bodies
 
 
-def test_what_is_out_lies_in_no_segment(node: MemoryNode, ch: Channel) -> None:
+def test_unacked_messages_are_left_out_of_a_segment_of_requeued_ones(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies, tags = fetch(ch)
     ch.qos(1)
     ch.consume("q")
@@ -122,14 +130,16 @@ def test_what_is_out_lies_in_no_segment(node: MemoryNode, ch: Channel) -> None:
             ch.nack(tag)
     assert ch.expect_delivery().body == bodies[0]
     press(node)
-    # That one, and the one that was never given back.
+    # All but two: the delivered message, and the one that was never requeued.
     assert node.queue("q").line.ready.on_disk_count == 2 * COUNT - 2
     assert len(node._disk.segments) == 2
     node.restart(clean=False)
     assert node.channel().get_bodies("q") == bodies
 
 
-def test_what_is_out_by_basic_get_is_in_no_segment_of_others(node: MemoryNode, ch: Channel) -> None:
+def test_an_unacked_get_is_left_out_of_a_segment_of_requeued_messages(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies, tags = fetch(ch, 2 * COUNT + 1)
     for place, tag in enumerate(tags):
         if place != COUNT:
@@ -140,7 +150,7 @@ def test_what_is_out_by_basic_get_is_in_no_segment_of_others(node: MemoryNode, c
     assert node.channel().get_bodies("q") == bodies
 
 
-def test_what_was_settled_in_between_a_moment_ago_does_no_harm(
+def test_paging_requeued_messages_skips_those_acked_in_the_same_turn(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -167,7 +177,9 @@ def test_what_was_settled_in_between_a_moment_ago_does_no_harm(
     assert again.get_bodies("q") == left
 
 
-def test_a_purge_drops_what_was_given_back(node: MemoryNode, ch: Channel) -> None:
+def test_a_purge_drops_evicted_messages_but_keeps_unacked_ones(
+    node: MemoryNode, ch: Channel
+) -> None:
     fill(node, ch, "q")
     tags = [ch.must_get("q").tag for _ in range(10)]
     for tag in tags[:5]:
@@ -179,11 +191,13 @@ def test_a_purge_drops_what_was_given_back(node: MemoryNode, ch: Channel) -> Non
     assert node.queue("q").ready_count() == 5
 
 
-def test_what_was_settled_just_now_is_no_message_of_a_segment(
+def test_an_ack_in_the_turn_of_a_page_out_is_not_counted_against_the_segment(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Its record follows that of the segment: it would count as one of the segment's messages,
-    which would go with the last but one of them."""
+    """The ack record follows the segment record in the journal.
+
+    If it counted against the segment, the segment would be deleted one message too early.
+    """
     bodies, tags = fetch(ch)
     node.broker.memory.bytes_max = 0
     node.paused = True
@@ -203,7 +217,9 @@ def test_what_was_settled_just_now_is_no_message_of_a_segment(
     assert node.channel().get_bodies("q") == bodies[-1:]
 
 
-def test_what_is_dying_lies_in_no_segment(node: MemoryNode, ch: Channel) -> None:
+def test_a_pending_dead_letter_is_left_out_of_a_segment_of_requeued_messages(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue(
         "full", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"}
     )
@@ -217,7 +233,9 @@ def test_what_is_dying_lies_in_no_segment(node: MemoryNode, ch: Channel) -> None
     assert node.channel().get_bodies("q") == bodies
 
 
-def test_a_count_of_deliveries_goes_along(node: MemoryNode, ch: Channel) -> None:
+def test_a_message_with_a_delivery_count_is_paged_out_after_a_restart(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-delivery-limit": 9})
     bodies = [b"%d " % number + BODY for number in range(3 * COUNT)]
     for body in bodies:
@@ -234,7 +252,7 @@ def test_a_count_of_deliveries_goes_along(node: MemoryNode, ch: Channel) -> None
     assert node.channel().get_bodies("q") == bodies
 
 
-def test_a_count_of_deliveries_that_no_journal_has_goes_along(
+def test_eviction_keeps_the_delivery_count_of_a_transient_message(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-delivery-limit": 1})

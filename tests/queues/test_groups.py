@@ -1,4 +1,4 @@
-"""Messages of one key in order, those of others at the same time."""
+"""Message groups: each group is delivered in order, and different groups in parallel."""
 
 import random
 
@@ -43,7 +43,7 @@ def test_each_group_has_one_unacked_message(node, ch):
     assert [body for each in workers for body in bodies(each)] == [b"a2"]
 
 
-def test_a_consumer_with_a_large_prefetch_gets_the_next_one_after_the_ack(node, ch):
+def test_a_group_delivers_one_message_per_ack_despite_a_large_prefetch(node, ch):
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)])
     ch.consume("q")
@@ -65,7 +65,7 @@ def test_group_limit_caps_unacked_messages(node, ch):
     ch.expect_delivery(b"a3")
 
 
-def test_a_policy_can_only_lower_the_limit(node, ch):
+def test_a_policy_can_only_lower_the_group_limit(node, ch):
     declare(ch, group_limit=5)
     publish(ch, b"a1", b"a2", b"a3", b"a4")
     ch.qos(10)
@@ -83,7 +83,7 @@ def test_a_policy_can_only_lower_the_limit(node, ch):
 
 
 @pytest.mark.parametrize("waits", [False, True])
-def test_a_message_that_returns_keeps_its_key(node, ch, waits):
+def test_a_requeued_message_keeps_blocking_its_group(node, ch, waits):
     declare(ch, **({"delayed_retry_type": "all", "delayed_retry_min": 1000} if waits else {}))
     publish(ch, b"a1", b"a2", b"b1")
     ch.consume("q")
@@ -99,7 +99,7 @@ def test_a_message_that_returns_keeps_its_key(node, ch, waits):
     ch.expect_delivery(b"a2")
 
 
-def test_a_dead_letter_lets_the_next_one_go(node, ch):
+def test_dead_lettering_a_message_unblocks_its_group(node, ch):
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead")
     ch.declare_queue("dead", durable=True)
     publish(ch, b"a1", b"a2")
@@ -109,7 +109,7 @@ def test_a_dead_letter_lets_the_next_one_go(node, ch):
     assert ch.get_bodies("dead") == [b"a1"]
 
 
-def test_messages_without_the_header_have_no_limit(node, ch):
+def test_messages_without_the_group_header_are_never_blocked(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.publish(b"1", key="q")
@@ -118,14 +118,14 @@ def test_messages_without_the_header_have_no_limit(node, ch):
     assert list(bodies(ch)) == [b"a1", b"1", b"2"]
 
 
-def test_a_consumer_without_acks_gets_all_in_order(node, ch):
+def test_a_no_ack_consumer_gets_all_groups_in_queue_order(node, ch):
     declare(ch)
     publish(ch, b"a1", b"b1", b"a2", b"a3")
     ch.consume("q", no_ack=True)
     assert list(bodies(ch)) == [b"a1", b"b1", b"a2", b"a3"]
 
 
-def test_gets_respect_the_keys(node, ch):
+def test_basic_get_respects_the_group_limit(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2", b"b1")
     first, second = ch.must_get("q"), ch.must_get("q")
@@ -136,7 +136,7 @@ def test_gets_respect_the_keys(node, ch):
     assert ch.must_get("q").body == b"a2"
 
 
-def test_parked_messages_count_and_are_purged(node, ch):
+def test_blocked_messages_count_towards_the_length_limit_and_are_purged(node, ch):
     declare(ch, max_length=3)
     ch.consume("q")
     publish(ch, b"a0", b"a1", b"a2", b"a3")
@@ -155,7 +155,7 @@ def test_parked_messages_count_and_are_purged(node, ch):
     ch.expect_delivery(b"a5")
 
 
-def test_expired_messages_do_not_stop_their_key(node, ch):
+def test_expired_messages_do_not_block_their_group(node, ch):
     declare(ch, message_ttl=1000)
     publish(ch, b"a1", b"a2", b"a3")
     ch.consume("q")
@@ -167,7 +167,7 @@ def test_expired_messages_do_not_stop_their_key(node, ch):
     ch.expect_delivery(b"a4")
 
 
-def test_what_has_expired_behind_a_parked_message_is_not_delivered(node, ch):
+def test_an_expired_message_behind_a_blocked_one_is_not_delivered(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.publish(b"late", key="q", properties=Basic.Properties(expiration="100"))
@@ -177,7 +177,7 @@ def test_what_has_expired_behind_a_parked_message_is_not_delivered(node, ch):
     assert node.queue("q").ready_count() == 1
 
 
-def test_parked_messages_leave_memory():
+def test_blocked_messages_are_evicted_under_memory_pressure():
     node = PagingNode()
     ch = node.channel()
     declare(ch)
@@ -189,7 +189,7 @@ def test_parked_messages_leave_memory():
         ch.ack(ch.expect_delivery(b"a%d" % number).tag)
 
 
-def test_a_message_that_was_out_before_there_were_groups_stops_its_key_while_it_waits(node, ch):
+def test_a_message_delivered_before_grouping_blocks_its_group_during_a_retry(node, ch):
     waits = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
     ch.declare_queue("q", durable=True, arguments=waits)
     publish(ch, b"a1", b"a2")
@@ -202,8 +202,8 @@ def test_a_message_that_was_out_before_there_were_groups_stops_its_key_while_it_
     assert ch.get("q") is None
 
 
-def test_a_key_with_a_long_backlog_stops_no_other(node, ch):
-    """Neither its consumers nor gets, nor other queues for long."""
+def test_a_long_group_backlog_does_not_starve_other_groups(node, ch):
+    """This holds for consumers and for basic.get, and the work per turn is bounded."""
     declare(ch)
     count = 5000
     publish(ch, *[b"a%d" % number for number in range(count)], b"b1", b"c1")
@@ -222,7 +222,7 @@ def test_a_key_with_a_long_backlog_stops_no_other(node, ch):
     assert groups.blocked_count == count - 1
 
 
-def test_with_too_many_parked_messages_the_queue_looks_no_further(node, ch):
+def test_a_queue_stops_scanning_at_its_limit_of_blocked_messages(node, ch):
     node.broker.turn.waiting_per_queue_max = 3
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)], b"b1")
@@ -233,7 +233,7 @@ def test_with_too_many_parked_messages_the_queue_looks_no_further(node, ch):
     assert list(bodies(ch)) == [b"a1", b"b1"]
 
 
-def test_a_message_whose_turn_comes_while_it_goes_to_disk_is_delivered_whole():
+def test_a_message_unblocked_during_its_page_out_is_delivered_intact():
     node = LateDiskNode()
     memory = node.broker.memory
     memory.bytes_max = 1 << 20
@@ -253,7 +253,7 @@ def test_a_message_whose_turn_comes_while_it_goes_to_disk_is_delivered_whole():
     assert list(bodies(worker)) == [b"a2"]
 
 
-def test_a_deleted_queue_leaves_nothing(node, ch):
+def test_deleting_a_queue_frees_its_blocked_messages(node, ch):
     before = node.broker.memory_bytes
     declare(ch)
     publish(ch, b"a1", b"a2", b"a3")
@@ -265,7 +265,7 @@ def test_a_deleted_queue_leaves_nothing(node, ch):
     assert (node.broker.memory_bytes, node.broker.turn.blocked_groups) == (before, {})
 
 
-def test_keys_are_equal_by_value():
+def test_group_keys_are_compared_by_type_and_value():
     def key(value):
         headers = {"x-customer": "other", "customer": value}
         header = encode_header(1, {"headers": headers})
@@ -277,7 +277,7 @@ def test_keys_are_equal_by_value():
     assert key_of(make_message(), "customer") == NO_KEY
 
 
-def test_numbers_are_equal_whatever_their_width():
+def test_integer_group_keys_are_equal_regardless_of_width():
     headers = [b"\x08customerb\x05", b"\x08customerI\0\0\0\x05", b"\x08customerl\0\0\0\0\0\0\0\x05"]
     keys = set()
     for octets in headers:
@@ -288,9 +288,8 @@ def test_numbers_are_equal_whatever_their_width():
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_any_order_of_events_keeps_each_key_in_order(seed):
-    """Workers with any prefetch acknowledge, give back and disappear. With little memory messages
-    come from disk meanwhile."""
+def test_each_group_stays_in_order_under_random_events(seed):
+    """Workers ack, nack and disconnect at random, while the queue is paged out."""
     chance = random.Random(seed)
     node = PagingNode()
     ch = node.channel()
@@ -341,7 +340,7 @@ def test_any_order_of_events_keeps_each_key_in_order(seed):
     assert not any(left.values())
 
 
-def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(node, ch):
+def test_an_admin_get_takes_blocked_messages_and_holds_up_their_group(node, ch):
     declare(ch)
     publish(ch, b"a1", b"b1", b"a2", b"a3")
     ch.consume("q")
@@ -359,7 +358,7 @@ def test_administrators_get_parked_messages_and_the_others_of_the_key_wait(node,
 
 
 @pytest.mark.parametrize("in_one_turn", [True, False])
-def test_earlier_messages_go_when_an_administrator_gives_later_ones_back(node, ch, in_one_turn):
+def test_group_order_is_kept_when_an_admin_get_requeues_later_messages(node, ch, in_one_turn):
     declare(ch, group_limit=2)
     publish(ch, b"a1", b"a2", b"a3", b"a4", b"a5")
     ch.consume("q")
@@ -378,7 +377,7 @@ def test_earlier_messages_go_when_an_administrator_gives_later_ones_back(node, c
     assert list(bodies(ch)) == [b"a1", b"a2"]
 
 
-def test_administrators_get_messages_though_none_is_parked_any_more(node, ch):
+def test_an_admin_get_works_after_the_blocked_messages_were_purged(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.consume("q", "t")
@@ -392,7 +391,7 @@ def test_administrators_get_messages_though_none_is_parked_any_more(node, ch):
 
 
 @pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
-def test_a_move_takes_what_it_selects_whoever_is_at_work(make_node):
+def test_a_filtered_move_takes_blocked_messages_while_a_consumer_is_active(make_node):
     node = make_node()
     ch = node.channel()
     declare(ch)
@@ -419,7 +418,7 @@ def test_a_move_takes_what_it_selects_whoever_is_at_work(make_node):
         tag = ch.expect_delivery(b"a%d" % number).tag
 
 
-def test_a_queue_in_use_gets_groups_and_loses_them(node, ch):
+def test_groups_can_be_turned_on_and_off_while_a_queue_is_in_use(node, ch):
     ch.declare_queue("q", durable=True)
     publish(ch, b"a1", b"a2", b"a3", b"b1")
     queue = node.queue("q")
@@ -434,8 +433,7 @@ def test_a_queue_in_use_gets_groups_and_loses_them(node, ch):
     ch.expect_nothing()
 
 
-def test_a_node_that_leads_a_queue_again_knows_nothing_of_the_last_time():
-    """Neither of its groups nor of its timers."""
+def test_a_node_that_regains_leadership_has_no_stale_groups_or_timers():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **GROUPS, **{"x-message-ttl": 5000, "x-expires": 60_000})
     publish(ch, b"a1", b"b1")
@@ -466,7 +464,7 @@ def test_a_node_that_leads_a_queue_again_knows_nothing_of_the_last_time():
     assert (q.ready_count(), q.ready_bytes(), q.unacked_count) == (0, 0, 0)
 
 
-def test_the_order_of_a_group_survives_looks_of_administrators(node, ch):
+def test_group_order_survives_requeues_by_admin_gets(node, ch):
     declare(ch, delayed_retry_type="all", delayed_retry_min=1000)
     publish(ch, b"a0", b"a1", b"a2")
     for count, wait_s in ((2, 1.1), (1, 0.0)):
@@ -482,7 +480,7 @@ def test_the_order_of_a_group_survives_looks_of_administrators(node, ch):
         ch.ack(ch.expect_delivery(body).tag)
 
 
-def test_a_blocked_message_expires_on_time_wherever_it_is(node, ch):
+def test_a_blocked_message_expires_on_time_at_any_position(node, ch):
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead")
     ch.declare_queue("dead")
     publish(ch, b"a0", b"a1")
@@ -510,7 +508,7 @@ def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(node, ch
     assert has_capacity_for(node.queue("q"), messages, are_published=True) == fits
 
 
-def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_disk():
+def test_an_evicted_message_without_a_group_waits_for_its_retry_delay():
     node = LateDiskNode()
     ch = node.channel()
     declare(ch, delayed_retry_type="all", delayed_retry_min=500)
@@ -524,7 +522,7 @@ def test_a_message_without_a_group_waits_for_its_retry_also_when_it_is_only_on_d
     assert ch.must_get("q").body == b"1"
 
 
-def test_it_also_waits_if_it_came_before_the_queue_had_groups():
+def test_an_evicted_message_published_before_grouping_waits_for_its_retry():
     node = LateDiskNode()
     ch = node.channel()
     retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 500}
@@ -538,7 +536,7 @@ def test_it_also_waits_if_it_came_before_the_queue_had_groups():
 
 
 def test_a_refused_dead_letter_does_not_block_its_group(node, ch):
-    """Otherwise the blocked messages would take the room that it waits for."""
+    """Otherwise the blocked messages would fill the queue that the dead letter must enter."""
     declare(ch, max_length=2, dead_letter_exchange="", dead_letter_routing_key="q")
     publish(ch, b"a0")
     tag = ch.must_get("q").tag
@@ -560,7 +558,7 @@ def test_a_delayed_message_keeps_its_order_when_groups_are_turned_on(node, ch):
     assert list(bodies(ch)) == [b"a0"]
 
 
-def test_a_refused_publish_frees_no_slot_of_the_message_after_it(node, ch):
+def test_a_refused_publish_does_not_free_the_group_slot_of_the_next_message(node, ch):
     limit = {"max_length": 1, "overflow": "reject-publish-dlx"}
     declare(ch, dead_letter_exchange="", dead_letter_routing_key="dead", **limit)
     ch.declare_queue("dead", durable=True)

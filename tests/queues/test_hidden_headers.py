@@ -10,7 +10,7 @@ from tests.support.queues.paging import PagingNode
 
 @pytest.mark.parametrize("headers", [None, {"h": 1}])
 @pytest.mark.parametrize("destination", [{"x-link-ids": True}, {}])
-def test_a_consumer_receives_the_published_properties(ch, node, headers, destination):
+def test_a_consumer_receives_the_properties_without_the_link_id(ch, node, headers, destination):
     declare(ch, "source")
     ch.declare_queue("q", arguments=destination)
     properties = Basic.Properties(content_type="a/b", headers=headers, message_id="m")
@@ -28,14 +28,14 @@ def test_a_link_receives_the_id_but_no_bcc(ch, node):
     assert list(message.properties.headers) == ["x-link-id"]
 
 
-def test_peek_and_leases_show_no_id(ch, node):
+def test_peek_and_leases_hide_the_link_id(ch, node):
     declare(ch, "q")
     ch.fill("q", b"1")
     row = message_row(node.queue("q").line.ready.head().message, False, 0, 10)
     assert dict(zip(MESSAGE_COLUMNS, row, strict=True))["properties"] == {}
 
 
-def test_a_delayed_exchange_keeps_the_id_hidden(ch, node):
+def test_a_delayed_exchange_keeps_the_link_id_hidden(ch, node):
     declare(ch, "source")
     ch.declare_queue("q")
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -47,7 +47,7 @@ def test_a_delayed_exchange_keeps_the_id_hidden(ch, node):
     assert list(ch.must_get("q").properties.headers) == ["x-delay"]
 
 
-def test_the_id_of_a_paged_out_message_stays_hidden():
+def test_the_link_id_of_a_paged_out_message_stays_hidden():
     node = PagingNode()
     ch = node.channel()
     declare(ch, "q")

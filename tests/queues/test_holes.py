@@ -1,4 +1,4 @@
-"""A mirror determines which messages it has even if the holes in its segments are not recorded."""
+"""Replication of segments whose holes (missing message indexes) are not recorded."""
 
 import pytest
 from pamqp.commands import Basic
@@ -18,8 +18,8 @@ TRANSIENT = Basic.Properties(delivery_mode=1)
 
 
 @pytest.mark.parametrize("failures", [0, 1, READ_ATTEMPTS_MAX])
-def test_a_queue_keeps_its_messages_when_it_gets_mirrors_and_other_leaders(failures):
-    """Also if its files cannot be read for a moment, or at all."""
+def test_segments_with_unknown_holes_survive_mirroring_and_handovers(failures):
+    """This also holds if reading the segments fails once, or every time."""
     cluster = MemoryCluster()
     small_memory(cluster)
     for name in "abc":
@@ -59,8 +59,8 @@ def test_a_queue_keeps_its_messages_when_it_gets_mirrors_and_other_leaders(failu
 
 
 @needs_interpreted
-def test_a_segment_of_release_0_2_0_keeps_its_messages(monkeypatch):
-    """The leader names the gaps to a mirror as it does with acknowledged messages."""
+def test_a_segment_written_by_0_2_0_keeps_its_messages_through_failovers(monkeypatch):
+    """The leader reports the segment's holes to a mirror as acknowledged messages."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.fill("q", *[b"%d" % number for number in range(6)])

@@ -1,6 +1,6 @@
-"""The reason under which a queue counts each way of leaving it.
+"""The ledger counts every removal from a queue under the correct reason.
 
-The balance itself is checked after every turn of every in-memory node (semantics/balance.py).
+The ledger's balance is checked after every turn of every in-memory node.
 """
 
 import pytest
@@ -33,7 +33,7 @@ def test_acknowledgements_are_counted_in_every_mode(node, ch):
     assert (node.queue("q").ledger.entered, counts(node)) == (4, {"acknowledged": 4})
 
 
-def test_a_requeue_is_not_a_removal(node, ch):
+def test_a_requeue_is_not_counted_as_a_removal(node, ch):
     ch.declare_queue("q")
     publish(ch, 1)
     ch.nack(ch.must_get("q").tag)
@@ -68,7 +68,7 @@ DISCARDS = pytest.mark.parametrize(
 
 
 @DISCARDS
-def test_a_discard_without_a_dead_letter_exchange_names_its_cause(
+def test_a_discard_without_a_dead_letter_exchange_is_counted_by_cause(
     node, ch, reason, arguments, discard
 ):
     ch.declare_queue("q", durable=True, arguments=arguments)
@@ -79,7 +79,7 @@ def test_a_discard_without_a_dead_letter_exchange_names_its_cause(
 
 @DISCARDS
 @pytest.mark.parametrize("has_target", [True, False])
-def test_a_dead_letter_counts_by_its_outcome(node, ch, reason, arguments, discard, has_target):
+def test_a_dead_letter_is_counted_by_its_outcome(node, ch, reason, arguments, discard, has_target):
     if has_target:
         ch.declare_queue("dead")
     ch.declare_queue("q", durable=True, arguments=arguments | TO_DEAD)
@@ -88,7 +88,7 @@ def test_a_dead_letter_counts_by_its_outcome(node, ch, reason, arguments, discar
     assert counts(node) == {"dead_lettered" if has_target else "no_dead_letter_target": 1}
 
 
-def test_a_cycle_is_counted_by_the_queue_that_closes_it(node, ch):
+def test_a_dead_letter_cycle_is_counted_by_the_queue_that_closes_it(node, ch):
     back = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     ch.declare_queue("q", arguments={"x-message-ttl": 0} | TO_DEAD)
     ch.declare_queue("dead", arguments={"x-message-ttl": 0} | back)
@@ -104,13 +104,13 @@ def test_a_refused_dead_letter_is_counted_by_both_queues(node, ch):
     assert (counts(node), counts(node, "dead")) == ({"dead_letter_refused": 1}, {"refused": 1})
 
 
-def test_a_refused_message_does_not_enter(node, ch):
+def test_a_refused_message_is_not_counted_as_entered(node, ch):
     ch.declare_queue("q", arguments=FULL)
     publish(ch, 2)
     assert (node.queue("q").ledger.entered, counts(node)) == (0, {"refused": 2})
 
 
-def test_a_refused_message_enters_if_it_is_dead_lettered(node, ch):
+def test_reject_publish_dlx_counts_a_refusal_and_a_dead_letter(node, ch):
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments=FULL | {"x-overflow": "reject-publish-dlx"} | TO_DEAD)
     publish(ch, 1)
@@ -157,7 +157,7 @@ def test_a_forward_jump_of_the_clock_is_logged(node, ch):
     assert any("jumped forward by 3600 s" in line for line in node.log_lines)
 
 
-def test_retention_is_counted(node, ch):
+def test_stream_messages_removed_by_retention_are_counted(node, ch):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "stream", "x-max-age": "1s"})
     publish(ch, 3)
     node.advance(5)

@@ -21,7 +21,7 @@ from tests.support.queues.paging import PagingNode, count_reads
 def on_disk(
     count: int, arguments: Table | None = None, size: int = 1, *, durable: bool = True
 ) -> tuple[MemoryNode, Channel]:
-    """A queue with persistent messages, three a segment."""
+    """Return a paged-out queue of persistent messages, three per segment."""
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=durable, arguments=arguments)  # type: ignore[arg-type]
@@ -30,12 +30,12 @@ def on_disk(
 
 
 def set_rules(node: MemoryNode, rules: Rules) -> None:
-    """Other rules for the queue."""
+    """Replace the rules of the queue `q`."""
     node.queue("q").set_rules(rules)
     node.run()
 
 
-def test_the_bytes_of_a_queue_are_those_of_its_bodies_wherever_they_are() -> None:
+def test_ready_bytes_include_the_bodies_of_paged_out_messages() -> None:
     node, ch = on_disk(10, size=4)
     queue = node.queue("q")
     assert queue.line.ready.on_disk_count > 0
@@ -54,7 +54,7 @@ def test_the_bytes_of_a_queue_are_those_of_its_bodies_wherever_they_are() -> Non
     assert node.queue("q").ready_bytes() == 0
 
 
-def test_a_purged_queue_has_no_bytes() -> None:
+def test_a_purge_resets_ready_bytes_to_zero() -> None:
     node, ch = on_disk(10)
     ch.must_get("q")
     ch.purge("q")
@@ -62,7 +62,9 @@ def test_a_purged_queue_has_no_bytes() -> None:
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_a_lowered_limit_drops_at_once(node: MemoryNode, ch: Channel, limit: str) -> None:
+def test_lowering_a_length_limit_drops_the_excess_immediately(
+    node: MemoryNode, ch: Channel, limit: str
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3", b"4")
     set_rules(node, Rules({limit: 2}))
@@ -72,7 +74,9 @@ def test_a_lowered_limit_drops_at_once(node: MemoryNode, ch: Channel, limit: str
     assert ch.get_bodies("q") == [b"3", b"4", b"5"]
 
 
-def test_a_lowered_limit_does_not_refuse_what_is_there(node: MemoryNode, ch: Channel) -> None:
+def test_lowering_a_reject_publish_limit_keeps_existing_messages(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     set_rules(node, Rules({"x-max-length": 1, "x-overflow": "reject-publish"}))
@@ -84,7 +88,9 @@ def test_a_lowered_limit_does_not_refuse_what_is_there(node: MemoryNode, ch: Cha
 
 @pytest.mark.parametrize("durable", [True, False])
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_whole_segments_that_are_too_much_go_unread(limit: str, durable: bool) -> None:
+def test_segments_entirely_over_the_limit_are_dropped_without_being_read(
+    limit: str, durable: bool
+) -> None:
     node, ch = on_disk(10, durable=durable)
     reads = count_reads(node)
     set_rules(node, Rules({limit: 4}))
@@ -94,7 +100,7 @@ def test_whole_segments_that_are_too_much_go_unread(limit: str, durable: bool) -
     check_end(node)
 
 
-def test_empty_bodies_are_not_dropped_with_their_segment() -> None:
+def test_a_byte_limit_does_not_drop_a_segment_of_empty_messages() -> None:
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -103,7 +109,7 @@ def test_empty_bodies_are_not_dropped_with_their_segment() -> None:
     assert ready(ch) == 6
 
 
-def test_with_a_dead_letter_exchange_what_is_too_much_is_read() -> None:
+def test_excess_segments_are_read_if_there_is_a_dead_letter_exchange() -> None:
     node, ch = on_disk(10)
     reads = count_reads(node)
     set_rules(node, Rules({"x-max-length": 2, "x-dead-letter-exchange": "amq.fanout"}))
@@ -111,7 +117,7 @@ def test_with_a_dead_letter_exchange_what_is_too_much_is_read() -> None:
     assert len(set(reads)) >= 3
 
 
-def test_a_queue_that_is_on_disk_keeps_its_limit() -> None:
+def test_a_paged_out_queue_enforces_its_length_limit() -> None:
     node, ch = on_disk(0, {"x-max-length": 5})
     for number in range(50):
         ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
@@ -121,9 +127,11 @@ def test_a_queue_that_is_on_disk_keeps_its_limit() -> None:
     assert node._disk.segments == {}
 
 
-def outrun() -> tuple[MemoryNode, Channel, list[int]]:
-    """A full queue on disk, and the tags of what its consumer has of it, who is at its limit; dead
-    letters go to the queue "dead"."""
+def full_queue_with_unacked() -> tuple[MemoryNode, Channel, list[int]]:
+    """Return a full, paged-out queue, and the tags of its consumer's evicted unacked messages.
+
+    The consumer is at its prefetch limit. Dead letters go to the queue `dead`.
+    """
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     node, ch = on_disk(0, {"x-max-length": 5, **dead})
     ch.declare_queue("dead")
@@ -137,9 +145,9 @@ def outrun() -> tuple[MemoryNode, Channel, list[int]]:
     return node, ch, tags
 
 
-def test_what_comes_back_too_much_goes_before_anybody_gets_anything() -> None:
-    """Though it must be read first."""
-    _, ch, tags = outrun()
+def test_overflow_from_a_requeue_is_dropped_before_the_next_delivery() -> None:
+    """The requeued messages are evicted, so they must be read first."""
+    _, ch, tags = full_queue_with_unacked()
     ch.nack(tags[-1], multiple=True)
     for number in range(4, 8):
         ch.expect_delivery(b"%d" % number)
@@ -148,8 +156,8 @@ def test_what_comes_back_too_much_goes_before_anybody_gets_anything() -> None:
     assert ch.get_bodies("q") == [b"8"]
 
 
-def test_what_comes_while_it_is_read_does_not_add_to_it() -> None:
-    node, ch, tags = outrun()
+def test_publishes_during_an_overflow_read_do_not_enlarge_the_overflow() -> None:
+    node, ch, tags = full_queue_with_unacked()
     node.paused = True
     ch.nack(tags[-1], multiple=True)
     for body in (b"a", b"b"):
@@ -164,8 +172,8 @@ def test_what_comes_while_it_is_read_does_not_add_to_it() -> None:
     assert ch.get_bodies("q") == [b"8", b"a", b"b"]
 
 
-def test_what_comes_while_the_head_is_read_is_offered_to_who_has_room() -> None:
-    """A time to live of 0 is "now or never", and there is room now."""
+def test_a_zero_ttl_message_is_delivered_while_the_head_is_being_read() -> None:
+    """The consumer has capacity when the message arrives, so it must not expire."""
     node, ch = on_disk(3)
     assert node.queue("q").line.ready.on_disk_count == 3
     node.paused = True
@@ -177,8 +185,8 @@ def test_what_comes_while_the_head_is_read_is_offered_to_who_has_room() -> None:
         ch.expect_delivery(body)
 
 
-def test_what_was_purged_meanwhile_is_not_too_much() -> None:
-    node, ch, tags = outrun()
+def test_a_purge_cancels_a_pending_overflow() -> None:
+    node, ch, tags = full_queue_with_unacked()
     node.disk_is_slow = True
     ch.nack(tags[-1], multiple=True)
     node.queue("q").purge()
@@ -194,7 +202,7 @@ def test_what_was_purged_meanwhile_is_not_too_much() -> None:
     assert ch.get_bodies("q") == [b"n4", b"n5"]
 
 
-def test_more_than_a_turns_share_comes_back_and_is_too_much(ch: Channel) -> None:
+def test_a_requeue_overflow_larger_than_the_per_turn_limit_is_fully_dropped(ch: Channel) -> None:
     count = DROPS_PER_TURN + 10
     ch.declare_queue("q", arguments={"x-max-length": 5})
     ch.consume("q")
@@ -207,7 +215,7 @@ def test_more_than_a_turns_share_comes_back_and_is_too_much(ch: Channel) -> None
     ch.expect_nothing("q")
 
 
-def test_a_limit_survives_a_restart() -> None:
+def test_a_byte_limit_is_enforced_after_a_restart() -> None:
     node, _ = on_disk(5, {"x-max-length-bytes": 5})
     node.advance(0.1)
     node.restart(clean=False)
@@ -217,7 +225,9 @@ def test_a_limit_survives_a_restart() -> None:
     assert ch.get_bodies("q") == [b"2", b"3", b"4", b"ab"]
 
 
-def test_no_turn_drops_more_than_its_share(node: MemoryNode, ch: Channel) -> None:
+def test_overflow_drops_a_bounded_number_of_messages_per_turn(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     count = 2 * DROPS_PER_TURN + 5
     ch.fill("q", *[b"m"] * count)
@@ -229,7 +239,9 @@ def test_no_turn_drops_more_than_its_share(node: MemoryNode, ch: Channel) -> Non
     assert queue.ready_count() == 1
 
 
-def test_what_has_expired_does_not_keep_others_out(node: MemoryNode, ch: Channel) -> None:
+def test_expired_messages_do_not_cause_a_publish_to_be_rejected(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     ch.fill("q", b"1", properties=lives(100))
     ch.confirm()
@@ -240,8 +252,9 @@ def test_what_has_expired_does_not_keep_others_out(node: MemoryNode, ch: Channel
 
 
 @pytest.mark.parametrize("limit", [{"x-max-length": 1}, {"x-max-length-bytes": 3}])
-def test_what_does_not_live_on_is_in_nobodys_way(ch: Channel, limit: dict[str, int]) -> None:
-    """Of several that come at once, none of which lives."""
+def test_zero_ttl_messages_expire_instead_of_overflowing(
+    ch: Channel, limit: dict[str, int]
+) -> None:
     ch.declare_queue("dead")
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", arguments={**dead, **limit})
@@ -252,8 +265,10 @@ def test_what_does_not_live_on_is_in_nobodys_way(ch: Channel, limit: dict[str, i
     assert deaths == ["expired"] * 3
 
 
-def test_what_has_expired_behind_what_is_pushed_out(node: MemoryNode, ch: Channel) -> None:
-    """It is in nobody's way either, and dies as what it is, however many come at once."""
+def test_expired_messages_behind_an_overflowed_head_die_as_expired(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """They do not count towards the limit, even when several publishes arrive together."""
     ch.declare_queue("dead")
     target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", arguments={**target, "x-max-length": 3})
@@ -276,8 +291,8 @@ def test_what_has_expired_behind_what_is_pushed_out(node: MemoryNode, ch: Channe
     ]
 
 
-def test_a_commit_comes_in_only_with_room_for_all(node: MemoryNode, ch: Channel) -> None:
-    """A consumer takes one of them."""
+def test_a_commit_is_refused_unless_all_its_publishes_fit(node: MemoryNode, ch: Channel) -> None:
+    """A waiting consumer makes room for one of the messages."""
     ch.declare_queue("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
     ch.qos(1)
     ch.consume("q")
@@ -291,7 +306,9 @@ def test_a_commit_comes_in_only_with_room_for_all(node: MemoryNode, ch: Channel)
         assert node.queue("q").ready_count() == (2 if answer is Tx.CommitOk else 0)
 
 
-def test_a_refused_message_leaves_nothing_behind(node: MemoryNode, ch: Channel) -> None:
+def test_a_refused_message_is_neither_kept_in_memory_nor_recovered(
+    node: MemoryNode, ch: Channel
+) -> None:
     arguments: Table = {
         "x-max-length": 0,
         "x-overflow": "reject-publish-dlx",
@@ -307,10 +324,7 @@ def test_a_refused_message_leaves_nothing_behind(node: MemoryNode, ch: Channel) 
     assert ready(node.channel()) == 0
 
 
-def test_an_overflow_while_the_queue_is_served_is_not_its_own_cause(
-    node: MemoryNode, ch: Channel
-) -> None:
-    """Somebody who looks at a queue that is at it is told to come back."""
+def test_catch_up_is_refused_while_the_queue_is_delivering(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-max-length": 1})
     queue = node.queue("q")
     queue.is_delivering = True
@@ -320,7 +334,7 @@ def test_an_overflow_while_the_queue_is_served_is_not_its_own_cause(
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_messages_that_come_back_push_out_as_many_before_anybody_gets_them(
+def test_requeued_messages_over_the_limit_are_dropped_before_redelivery(
     ch: Channel, limit: str
 ) -> None:
     ch.declare_queue("q", arguments={limit: 3})

@@ -1,4 +1,4 @@
-"""Lines, and how they persist their messages."""
+"""Lines (a queue's FIFO for one priority), and how they persist their messages."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_a_line_without_a_log_waits_for_nothing() -> None:
+def test_an_append_to_a_line_without_a_log_returns_no_journal_position() -> None:
     line = make_queue().line
     assert line.append(make_message(persistent=True), 0) == 0
     assert (line.ready.count, line.next_index) == (1, 1)
 
 
-def test_with_a_log_a_persistent_message_waits_for_its_batch() -> None:
+def test_appending_a_persistent_message_returns_its_journal_position() -> None:
     journal = Journal()
     queue = make_queue()
     queue.open_log(journal)
@@ -33,15 +33,15 @@ def test_a_purged_line_holds_no_memory() -> None:
     assert (line.ready.count, line.memory.bytes) == (0, 0)
 
 
-def test_a_closed_line_gives_its_memory_back() -> None:
+def test_closing_a_line_frees_its_memory() -> None:
     line = make_queue().line
     line.append(make_message(), 0)
     line.close()
     assert (line.log, line.memory.bytes) == (None, 0)
 
 
-def test_operators_see_how_long_messages_wait(node: MemoryNode, ch: Channel) -> None:
-    """Also after some went that nobody got."""
+def test_message_age_and_queueing_latency_are_reported(node: MemoryNode, ch: Channel) -> None:
+    """Purged messages count towards neither."""
     ch.declare_queue("q")
     broker = node.broker
 
@@ -70,7 +70,7 @@ def test_operators_see_how_long_messages_wait(node: MemoryNode, ch: Channel) -> 
     )
 
 
-def test_the_first_message_of_a_line_on_disk_is_the_oldest_that_waits() -> None:
+def test_first_index_of_a_paged_out_line_is_its_oldest_ready_message() -> None:
     line = make_queue().line
     for _ in range(5):
         line.append(make_message(), 0)

@@ -1,4 +1,4 @@
-"""A message that a link sends twice enters the destination once. The tests play the link."""
+"""A message that a link sends twice enters the destination once. The tests act as the link."""
 
 import pytest
 from pamqp.commands import Basic
@@ -49,7 +49,7 @@ def test_link_ids_survive_a_policy_that_turns_deduplication_on(ch, node, restart
     node.run()
     send(ch, "q", *take(node.channel(), "source"))
     if restarts:
-        # A start opens the queue's log of ids before it applies the policy.
+        # At startup, the queue's id log is opened before the policy is applied.
         node.restart(clean=False)
         ch = node.channel()
     assert ch.get_bodies("q") == [b"1"]
@@ -97,7 +97,7 @@ def test_a_dead_letter_crosses_a_link_once(ch, node):
     assert ch.get_bodies("other") == [b"1"]
 
 
-def test_a_publishers_id_takes_precedence(ch, node):
+def test_a_publishers_deduplication_id_takes_precedence_over_the_link_id(ch, node):
     declare(ch, "source")
     declare(ch, "q", **{"x-message-deduplication": True})
     for body in (b"1", b"2"):
@@ -107,7 +107,7 @@ def test_a_publishers_id_takes_precedence(ch, node):
     assert ch.get_bodies("q") == [b"1", b"3"]
 
 
-def test_ids_outlast_a_long_outage(ch, node):
+def test_link_ids_outlast_a_long_outage(ch, node):
     declare(ch, "source", "q")
     ch.fill("source", b"1")
     send(ch, "q", *take(node.channel(), "source"))

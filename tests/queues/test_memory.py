@@ -36,7 +36,7 @@ def filled(turn: Turn, queue_id: int, count: int, body_bytes: int = 100) -> Queu
 
 
 def write_all(memory: Memory) -> None:
-    """All that is to go to disk is there."""
+    """Complete all pending page-outs."""
     while memory.spilling_lines:
         memory.write_spills()
         take(memory)
@@ -44,14 +44,14 @@ def write_all(memory: Memory) -> None:
 
 
 def take(memory: Memory) -> int:
-    """The next batch takes what is to go to disk; how much that is."""
+    """Put the pending segment writes into a batch, and return their size in bytes."""
     batch = Batch(1, [], False, None, [])
     memory.outbox.fill_batch(batch, False)
     memory.batch_taken()
     return sum(len(chunk) for write in batch.segments for chunk in write.chunks)
 
 
-def test_a_message_counts_once_and_each_of_its_places() -> None:
+def test_a_shared_message_is_counted_once_plus_an_overhead_per_entry() -> None:
     memory = make_memory()
     message = make_message(b"12345")
     cost = MESSAGE_OVERHEAD_BYTES + 5 + len(message.header)
@@ -64,14 +64,14 @@ def test_a_message_counts_once_and_each_of_its_places() -> None:
     assert memory.bytes == 0
 
 
-def test_a_short_tail_stays() -> None:
+def test_a_short_tail_is_not_paged_out() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 1000)
     turn.memory.check_tail(queue.line)
     assert turn.memory.spilling_lines == []
 
 
-def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
+def test_half_of_an_overlong_tail_is_paged_out() -> None:
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, 0)
@@ -88,7 +88,7 @@ def test_a_tail_goes_by_half_when_it_is_too_long() -> None:
     assert queue.line.ready.tail_cost() <= SEGMENT_SIZE_MAX // 2
 
 
-def test_large_bodies_go_sooner_and_wholly() -> None:
+def test_a_tail_of_large_bodies_is_paged_out_early_and_entirely() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, LARGE_TAIL_BYTES_MAX // 100_000 + 1, 100_000)
     turn.memory.check_tail(queue.line)
@@ -97,7 +97,7 @@ def test_large_bodies_go_sooner_and_wholly() -> None:
     assert turn.memory.bytes == 0
 
 
-def test_under_pressure_the_longest_tails_go_until_there_is_room() -> None:
+def test_memory_pressure_pages_out_the_longest_tails_first() -> None:
     turn = Turn(make_memory(500_000))
     memory = turn.memory
     queues = [filled(turn, number, count) for number, count in enumerate([100, 900, 300, 10])]
@@ -109,7 +109,7 @@ def test_under_pressure_the_longest_tails_go_until_there_is_room() -> None:
     assert memory.bytes < 375_000
 
 
-def test_if_nothing_can_go_it_is_not_looked_for_all_the_time() -> None:
+def test_paging_backs_off_when_nothing_can_be_evicted() -> None:
     memory = make_memory(1000)
     messages = [make_message(bytes(900)) for _ in range(2)]
     memory.hold(messages[0])
@@ -121,7 +121,7 @@ def test_if_nothing_can_go_it_is_not_looked_for_all_the_time() -> None:
     assert memory.needs_paging()
 
 
-def test_one_batch_takes_so_much_and_no_more() -> None:
+def test_the_bytes_paged_out_in_one_batch_are_bounded() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 60, 400_000)
     turn.memory.spill(queue.line, 0)
@@ -130,7 +130,7 @@ def test_one_batch_takes_so_much_and_no_more() -> None:
     assert turn.memory.spilling_lines == [queue.line]
 
 
-def test_a_deleted_queue_does_not_go_to_disk() -> None:
+def test_a_deleted_queue_is_not_paged_out() -> None:
     turn = Turn(make_memory())
     queue = filled(turn, 1, 10)
     turn.memory.spill(queue.line, 0)
@@ -141,7 +141,7 @@ def test_a_deleted_queue_does_not_go_to_disk() -> None:
     assert turn.memory.bytes == 0
 
 
-def test_the_head_stays_for_consumers(node: MemoryNode, ch: Channel) -> None:
+def test_the_head_of_a_queue_with_consumers_stays_in_memory(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.qos(1)
     ch.consume("q")
@@ -163,14 +163,16 @@ def test_the_head_stays_for_consumers(node: MemoryNode, ch: Channel) -> None:
     assert memory.spilling_lines == []
 
 
-def test_without_memory_to_spare_reads_are_small() -> None:
+def test_segment_reads_are_small_under_memory_pressure() -> None:
     memory = make_memory(1)
     assert memory.read_length() == READ_BYTES
     memory.hold(make_message())
     assert (memory.read_length(), memory.read_ahead_bytes()) == (SMALL_READ_BYTES, 0)
 
 
-def test_a_growing_backlog_is_written_once(node: MemoryNode, ch: Channel) -> None:
+def test_a_growing_backlog_is_written_to_segments_without_journaling(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     body = bytes(40_000)
     for _ in range(SEGMENT_SIZE_MAX // len(body) + 20):
@@ -184,12 +186,12 @@ def test_a_growing_backlog_is_written_once(node: MemoryNode, ch: Channel) -> Non
     node.paused = False
     node.run()
     assert sum(map(len, node._disk.files.values())) - before < 2 * len(body)
-    # What was in memory went before it.
+    # The older messages in memory were paged out first.
     assert line.ready.tail_count() == 0
 
 
-def test_a_tail_is_written_at_once_as_soon_as_it_is_far_behind() -> None:
-    """In pieces it would grow while they are written."""
+def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
+    """Written in pieces, the tail would keep growing meanwhile."""
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)
@@ -201,7 +203,7 @@ def test_a_tail_is_written_at_once_as_soon_as_it_is_far_behind() -> None:
     assert queue.line.ready.tail_count() == 0
 
 
-def test_a_tail_stays_for_now_if_the_disk_has_little_room() -> None:
+def test_a_backlogged_tail_is_not_paged_out_at_once_when_disk_space_is_low() -> None:
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, 60, 100_000)
@@ -217,7 +219,7 @@ def test_a_tail_stays_for_now_if_the_disk_has_little_room() -> None:
     assert queue.line.ready.tail_count() > 0
 
 
-def test_a_tail_that_was_not_written_at_once_goes_in_pieces() -> None:
+def test_a_tail_that_skips_the_eager_page_out_is_paged_out_incrementally() -> None:
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, 60, 100_000)
@@ -236,10 +238,10 @@ def test_a_tail_that_was_not_written_at_once_goes_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("is_broken", [False, True])
-def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
+def test_publishes_to_a_long_backlog_are_paged_out_immediately(
     node: MemoryNode, ch: Channel, is_broken: bool
 ) -> None:
-    """And nobody waits for a disk that is broken."""
+    """If the disk fails, the counters of pending writes still return to zero."""
     ch.declare_queue("q", durable=True)
     body = bytes(40_000)
     for _ in range(SEGMENT_SIZE_MAX // len(body) + 20):
@@ -263,7 +265,7 @@ def test_what_comes_to_a_long_backlog_leaves_memory_at_once(
     assert is_broken or memory.bytes == line.ready.tail_cost()
 
 
-def test_messages_of_a_queue_that_is_nearly_read_stay_in_memory(
+def test_new_messages_stay_in_memory_when_the_backlog_is_short(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -280,7 +282,7 @@ def test_messages_of_a_queue_that_is_nearly_read_stay_in_memory(
     assert line.ready.tail_count() == 100
 
 
-def test_publishers_wait_while_messages_are_on_their_way_to_disk(
+def test_publishers_are_throttled_while_a_page_out_is_in_progress(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -299,7 +301,9 @@ def test_publishers_wait_while_messages_are_on_their_way_to_disk(
     assert not node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
 
 
-def test_nobody_waits_for_what_cannot_go_to_disk(node: MemoryNode, ch: Channel) -> None:
+def test_publishers_are_not_throttled_when_nothing_can_be_paged_out(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.consume("q")
     node.broker.memory.bytes_max = 1000
@@ -309,7 +313,9 @@ def test_nobody_waits_for_what_cannot_go_to_disk(node: MemoryNode, ch: Channel) 
     assert node.queue("q").unacked_count == 10
 
 
-def test_what_the_disk_refuses_is_delivered_from_memory(node: MemoryNode, ch: Channel) -> None:
+def test_messages_are_delivered_from_memory_after_a_failed_page_out(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     memory = node.broker.memory
     bodies = [b"%d" % number for number in range(9)]
@@ -334,9 +340,7 @@ def test_what_the_disk_refuses_is_delivered_from_memory(node: MemoryNode, ch: Ch
     assert other.declare_queue("q", passive=True).message_count == 0
 
 
-def test_what_is_purged_on_its_way_to_disk_does_not_come_back(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_a_failed_page_out_does_not_restore_purged_messages(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     memory = node.broker.memory
     memory.bytes_max = 0
@@ -350,8 +354,8 @@ def test_what_is_purged_on_its_way_to_disk_does_not_come_back(
     assert memory.writing_bytes == 0
 
 
-def test_a_disk_with_little_room_gets_little_at_once() -> None:
-    """What waits in the journal moves in pieces, each of which gives journal files back."""
+def test_page_outs_are_small_when_disk_space_is_low() -> None:
+    """Each small page-out frees journal files, which makes room for the next one."""
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, 60, 100_000)

@@ -18,7 +18,7 @@ SEVENS = [
 
 
 def with_id(value):
-    """A persistent message whose id has exactly these bytes."""
+    """Return a persistent message whose id header has the given encoded value."""
     field = bytes([len(HEADER)]) + HEADER.encode() + value
     return Message(0, b"\0\1q", 0, with_first_entries(b"\0\x3c" + bytes(12), field, []), b"", True)
 
@@ -29,7 +29,7 @@ def array(*values):
 
 
 def accepted(node, *values):
-    """Enqueue a message with each of these ids, and count those that come in."""
+    """Enqueue one message per id, and return the number that were accepted."""
     queue = node.queue("q")
     before = queue.ready_count()
     for value in values:
@@ -39,7 +39,7 @@ def accepted(node, *values):
 
 
 @pytest.mark.parametrize("value", [None, "", bytearray(), [], {}])
-def test_a_null_or_empty_header_is_no_id(ch, node, value):
+def test_a_null_or_empty_header_is_not_a_deduplication_id(ch, node, value):
     declare(ch)
     for _ in range(3):
         publish(ch, value)
@@ -48,7 +48,7 @@ def test_a_null_or_empty_header_is_no_id(ch, node, value):
 
 
 @pytest.mark.parametrize("value", [0, False, 0.0, " "])
-def test_zero_and_false_are_ids(ch, value):
+def test_zero_and_false_are_valid_deduplication_ids(ch, value):
     declare(ch)
     for _ in range(2):
         publish(ch, value)
@@ -57,7 +57,7 @@ def test_zero_and_false_are_ids(ch, value):
 
 @pytest.mark.parametrize("first", SEVENS)
 @pytest.mark.parametrize("restarts", [False, True])
-def test_numbers_are_equal_whatever_their_width(ch, node, first, restarts):
+def test_integer_ids_are_equal_regardless_of_width(ch, node, first, restarts):
     declare(ch)
     assert accepted(node, first, array(first)) == 2
     if restarts:
@@ -65,12 +65,12 @@ def test_numbers_are_equal_whatever_their_width(ch, node, first, restarts):
     assert accepted(node, *SEVENS, *[array(each) for each in SEVENS]) == 0
 
 
-def test_different_numbers_with_the_same_bits_are_different(ch, node):
+def test_signed_and_unsigned_ids_with_the_same_bits_are_distinct(ch, node):
     declare(ch)
     assert accepted(node, b"b\xff", b"B\xff", b"s\xff\xff", b"u\xff\xff", b"s\0\xff") == 3
 
 
-def test_floating_point_numbers_are_equal_only_if_they_are_exactly(ch, node):
+def test_float_and_double_ids_match_only_if_exactly_equal(ch, node):
     declare(ch)
     singles = [b"f" + struct.pack(">f", each) for each in (0.5, 0.1)]
     doubles = [b"d" + struct.pack(">d", each) for each in (0.5, 0.1, 1e300)]
@@ -90,7 +90,7 @@ def test_ids_that_release_0_3_has_stored_still_match(ch, node, value):
     assert accepted(node, value) == 0
 
 
-def test_asking_about_a_message_changes_nothing(ch, node):
+def test_is_duplicate_has_no_side_effects(ch, node):
     declare(ch)
     seen = ids_of(node)
     assert not seen.is_duplicate(with_id(SEVENS[0]))
@@ -115,8 +115,8 @@ def test_dropped_duplicates_are_logged_once_a_minute(ch, node):
     assert f"the same '{HEADER}' less than 600000 ms ago" in lines[1]
 
 
-def test_several_headers_make_one_id(ch, node):
-    """Celery's retry has the id of its task, and counts up another header."""
+def test_several_headers_combine_into_one_deduplication_id(ch, node):
+    """A Celery retry keeps its task id and increments the `retries` header."""
     declare(ch, **{HEADER: ["id", "retries"]})
     for round_ in range(2):
         for task, retries in (("a", 0), ("a", 1), ("b", 0), (0, "a"), ("a", 1)):
@@ -136,12 +136,12 @@ def test_a_message_that_lacks_one_of_several_headers_has_no_id(ch, headers):
 
 
 @pytest.mark.parametrize("names", [[], ["id", ""], ["id", 1], ["id"] * 17])
-def test_a_list_of_headers_has_1_to_16_names(ch, names):
+def test_a_deduplication_header_list_must_have_1_to_16_names(ch, names):
     ch.fails(Queue.Declare(queue="q", arguments={HEADER: names}), 406)
 
 
 @pytest.mark.parametrize("value", [None, ""])
-def test_a_null_or_empty_header_is_no_group(ch, value):
+def test_a_null_or_empty_header_is_not_a_group_key(ch, value):
     ch.declare_queue("q", arguments={"x-group-header": HEADER})
     for body in (b"1", b"2"):
         publish(ch, value, body)

@@ -17,7 +17,9 @@ from tests.support.queues.paging import COUNT, numbers, press, rejected
 FILES_MAX = 10
 
 
-def test_what_is_rejected_is_read_and_sent_on(node: MemoryNode, ch: Channel) -> None:
+def test_rejected_evicted_messages_are_read_and_dead_lettered(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch)
     ch.nack(tags[-1], multiple=True, requeue=False)
     node.advance(0.1)
@@ -32,7 +34,7 @@ def test_what_is_rejected_is_read_and_sent_on(node: MemoryNode, ch: Channel) -> 
     assert node.queue("q").ready_count() == 0
 
 
-def test_transient_messages_leave_no_file_when_they_are_sent_on(
+def test_dead_lettering_evicted_transient_messages_deletes_their_segments(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("dead")
@@ -65,13 +67,17 @@ def test_dead_letters_keep_the_order_of_their_rejects(node: MemoryNode, ch: Chan
     assert numbers(ch) == [500, 1000, 3]
 
 
-def test_more_than_a_delivery_limit_allows(node: MemoryNode, ch: Channel) -> None:
+def test_evicted_messages_over_the_delivery_limit_are_dead_lettered(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch, {"x-queue-type": "quorum", "x-delivery-limit": 0})
     ch.nack(tags[4], multiple=True)
     assert numbers(ch) == [0, 1, 2, 3, 4]
 
 
-def test_until_they_are_sent_on_a_crash_brings_them_back(node: MemoryNode, ch: Channel) -> None:
+def test_a_crash_restores_dead_letters_that_were_still_being_read(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch)
     node.paused = True
     ch.nack(tags[-1], multiple=True, requeue=False)
@@ -132,7 +138,9 @@ def test_a_restart_removes_the_segments_that_a_deleted_queue_kept(
     assert_nothing_is_left(node)
 
 
-def test_what_is_damaged_is_said_and_left_out(node: MemoryNode, ch: Channel) -> None:
+def test_dead_letters_in_a_corrupt_block_are_skipped_and_counted_as_lost(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch)
     (name,) = node._disk.segments
     data = bytearray(node._disk.segments[name])
@@ -147,7 +155,9 @@ def test_what_is_damaged_is_said_and_left_out(node: MemoryNode, ch: Channel) -> 
     assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
 
 
-def test_what_is_not_in_a_file_that_is_too_short_is_lost(node: MemoryNode, ch: Channel) -> None:
+def test_dead_letters_missing_from_a_truncated_segment_are_counted_as_lost(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch)
     (name,) = node._disk.segments
     data = bytes(node._disk.segments[name])
@@ -160,7 +170,9 @@ def test_what_is_not_in_a_file_that_is_too_short_is_lost(node: MemoryNode, ch: C
     assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
 
 
-def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(node: MemoryNode, ch: Channel) -> None:
+def test_an_unreadable_dead_letter_is_lost_and_the_rest_are_routed(
+    node: MemoryNode, ch: Channel
+) -> None:
     tags = rejected(node, ch)
     ch.publish(b"600 ", key="q")
     last = ch.must_get("q").tag
@@ -178,10 +190,10 @@ def test_what_cannot_be_read_is_lost_and_the_rest_goes_on(node: MemoryNode, ch: 
     assert node.broker.turn.damage.lost_message_count == 1
 
 
-def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(
+def test_a_message_whose_page_out_failed_is_dead_lettered_from_memory(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """It takes two reads."""
+    """The body is large enough to need two reads."""
     ch.declare_queue("dead")
     ch.declare_queue(
         "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -204,10 +216,10 @@ def test_what_a_broken_disk_did_not_take_is_sent_on_from_memory(
     assert node.queue("dead").ready_count() == 1
 
 
-def test_one_that_waits_behind_those_on_disk_keeps_no_journal_file(
+def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """While a full queue refuses them all."""
+    """The target queue is full and refuses all of them."""
     node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch.declare_queue("full", durable=True, arguments=full)

@@ -11,7 +11,7 @@ from tests.support.node import items
 from tests.support.queues.paging import PagingNode, damage, fill, segment_of
 
 
-def test_a_get_waits_for_the_disk_and_what_came_after_it_waits_for_the_get() -> None:
+def test_commands_behind_a_get_wait_until_its_message_is_paged_in() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2")
@@ -32,8 +32,8 @@ def test_a_get_waits_for_the_disk_and_what_came_after_it_waits_for_the_get() -> 
     assert second.method.message_count == 0  # type: ignore[attr-defined]
 
 
-def test_what_waited_for_a_get_counts_no_more_once_it_is_carried_out() -> None:
-    """Else the connection is not read any more after some thousands of commands."""
+def test_deferred_bytes_return_to_zero_after_a_pending_get_completes() -> None:
+    """Otherwise the broker stops reading from the connection after a few thousand commands."""
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2")
@@ -60,7 +60,7 @@ def test_gets_of_two_channels_are_answered_in_order() -> None:
     assert [item.body for ch in (first, second) for item in items(ch)] == [b"1", b"2"]  # type: ignore[union-attr]
 
 
-def test_a_get_that_waits_when_its_queue_is_purged_finds_it_empty() -> None:
+def test_a_pending_get_returns_get_empty_when_its_queue_is_purged() -> None:
     node = PagingNode()
     ch, other = node.channel(), node.channel()
     fill(ch, b"1", b"2")
@@ -76,7 +76,7 @@ def test_a_get_that_waits_when_its_queue_is_purged_finds_it_empty() -> None:
     assert ch.must_get("q").body == b"3"
 
 
-def test_a_get_that_waits_when_its_queue_is_deleted_is_answered() -> None:
+def test_a_pending_get_returns_get_empty_when_its_queue_is_deleted() -> None:
     node = PagingNode()
     ch, other = node.channel(), node.channel()
     fill(ch, b"1")
@@ -89,7 +89,7 @@ def test_a_get_that_waits_when_its_queue_is_deleted_is_answered() -> None:
     ch.declare_queue("q")
 
 
-def test_a_channel_that_waits_may_go() -> None:
+def test_a_disconnect_during_a_pending_get_leaves_the_message_ready() -> None:
     node = PagingNode()
     ch, other = node.channel(), node.channel()
     fill(other, b"1")
@@ -101,7 +101,7 @@ def test_a_channel_that_waits_may_go() -> None:
     assert other.must_get("q").body == b"1"
 
 
-def test_counts_are_exact_whatever_is_on_disk() -> None:
+def test_message_counts_are_exact_for_a_paged_out_queue() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, *[b"%d" % number for number in range(20)])
@@ -128,7 +128,7 @@ def test_requeued_messages_come_before_those_on_disk() -> None:
     assert ch.get_bodies("q") == [b"0", b"2", b"4", b"5", b"6", b"7", b"8"]
 
 
-def test_queues_that_are_not_durable_page_too_and_leave_nothing() -> None:
+def test_transient_queues_are_paged_out_and_their_segments_are_deleted() -> None:
     node = PagingNode()
     ch = node.channel()
     bodies = [b"%d" % number for number in range(10)]
@@ -159,7 +159,7 @@ def test_a_damaged_block_is_reported_counted_and_never_served() -> None:
     assert any("queue 'q' has lost 3 messages" in line for line in node.log_lines)
 
 
-def test_a_read_that_fails_is_tried_again_and_then_stepped_over() -> None:
+def test_a_failing_read_is_retried_and_then_skipped() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2")
@@ -187,7 +187,7 @@ def test_a_read_that_fails_is_tried_again_and_then_stepped_over() -> None:
     assert node.queue("q").line.ready.count == 0
 
 
-def test_the_rest_of_a_segment_that_cannot_be_read_is_given_up_sooner() -> None:
+def test_reads_get_fewer_retries_after_one_was_skipped() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2", b"3")
@@ -204,7 +204,7 @@ def test_the_rest_of_a_segment_that_cannot_be_read_is_given_up_sooner() -> None:
     assert node.broker.turn.damage.lost_message_count == 3
 
 
-def test_a_read_that_fails_once_costs_nothing() -> None:
+def test_a_read_that_fails_once_loses_no_message() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1")
@@ -220,8 +220,7 @@ def test_a_read_that_fails_once_costs_nothing() -> None:
     assert node.broker.turn.damage.lost_message_count == 0
 
 
-def test_priorities_come_back_from_disk_in_their_order() -> None:
-    """Each has segments of its own; a restart finds them again."""
+def test_paged_out_messages_keep_their_priority_order_after_a_restart() -> None:
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-priority": 9})
@@ -237,7 +236,7 @@ def test_priorities_come_back_from_disk_in_their_order() -> None:
     assert node._disk.segments == {}
 
 
-def test_what_came_back_is_dropped_before_a_segment_behind_it() -> None:
+def test_drop_head_drops_requeued_messages_before_paged_out_ones() -> None:
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-length": 6})

@@ -12,7 +12,7 @@ from tests.support.queues.paging import LateDiskNode, PagingNode
 
 
 @pytest.mark.parametrize("kind", [PagingNode, LateDiskNode])
-def test_even_a_short_queue_goes_to_disk(kind: type[MemoryNode]) -> None:
+def test_a_zero_memory_limit_pages_out_even_a_short_queue(kind: type[MemoryNode]) -> None:
     node = kind()
     ch = node.channel()
     ch.declare_queue("q")

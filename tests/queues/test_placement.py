@@ -17,13 +17,13 @@ def fields(placement: Placement | None) -> list[object]:
     return [getattr(placement, name) for name in NAMES]
 
 
-def test_it_is_in_the_definition_of_its_queue() -> None:
+def test_a_placement_round_trips_through_its_table() -> None:
     placement = Placement(3, 2, "a", 7, ["a", "b"], ["a", "b", "c"], 3)
     assert fields(read_placement("a", placement.to_table())) == fields(placement)
     assert read_placement("a", None) is None
 
 
-def test_only_a_new_leader_begins_a_term() -> None:
+def test_only_a_leader_change_increments_the_term() -> None:
     first = Placement(3, 2, "a", 7, ["a", "b", "c"], ["a", "b", "c"])
     second = first.next_version(["a", "b"], ["a", "b", "c"])
     assert fields(second) == fields(Placement(4, 2, "a", 7, ["a", "b"], ["a", "b", "c"], 3))
@@ -31,7 +31,7 @@ def test_only_a_new_leader_begins_a_term() -> None:
     assert fields(third) == fields(Placement(5, 3, "b", 5, ["b"], ["b", "c"], 3))
 
 
-def test_definitions_that_were_given_up_have_no_version_of_a_later_one() -> None:
+def test_forced_recovery_advances_the_version_and_term_by_a_large_step() -> None:
     placement = Placement(3, 2, "a", 7, ["a"], ["a", "b"], 2)
     again = placement.after_forced_recovery(1)
     assert (again.version, again.term) == (3 + RECOVERY_VERSION_STEP, 2 + RECOVERY_TERM_STEP)

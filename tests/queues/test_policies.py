@@ -28,7 +28,7 @@ def make(
     priority: int = 0,
     definition: Table | None = None,
 ) -> Policy:
-    """A policy, by default for everything."""
+    """Return a policy that by default matches everything."""
     return Policy(name, pattern, apply_to, priority, definition or {"max-length": 1})
 
 
@@ -43,7 +43,7 @@ def make(
         (EXCHANGES, False, False, True),
     ],
 )
-def test_a_policy_holds_for_its_kinds(
+def test_apply_to_selects_the_queue_types_and_exchanges_that_match(
     apply_to: str, classic: bool, quorum: bool, exchange: bool
 ) -> None:
     policy = make(apply_to=apply_to)
@@ -52,8 +52,7 @@ def test_a_policy_holds_for_its_kinds(
     assert policy.matches_exchange("q") is exchange
 
 
-def test_a_pattern_is_searched_for_anywhere() -> None:
-    """Unless it is anchored."""
+def test_an_unanchored_pattern_matches_anywhere_in_the_name() -> None:
     assert make(pattern="b").matches_queue("abc", CLASSIC_TYPE)
     assert not make(pattern="^b").matches_queue("abc", CLASSIC_TYPE)
 
@@ -76,7 +75,7 @@ def test_a_bad_pattern_is_an_error_with_a_reason(pattern: str) -> None:
         ("max-age", False, False),
     ],
 )
-def test_a_setting_that_a_type_does_not_know_keeps_the_policy_from_it(
+def test_a_policy_does_not_match_a_queue_type_that_lacks_one_of_its_keys(
     setting: str, classic: bool, quorum: bool
 ) -> None:
     policy = make(definition={"max-length": 1, setting: 1})
@@ -85,7 +84,7 @@ def test_a_setting_that_a_type_does_not_know_keeps_the_policy_from_it(
     assert policy.matches_exchange("q")
 
 
-def test_the_highest_priority_holds_then_the_first_name() -> None:
+def test_policies_are_ranked_by_priority_and_then_by_name() -> None:
     policies = Policies()
     for name, priority in (("c", 1), ("b", 5), ("a", 5), ("d", -1)):
         policies.put(make(name, priority=priority))
@@ -95,7 +94,7 @@ def test_the_highest_priority_holds_then_the_first_name() -> None:
     assert holds.name == "a"
 
 
-def test_a_policy_of_the_same_name_replaces() -> None:
+def test_a_policy_replaces_the_one_with_the_same_name() -> None:
     policies = Policies()
     first, second = make(priority=1), make(priority=2)
     assert policies.put(first) is None
@@ -106,7 +105,7 @@ def test_a_policy_of_the_same_name_replaces() -> None:
     assert policies.for_exchange("e") is None
 
 
-def test_whether_any_policy_names_an_alternate_exchange() -> None:
+def test_sets_alternate_exchange_is_true_if_any_policy_sets_one() -> None:
     policies = Policies()
     policies.put(make())
     assert not policies.sets_alternate_exchange()
@@ -114,7 +113,7 @@ def test_whether_any_policy_names_an_alternate_exchange() -> None:
     assert policies.sets_alternate_exchange()
 
 
-def test_an_operator_policy_makes_limits_smaller_never_larger() -> None:
+def test_an_operator_policy_can_lower_limits_but_not_raise_them() -> None:
     user = make(definition={"max-length": 5, "expires": 10, "overflow": "drop-head"})
     operator = make(definition={"max-length": 9, "expires": 3, "message-ttl": 7})
     assert effective_definition(user, operator) == {
@@ -129,7 +128,9 @@ def test_an_operator_policy_makes_limits_smaller_never_larger() -> None:
 
 
 @pytest.mark.parametrize(("given", "set_by_operator"), [(-1, 3), (3, -1)])
-def test_a_limit_wins_over_no_limit(given: int, set_by_operator: int) -> None:
+def test_a_finite_delivery_limit_overrides_an_unlimited_one(
+    given: int, set_by_operator: int
+) -> None:
     user = make(definition={"delivery-limit": given})
     operator = make(definition={"delivery-limit": set_by_operator})
     assert effective_definition(user, operator) == {"delivery-limit": 3}
@@ -145,14 +146,14 @@ def test_a_limit_wins_over_no_limit(given: int, set_by_operator: int) -> None:
         ({"replication": "async"}, {"replication": "async"}, {"replication": "async"}),
     ],
 )
-def test_of_copies_on_other_nodes_the_safer_value_holds(
+def test_merging_policies_picks_the_safer_replication_setting(
     given: Table, set_by_operator: Table, expected: Table
 ) -> None:
     user, operator = make(definition=given), make(definition=set_by_operator)
     assert effective_definition(user, operator) == expected
 
 
-def test_of_what_is_no_limit_the_operators_value_holds() -> None:
+def test_an_operator_policy_overrides_settings_that_are_not_limits() -> None:
     user, operator = make(definition={"ha-mode": "all"}), make(definition={"ha-mode": "nodes"})
     assert effective_definition(user, operator) == {"ha-mode": "nodes"}
 
@@ -161,7 +162,7 @@ NAMES = st.sampled_from("abcd")
 
 
 @given(st.lists(st.tuples(NAMES, st.integers(-2, 2), st.sampled_from(["a", "b", ""]))), NAMES)
-def test_the_policy_that_holds_is_the_best_of_all_that_match(
+def test_the_highest_ranked_matching_policy_applies(
     puts: list[tuple[str, int, str]], queue: str
 ) -> None:
     policies = Policies()

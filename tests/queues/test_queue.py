@@ -18,7 +18,7 @@ from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
 
 
-def test_a_queue_is_looked_at_once_a_turn_however_often_it_was_woken() -> None:
+def test_a_queue_is_scheduled_once_per_turn_however_often_it_is_woken() -> None:
     turn = Turn()
     queue = make_queue(turn=turn)
     for _ in range(3):
@@ -31,7 +31,7 @@ def test_a_queue_is_looked_at_once_a_turn_however_often_it_was_woken() -> None:
     assert turn.scheduled_queues == [queue]
 
 
-def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
+def test_the_dead_letter_backlog_is_bounded_by_count_and_size() -> None:
     turn = Turn()
     queue = make_queue(turn=turn)
     entry = make_entry(queue, 0)
@@ -46,10 +46,10 @@ def test_dead_letters_under_way_are_limited_by_number_and_by_size() -> None:
 
 @pytest.mark.parametrize("no_ack", [True, False])
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_consumer_that_waits_gets_a_message_at_once(
+def test_a_publish_is_delivered_immediately_to_a_waiting_consumer(
     node: MemoryNode, ch: Channel, no_ack: bool, durable: bool
 ) -> None:
-    """What its publisher asks behind it, in the same turn, finds the queue empty."""
+    """A passive declare later in the same turn finds the queue empty."""
     ch.declare_queue("q", durable=durable)
     worker = node.channel()
     worker.consume("q", no_ack=no_ack)
@@ -65,10 +65,10 @@ def test_a_consumer_that_waits_gets_a_message_at_once(
         assert worker.expect_delivery(b"m").redelivered
 
 
-def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(
+def test_a_queue_blocked_by_the_global_prefetch_is_not_starved(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Whatever comes to another one just when there is room again."""
+    """A publish to another queue arrives just when an ack frees the prefetch slot."""
     for name in ("a", "b"):
         ch.declare_queue(name)
     ch.qos(1, global_=True)
@@ -85,7 +85,7 @@ def test_a_queue_that_waits_for_the_channels_limit_has_its_turn(
         delivery = ch.expect_delivery(expected)
 
 
-def test_a_queue_sends_so_much_in_one_turn_and_no_more(node: MemoryNode, ch: Channel) -> None:
+def test_deliveries_per_turn_are_bounded(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     node.paused = True
     for _ in range(DELIVERIES_PER_TURN + 5):
@@ -104,18 +104,17 @@ def test_a_queue_sends_so_much_in_one_turn_and_no_more(node: MemoryNode, ch: Cha
     assert not node.node.has_work()
 
 
-def test_a_queue_that_sent_all_in_one_turn_is_done() -> None:
-    """Also when that was just as much as it may."""
+def test_an_empty_queue_reports_no_remaining_delivery_work() -> None:
     queue = make_queue()
     assert not queue.deliver()
     assert queue.last_served_sequence == 0
 
 
 @pytest.mark.parametrize("global_limit", [True, False])
-def test_queues_that_share_a_limit_take_turns(
+def test_queues_that_share_a_limit_are_served_fairly(
     node: MemoryNode, ch: Channel, global_limit: bool
 ) -> None:
-    """A channel's prefetch, or the output buffer of a connection that reads slowly."""
+    """The limit is a channel's global prefetch, or the output buffer of a slow connection."""
     names = ["a", "b", "c"]
     for name in names:
         ch.declare_queue(name)
@@ -136,10 +135,10 @@ def test_queues_that_share_a_limit_take_turns(
     assert max(counts.values()) - min(counts.values()) <= 8, counts
 
 
-def test_queues_that_share_an_output_buffer_take_turns_while_messages_come(
+def test_queues_share_an_output_buffer_fairly_during_publishing(
     node: MemoryNode,
 ) -> None:
-    """Those whose messages are read first do not get all the room."""
+    """The queues whose publishes are read first must not fill the whole buffer."""
     consumer = node.channel()
     node.core_client(consumer.peer).output_size_max = 5_000
     publishers = {name: node.channel() for name in "abcd"}
@@ -158,7 +157,7 @@ def test_queues_that_share_an_output_buffer_take_turns_while_messages_come(
 
 
 def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
-    """Deliveries: all that come, or those of one look at the socket."""
+    """Return all deliveries, or only those from one read of the socket."""
     if everything:
         return [item for item in items(ch) if isinstance(item, Message)]
     node.paused = True
@@ -167,14 +166,14 @@ def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
     return [item for item in items(ch) if isinstance(item, Message)]
 
 
-def test_who_delivered_last_is_last_in_the_next_turn() -> None:
+def test_the_least_recently_served_queue_is_served_first() -> None:
     turn = Turn()
     queues = [make_queue(name, queue_id=number, turn=turn) for number, name in enumerate("abc")]
     queues[0].last_served_sequence, queues[2].last_served_sequence = 9, 4
     assert [queue.name for queue in sorted(queues, key=last_served)] == ["b", "c", "a"]
 
 
-def test_a_requeued_message_goes_to_its_place_and_is_marked() -> None:
+def test_a_requeued_message_keeps_its_position_and_is_marked_redelivered() -> None:
     queue = make_queue()
     for number in range(4):
         queue.enqueue(make_message(b"%d" % number))
@@ -184,7 +183,7 @@ def test_a_requeued_message_goes_to_its_place_and_is_marked() -> None:
     assert found == [(0, True), (1, True), (2, False), (3, False)]
 
 
-def test_a_deleted_queue_takes_nothing_back() -> None:
+def test_a_requeue_to_a_deleted_queue_is_ignored() -> None:
     queue = make_queue()
     queue.enqueue(make_message())
     queue.enqueue(make_message())
@@ -195,8 +194,8 @@ def test_a_deleted_queue_takes_nothing_back() -> None:
     assert queue.line.ready.count == 0
 
 
-def test_purge_settles_only_what_is_ready(node: MemoryNode, ch: Channel) -> None:
-    """After a restart what was out is there, what was purged is not."""
+def test_a_purge_removes_only_ready_messages(node: MemoryNode, ch: Channel) -> None:
+    """After a restart, the unacked message is back and the purged ones are not."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"0", b"1", b"2", properties=PERSISTENT)
     ch.must_get("q")
@@ -250,14 +249,14 @@ def test_outstanding_messages_are_counted(node: MemoryNode, ch: Channel) -> None
     assert (queue.unacked_count, queue.line.ready.count) == (0, 2)
 
 
-def test_an_entry_knows_its_queue() -> None:
+def test_an_entry_refers_to_its_queue() -> None:
     queue = make_queue(queue_id=9)
     entry = make_entry(queue, 3)
     assert (entry.line.queue, entry.queue_id, entry.index) == (queue, 9, 3)
     assert entry.consumer is None
 
 
-def test_rules_that_limit_nothing_cost_nothing() -> None:
+def test_rules_without_limits_skip_the_per_message_checks() -> None:
     queue = make_queue()
     queue.set_rules(Rules({"x-max-priority": 0}))
     assert not queue.needs_message_checks

@@ -21,8 +21,8 @@ def _index(entry: QueueEntry) -> int:
     return entry.index
 
 
-class Pair:
-    """Ready, and a sorted list of what must be in it, with the part of it that is on disk."""
+class ReadyListModel:
+    """A `ReadyList` and its reference model: a sorted list, part of which is paged out."""
 
     def __init__(self) -> None:
         self.ready = ReadyList()
@@ -32,7 +32,7 @@ class Pair:
         self.queue = make_queue()
 
     def append(self, count: int) -> None:
-        """New messages."""
+        """Append `count` new messages."""
         for _ in range(count):
             entry = make_entry(self.queue, self.queue.line.next_index)
             self.queue.line.next_index += 1
@@ -40,7 +40,7 @@ class Pair:
             self.model.append(entry)
 
     def take(self, count: int) -> None:
-        """The smallest index comes first. If it is on disk, it is read before."""
+        """Take entries in index order, paging them in when necessary."""
         for _ in range(min(count, len(self.model))):
             if not self.ready.is_loaded():
                 assert self.disk[0] is self.model[0]
@@ -50,15 +50,14 @@ class Pair:
             self.out.append(entry)
 
     def put_back(self, count: int, order: random.Random) -> None:
-        """Some of what is out comes back, in any order."""
+        """Requeue some of the taken entries, in random order."""
         order.shuffle(self.out)
         back, self.out = self.out[:count], self.out[count:]
         self.ready.put_back(back)
         self.model = sorted(self.model + back, key=_index)
 
     def pick(self, order: random.Random) -> None:
-        """One leaves its place, perhaps one of the first. What is not there, or behind others that
-        are on disk, is not found."""
+        """Take a random entry by index. A missing or paged-out entry is not found."""
         index = order.randrange(self.queue.line.next_index + 1)
         if self.model and order.random() < 0.7:
             index = self.model[order.randrange(min(3, len(self.model)))].index
@@ -72,14 +71,14 @@ class Pair:
         self.out.append(found)
 
     def write(self, keep: int, order: random.Random) -> None:
-        """The oldest of the tail go to disk, some of them or all."""
+        """Page out some or all of the tail, oldest first."""
         if self.ready.tail_count() > keep:
             cut = self.ready.cut_tail(keep, 1 << 40, 1 << 40, order.choice((1, 5, 1 << 40)))
             self.disk += [entry for entry in cut if isinstance(entry, QueueEntry)]
             self.ready.first_disk_index = self.disk[0].index
 
     def read(self, count: int) -> None:
-        """The next ones come from disk."""
+        """Page in the next `count` entries."""
         read, self.disk = self.disk[:count], self.disk[count:]
         if read:
             cost = sum(entry.message.cost for entry in read)
@@ -88,25 +87,25 @@ class Pair:
             self.ready.load([*read], cost, size, 0, following)
 
     def take_all(self) -> None:
-        """As purge does."""
+        """Remove every entry, as a purge does."""
         assert self.ready.take_all() == self.in_memory()
         self.model = []
         self.disk = []
 
     def in_memory(self) -> list[QueueEntry]:
-        """What is not on disk, in order."""
+        """Return the entries that are not paged out, in order."""
         on_disk = {entry.index for entry in self.disk}
         return [entry for entry in self.model if entry.index not in on_disk]
 
     def give_back(self, order: random.Random) -> None:
-        """What was read ahead or came back goes to disk again, but for some of it."""
+        """Evict most of the read-ahead and requeued entries."""
         taken = [entry for entry in self.ready.cut_head() if isinstance(entry, QueueEntry)]
         stay = [entry for entry in taken if order.random() < 0.3]
         self.disk = sorted([*self.disk, *[e for e in taken if e not in stay]], key=_index)
         self.ready.restore_head_entries([*stay], self.disk[0].index if self.disk else 0)
 
     def unload(self, count: int) -> None:
-        """Some of what is out went to disk, and comes back without having been read."""
+        """Requeue taken entries that were evicted, without paging them in."""
         back, self.out = self.out[:count], self.out[count:]
         if back:
             self.disk = sorted(self.disk + back, key=_index)
@@ -115,7 +114,7 @@ class Pair:
             self.ready.add_paged_out(len(back), self.disk[0].index, last)
 
     def step(self, action: str, count: int, order: random.Random) -> None:
-        """Do one thing with about so many messages."""
+        """Perform one action on about `count` messages."""
         if action == "append":
             self.append(count)
         elif action == "take":
@@ -138,7 +137,7 @@ class Pair:
             self.take_all()
 
     def check(self) -> None:
-        """The same entries in the same order; what was taken is let go of soon."""
+        """Assert that the list matches the model, and that its empty slots are bounded."""
         loaded = self.in_memory()
         assert (self.ready.count, self.ready.on_disk_count) == (len(self.model), len(self.disk))
         assert self.ready.is_paged or not self.disk
@@ -152,19 +151,19 @@ class Pair:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_it_agrees_with_a_sorted_list(seed: int) -> None:
+def test_the_ready_list_matches_a_sorted_list(seed: int) -> None:
     order = random.Random(seed)
     for _ in range(25):
-        pair = Pair()
+        model = ReadyListModel()
         for _ in range(30):
             action = order.choice(STEPS)
             count = order.randint(400, 1500) if order.random() < 0.02 else order.randint(1, 6)
-            pair.step(action, count, order)
-            pair.check()
+            model.step(action, count, order)
+            model.check()
 
 
-def test_what_was_taken_is_not_held() -> None:
-    """The message's memory goes with it, though the list is cut later only."""
+def test_a_taken_entry_is_no_longer_referenced_by_the_list() -> None:
+    """Its memory is freed at once, although the list is compacted later."""
     ready, queue = ReadyList(), make_queue()
     for index in range(10):
         ready.append(make_entry(queue, index))
@@ -172,14 +171,14 @@ def test_what_was_taken_is_not_held() -> None:
     assert not any(entry in taken for entry in ready._entries)
 
 
-def test_putting_nothing_back_changes_nothing() -> None:
+def test_put_back_of_an_empty_list_changes_nothing() -> None:
     ready, queue = ReadyList(), make_queue()
     ready.append(make_entry(queue, 1))
     ready.put_back([])
     assert [entry.index for entry in ready.entries()] == [1]
 
 
-def test_an_entry_is_found_as_soon_as_it_is_back() -> None:
+def test_a_requeued_entry_can_be_taken_by_index() -> None:
     ready, queue = ReadyList(), make_queue()
     for index in range(3):
         ready.append(make_entry(queue, index))
@@ -190,8 +189,8 @@ def test_an_entry_is_found_as_soon_as_it_is_back() -> None:
     assert [entry.index for entry in ready.entries()] == [1, 2]
 
 
-def test_no_segment_may_go_around_what_is_back_or_first() -> None:
-    """Those behind the first one follow each other."""
+def test_boundary_indexes_lists_requeued_entries_and_the_first_of_the_tail() -> None:
+    """A new segment must not span any of these indexes."""
     ready, queue = ReadyList(), make_queue()
     for index in range(4):
         ready.append(make_entry(queue, index))

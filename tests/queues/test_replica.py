@@ -22,7 +22,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 class Mirror:
-    """A node with a copy of "q", and what is to be in it: bodies and deliveries by index."""
+    """A node with a replica of `q`, and the expected bodies and delivery counts by index."""
 
     def __init__(self) -> None:
         self.node = PagingNode()
@@ -31,7 +31,7 @@ class Mirror:
         self.follow()
 
     def follow(self) -> None:
-        """The node leads the queue no more, or has started and leads it not yet."""
+        """Turn the node's queue into a mirror."""
         queue = self.node.queue("q")
         self.memory = core(self.node.node).memory
         self.memory.replica_journal_bytes_max = 1000
@@ -46,19 +46,19 @@ class Mirror:
         open_ledger(queue, 0)
 
     def put(self, index: int, *, deliveries: int = 0) -> None:
-        """The leader sends a message."""
+        """Replicate a message from the leader."""
         body = b"%d" % index
         self.copy.put(make_message(body), index, 0, deliveries)
         self.expected[index] = (body, deliveries)
 
     def drop(self, first: int, last: int) -> None:
-        """The leader says that these are settled."""
+        """Replicate the settlement of a range of indexes."""
         self.copy.drop(first, last)
         for index in range(first, last + 1):
             self.expected.pop(index, None)
 
     def count(self, place: int) -> None:
-        """The leader says that one of the messages came back once more."""
+        """Replicate an increment of one message's delivery count."""
         if self.expected:
             index = sorted(self.expected)[place % len(self.expected)]
             body, deliveries = self.expected[index]
@@ -66,24 +66,26 @@ class Mirror:
             self.copy.set_delivery_count(index, deliveries + 1)
 
     def indexes(self) -> list[int]:
-        """The messages that outlive a restart."""
+        """Return the indexes of the messages in the replica."""
         ranges = self.copy.indexes()
         return [index for first, last in ranges for index in range(first, last + 1)]
 
     def copied_bytes(self) -> int:
-        """The cost of the messages that are in the journal alone."""
+        """Return the memory cost of the messages that are in the journal but in no segment."""
         in_memory = self.copy.entries.values()
         return sum(entry.message.cost + ENTRY_OVERHEAD_BYTES for entry in in_memory)
 
     def restart(self) -> None:
-        """The process dies, some time after the last change."""
+        """Crash and restart the node, one second after the last change."""
         self.node.advance(1.0)
         self.node.restart(clean=False)
         self.follow()
 
     def lead(self, held: list[int], done: int = 0) -> list[int]:
-        """The node leads the queue, and clients hold these messages; those that it has. The clients
-        are done with the first so many, and give the others back."""
+        """Promote the replica while clients hold the indexes `held`, and return those found.
+
+        The clients acknowledge the first `done` messages and requeue the others.
+        """
         found = self.copy.promote(1, held)
         open_ledger(self.line.queue, held_count(self.line.queue) + len(found))
         for index, entry in found.items():
@@ -95,7 +97,7 @@ class Mirror:
         return sorted(found)
 
     def messages(self) -> list[tuple[bytes, int]]:
-        """All that a client gets. All but new ones are marked."""
+        """Drain the queue, and assert that all but the new messages are marked redelivered."""
         ch = self.node.channel()
         got = []
         while (message := ch.get("q", no_ack=True)) is not None:
@@ -116,7 +118,7 @@ STEPS = st.lists(
 
 
 @given(STEPS, st.lists(st.integers(0, 60), unique=True, max_size=5))
-def test_a_new_leader_has_what_its_copy_was_told(
+def test_a_promoted_mirror_delivers_exactly_the_replicated_messages(
     steps: list[tuple[str, int, int]], held: list[int]
 ) -> None:
     mirror = Mirror()
@@ -136,7 +138,7 @@ def test_a_new_leader_has_what_its_copy_was_told(
         assert mirror.memory.bytes - mirror.memory.writing_bytes == mirror.copied_bytes()
         assert mirror.copy.journal_bytes == mirror.copied_bytes()
         assert mirror.indexes() == sorted(mirror.expected)
-    # Two nodes may name the same ones.
+    # Two nodes may claim the same indexes.
     known = sorted(set(held) & set(mirror.expected))
     assert mirror.lead(held + held, done=2) == known
     assert mirror.memory.evicted_unacked_count == 0
@@ -148,7 +150,7 @@ def test_a_new_leader_has_what_its_copy_was_told(
     assert mirror.indexes() == []
 
 
-def test_older_messages_come_behind_new_ones_and_find_their_places() -> None:
+def test_catch_up_messages_are_ordered_before_live_ones_that_arrived_earlier() -> None:
     mirror = Mirror()
     mirror.copy.missing_until = 20
     for index in range(20):
@@ -163,7 +165,7 @@ def test_older_messages_come_behind_new_ones_and_find_their_places() -> None:
     assert mirror.messages() == [mirror.expected[each] for each in range(40)]
 
 
-def test_what_came_behind_a_gap_goes_if_nobody_can_fill_it() -> None:
+def test_messages_behind_an_unfillable_gap_are_truncated() -> None:
     mirror = Mirror()
     mirror.put(0)
     mirror.copy.missing_until = 5
@@ -174,17 +176,17 @@ def test_what_came_behind_a_gap_goes_if_nobody_can_fill_it() -> None:
     mirror.copy.truncate_at_gap()
     mirror.lead([])
     assert mirror.messages() == [(b"0", 0)]
-    # A publisher hears that its message may be lost if the last leader had it.
+    # Publishers learn that messages which only the previous leader had may be lost.
     assert mirror.copy.missed_ranges([(0, 0), (4, 5)]) == [(5, 5)]
     assert not mirror.copy.missed_ranges([(0, 4)])
     assert not mirror.copy.missed_ranges([(TERM, TERM)])
-    # That is over with the next leader.
+    # The missed ranges do not extend into the next term.
     mirror.put(TERM)
     mirror.copy.begin_term(2)
     assert not mirror.copy.missed_ranges([(TERM, TERM)])
 
 
-def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
+def test_a_new_leader_does_not_reuse_indexes_of_an_earlier_term() -> None:
     mirror = Mirror()
     mirror.put(0)
     mirror.lead([])
@@ -194,7 +196,7 @@ def test_a_leader_gives_no_index_of_an_earlier_one() -> None:
     assert mirror.copy.missed_ranges([(1, 1)])
 
 
-def test_messages_of_two_terms_go_to_disk_together() -> None:
+def test_messages_of_two_terms_are_paged_out_together() -> None:
     mirror = Mirror()
     mirror.put(0)
     mirror.put(1)
@@ -207,7 +209,7 @@ def test_messages_of_two_terms_go_to_disk_together() -> None:
 
 
 @pytest.mark.parametrize("bytes_max", [0, 1 << 30])
-def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> None:
+def test_a_demoted_leader_frees_all_memory_except_its_replica(bytes_max: int) -> None:
     mirror = Mirror()
     for index in range(20):
         mirror.put(index)
@@ -227,7 +229,7 @@ def test_a_leader_that_becomes_a_mirror_keeps_only_its_copy(bytes_max: int) -> N
     assert mirror.indexes() == list(range(20))
 
 
-def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
+def test_a_new_replica_includes_the_queues_ready_and_unacked_messages() -> None:
     mirror = Mirror()
     mirror.lead([])
     ch = mirror.node.channel()
@@ -244,7 +246,7 @@ def test_a_queue_that_gets_mirrors_has_its_messages_in_the_copy() -> None:
     assert mirror.indexes() == [TERM + 1, TERM + 2]
 
 
-def test_a_node_that_is_to_have_no_copy_has_nothing_left_of_it() -> None:
+def test_clearing_a_replica_frees_its_memory_and_segments() -> None:
     mirror = Mirror()
     for index in range(20):
         mirror.put(index)
@@ -258,7 +260,7 @@ def test_a_node_that_is_to_have_no_copy_has_nothing_left_of_it() -> None:
     assert mirror.indexes() == []
 
 
-def test_a_message_that_comes_again_stays_in_the_journal() -> None:
+def test_a_message_replicated_again_after_its_drop_stays_in_the_journal() -> None:
     mirror = Mirror()
     for index in range(10):
         mirror.put(index)

@@ -16,7 +16,7 @@ from tests.support.queues.paging import PagingNode
 
 
 def fail(node, ch, count, arguments=WAITING):
-    """Let so many messages of the new queue `q` wait for their second attempt."""
+    """Declare the queue `q`, and nack `count` messages so that they wait for a retry."""
     ch.declare_queue("q", durable=True, arguments=arguments)
     with ch.peer.one_write():
         for number in range(count):
@@ -29,7 +29,7 @@ def fail(node, ch, count, arguments=WAITING):
     assert node.queue("q").retrying_count() == count
 
 
-def test_a_queue_without_any_knows_nothing_of_them(node, ch):
+def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     fail(node, ch, 3)
     queue = node.queue("q")
     assert list(queue.turn.retries) == [queue.id]
@@ -39,7 +39,7 @@ def test_a_queue_without_any_knows_nothing_of_them(node, ch):
     assert node.broker.timers.next_deadline() is None
 
 
-def test_of_many_that_need_not_wait_any_longer_some_come_back_at_a_time(node, ch):
+def test_due_retries_are_requeued_in_batches(node, ch):
     count = 3 * REQUEUE_BATCH_SIZE
     fail(node, ch, count)
     queue = node.queue("q")
@@ -50,14 +50,14 @@ def test_of_many_that_need_not_wait_any_longer_some_come_back_at_a_time(node, ch
     assert queue.ready_count() == count
 
 
-def test_lists_have_them(node, ch):
+def test_list_queues_counts_delayed_messages(node, ch):
     fail(node, ch, 2)
     ch.publish(b"3", key="q")
     columns = ["messages", "messages_ready", "messages_delayed", "messages_unacknowledged"]
     assert list(QUEUES.rows(node.broker, columns)) == [[3, 1, 2, 0]]
 
 
-def test_with_too_many_consumers_get_nothing_else(node, ch):
+def test_deliveries_are_suspended_at_the_limit_of_delayed_messages(node, ch):
     node.broker.turn.waiting_per_queue_max = 2
     fail(node, ch, 2)
     assert "has suspended deliveries" in node.log_lines[-1]
@@ -68,7 +68,7 @@ def test_with_too_many_consumers_get_nothing_else(node, ch):
     assert not node.queue("q").is_suspended
 
 
-def test_operators_hear_once_that_there_are_too_many(node, ch):
+def test_a_suspension_of_deliveries_is_logged_once(node, ch):
     node.broker.turn.waiting_per_queue_max = 2
     fail(node, ch, 2)
     ch.purge("q")
@@ -79,8 +79,7 @@ def test_operators_hear_once_that_there_are_too_many(node, ch):
     assert sum("has suspended deliveries" in line for line in node.log_lines) == 2
 
 
-def test_a_message_whose_client_has_it_after_all_waits_no_longer(node, ch):
-    """Others come and go meanwhile."""
+def test_a_delayed_message_taken_by_index_is_not_requeued_when_due(node, ch):
     fail(node, ch, 2)
     queue = node.queue("q")
     retries = queue.retries
@@ -105,7 +104,7 @@ def test_a_message_whose_client_has_it_after_all_waits_no_longer(node, ch):
     assert ch.get_bodies("q") == [b"0", b"1", b"2"]
 
 
-def test_a_purge_lets_consumers_go_on(node, ch):
+def test_a_purge_resumes_suspended_deliveries(node, ch):
     node.broker.turn.waiting_per_queue_max = 2
     fail(node, ch, 2)
     assert ch.purge("q") == 2
@@ -113,8 +112,8 @@ def test_a_purge_lets_consumers_go_on(node, ch):
     assert ch.get_bodies("q") == [b"3"]
 
 
-def test_shorter_waits_end_those_that_are_under_way(node, ch):
-    """So whoever turns them off, or has chosen a day by mistake, need not wait for it."""
+def test_turning_retry_delays_off_requeues_the_delayed_messages(node, ch):
+    """Lengthening the delay leaves them waiting."""
     policy(node, delayed_retry_type="all", delayed_retry_min=5000)
     fail(node, ch, 2, {})
     policy(node, delayed_retry_type="all", delayed_retry_min=6000)
@@ -125,7 +124,7 @@ def test_shorter_waits_end_those_that_are_under_way(node, ch):
     assert ch.get_bodies("q") == [b"0", b"1"]
 
 
-def test_a_deleted_queue_takes_them_along(node, ch):
+def test_deleting_a_queue_frees_its_delayed_messages(node, ch):
     before = node.broker.memory_bytes
     fail(node, ch, 5)
     ch.delete_queue("q")
@@ -135,8 +134,7 @@ def test_a_deleted_queue_takes_them_along(node, ch):
     assert broker.timers.next_deadline() is None
 
 
-def test_they_leave_memory_and_come_back():
-    """Like all that is neither ready nor settled."""
+def test_delayed_messages_are_evicted_and_redelivered_in_order():
     node = PagingNode()
     ch = node.channel()
     fail(node, ch, 60)
@@ -163,7 +161,7 @@ def test_they_leave_memory_and_come_back():
         ({"delayed_retry_min": 6000, "delayed_retry_max": 70_000}, False),
     ],
 )
-def test_any_policy_that_shortens_some_wait_ends_the_present_ones(node, ch, change, ends):
+def test_a_policy_that_shortens_any_retry_delay_ends_the_current_delays(node, ch, change, ends):
     settings = {
         "delayed_retry_type": "all",
         "delayed_retry_min": 5000,
@@ -177,7 +175,7 @@ def test_any_policy_that_shortens_some_wait_ends_the_present_ones(node, ch, chan
     assert node.queue("q").ready_count() == ends
 
 
-def test_a_step_of_the_clock_shortens_waits_by_as_much(node, ch):
+def test_a_forward_clock_jump_shortens_retry_delays_by_the_same_amount(node, ch):
     fail(node, ch, 1)
     queue = node.queue("q")
     handle_clock_jump(queue, -100.0)
@@ -202,7 +200,7 @@ def test_a_delayed_message_expires_behind_one_that_does_not(node, ch):
     assert node.queue("q").waiting_count() == 1
 
 
-def test_a_message_that_expired_at_its_consumer_neither_stays_nor_pushes_out_another(node, ch):
+def test_a_message_that_expired_while_unacked_is_dropped_without_overflow(node, ch):
     ch.declare_queue("q", arguments={**WAITING, "x-max-length": 1})
     ch.publish(b"stays", key="q")
     stays = ch.must_get("q")
@@ -215,7 +213,7 @@ def test_a_message_that_expired_at_its_consumer_neither_stays_nor_pushes_out_ano
     assert ch.get_bodies("q") == [b"stays"]
 
 
-def test_ready_messages_expire_while_there_are_too_many_delayed_ones(node, ch):
+def test_ready_messages_expire_while_deliveries_are_suspended(node, ch):
     node.broker.turn.waiting_per_queue_max = 2
     fail(node, ch, 2)
     ch.publish(b"3", key="q", properties=Basic.Properties(expiration="100"))

@@ -6,8 +6,7 @@ from amqbroker.queues.policies import ALL, Policy
 from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH, REJECT_PUBLISH_DLX, Rules
 
 
-def test_a_plain_queue_has_no_rules() -> None:
-    """Nothing limits it, nothing expires, nothing is dead-lettered."""
+def test_default_rules_have_no_limits_expiry_or_dead_letter_exchange() -> None:
     rules = Rules({})
     assert rules.message_ttl_ms == rules.expires_ms == rules.delivery_limit == NO_LIMIT
     assert rules.max_length == rules.max_length_bytes == rules.max_priority == NO_LIMIT
@@ -16,8 +15,8 @@ def test_a_plain_queue_has_no_rules() -> None:
     assert rules.dead_letter_key is None
 
 
-def test_arguments_are_rules() -> None:
-    """Zero is a value of its own, and so is the default exchange."""
+def test_queue_arguments_become_rules() -> None:
+    """Zero and the default exchange's empty name count as values, not as unset."""
     rules = Rules(
         {
             "x-message-ttl": 0,
@@ -38,8 +37,8 @@ def test_arguments_are_rules() -> None:
     assert (rules.dead_letter_exchange, rules.dead_letter_key) == ("", "dead")
 
 
-def test_of_an_argument_and_a_policy_the_smaller_limit_holds() -> None:
-    """Fact 135: numbers take the minimum, texts the argument."""
+def test_the_smaller_of_an_argument_limit_and_a_policy_limit_applies() -> None:
+    """For settings that are strings, the argument wins (fact 135)."""
     policy = Policy(
         "p",
         "",
@@ -73,8 +72,7 @@ def test_of_an_argument_and_a_policy_the_smaller_limit_holds() -> None:
     assert (rules.dead_letter_exchange, rules.dead_letter_key) == ("", "by-policy")
 
 
-def test_no_limit_gives_way_to_any() -> None:
-    """-1 lifts a delivery limit only where nothing else sets one."""
+def test_a_policy_delivery_limit_overrides_an_unlimited_argument() -> None:
     policy = Policy("p", "", "all", 0, {"delivery-limit": 4, "overflow": "reject-publish"})
     rules = Rules({"x-delivery-limit": -1}, None, policy)
     assert rules.delivery_limit == 4
@@ -82,12 +80,11 @@ def test_no_limit_gives_way_to_any() -> None:
     assert Rules({"x-delivery-limit": -1}).delivery_limit == NO_LIMIT
 
 
-def test_priorities_are_no_matter_of_policies() -> None:
-    """They shape the queue when it is declared."""
+def test_a_policy_cannot_set_max_priority() -> None:
     assert Rules({}, Policy("p", "", "all", 0, {"max-priority": 4})).max_priority == NO_LIMIT
 
 
-def test_a_policy_cannot_let_a_queue_with_groups_drop_messages() -> None:
+def test_a_policy_cannot_set_drop_head_on_a_queue_with_groups() -> None:
     policy = Policy("p", "", ALL, 0, {"overflow": "drop-head", "group-limit": 3})
     rules = Rules({"x-group-header": "customer", "x-group-limit": 5}, policy)
     assert (rules.overflow, rules.group_limit) == (REJECT_PUBLISH, 3)

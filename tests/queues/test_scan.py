@@ -39,7 +39,7 @@ def fail_first_of_each_group(node, **arguments):
 
 
 @pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
-def test_messages_of_all_states_move_in_their_order(make_node):
+def test_a_move_takes_ready_blocked_and_delayed_messages_in_order(make_node):
     node = make_node()
     ch = fail_first_of_each_group(node)
     move = begin(node, "q", "other")
@@ -72,7 +72,7 @@ def test_a_refused_message_keeps_its_delay_and_is_tried_again(node):
     move.end()
 
 
-def test_a_delayed_message_that_was_refused_is_due_at_its_time(node):
+def test_a_delayed_message_refused_by_the_target_keeps_its_due_time(node):
     fail_first_of_each_group(node, **{"x-max-length": 0, "x-overflow": "reject-publish"})
     move = begin(node, "q", "other")
     carry_out(node, move)
@@ -83,7 +83,7 @@ def test_a_delayed_message_that_was_refused_is_due_at_its_time(node):
     assert counts(node)[2] == 0
 
 
-def test_messages_that_come_later_stay(node, ch):
+def test_a_move_skips_messages_published_after_it_began(node, ch):
     ch.declare_queue("q", arguments={"x-max-priority": 2})
     ch.declare_queue("other")
     for body, priority in ((b"low", 0), (b"middle", 1)):
@@ -96,7 +96,7 @@ def test_messages_that_come_later_stay(node, ch):
     assert ch.get_bodies("q") == [b"2", b"1", b"0"]
 
 
-def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(node, ch):
+def test_a_move_of_a_few_blocked_messages_does_bounded_work(node, ch):
     declare(ch)
     ch.declare_queue("other")
     publish(ch, b"a0", b"b0", *[b"a1"] * 20, b"b1", *[b"a2"] * 500)
@@ -111,7 +111,7 @@ def test_a_move_of_a_few_blocked_messages_leaves_the_others_alone(node, ch):
     move.end()
 
 
-def test_a_message_that_cannot_be_read_stays_and_is_reported():
+def test_a_move_leaves_and_reports_unreadable_messages():
     node = PagingNode()
     fail_first_of_each_group(node)
     for name, data in list(node._disk.segments.items()):
@@ -126,7 +126,7 @@ def test_a_message_that_cannot_be_read_stays_and_is_reported():
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
+def test_a_move_alongside_consumers_loses_and_reorders_nothing(seed):
     chance = random.Random(seed)
     node = (MemoryNode, PagingNode, LateDiskNode)[seed % 3]()
     ch, worker = node.channel(), node.channel()
@@ -167,9 +167,8 @@ def test_a_slow_move_among_workers_loses_nothing_and_keeps_the_order(seed):
         assert numbers == sorted(numbers)
 
 
-class Mix:
-    """A queue with groups, retries and expiry, used at random by a worker, moves and
-    administrators."""
+class RandomWorkload:
+    """A queue with groups, retries and expiry, under random consumes, moves and admin gets."""
 
     def __init__(self, seed):
         self.chance = random.Random(seed)
@@ -229,21 +228,25 @@ class Mix:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(seed):
-    mix = Mix(seed)
-    node, queue = mix.node, mix.node.queue("q")
+def test_random_operations_keep_every_message_once_and_each_group_in_order(seed):
+    workload = RandomWorkload(seed)
+    node, queue = workload.node, workload.node.queue("q")
     for _ in range(200):
-        mix.chance.choices((mix.publish, mix.work, mix.move_some, mix.look), (5, 4, 3, 1))[0]()
+        workload.chance.choices(
+            (workload.publish, workload.work, workload.move_some, workload.look), (5, 4, 3, 1)
+        )[0]()
         node.advance(0.01)
-    mix.end_move()
+    workload.end_move()
     for _ in range(2000):
         if queue.waiting_count() + queue.unacked_count > 0:
-            mix.work()
+            workload.work()
             node.advance(0.01)
     node.advance(1.0)
-    assert sorted(mix.done + mix.moved + mix.ch.get_bodies("dead")) == sorted(mix.sent)
+    assert sorted(workload.done + workload.moved + workload.ch.get_bodies("dead")) == sorted(
+        workload.sent
+    )
     for key in b"abc":
-        done = [body for body in mix.done if body[0] == key]
+        done = [body for body in workload.done if body[0] == key]
         assert done == sorted(done)
     node.advance(1.0)
     check_accounts(node.broker)
@@ -251,7 +254,7 @@ def test_any_mix_of_operations_keeps_every_message_once_and_each_group_in_order(
     assert (queue.groups._groups_by_key, queue.turn.blocked_quota.count) == ({}, 0)
 
 
-def test_a_finished_move_leaves_no_message_set_aside():
+def test_a_finished_move_clears_its_list_of_skipped_messages():
     node = MemoryNode()
     ch = node.channel()
     for name in ("q", "other"):

@@ -8,7 +8,7 @@ from amqbroker.releases import FIRST_RELEASE_BY_FEATURE
 
 @pytest.fixture(autouse=True)
 def new_argument(monkeypatch):
-    """An argument that release 0.3 was the first to know."""
+    """Register `x-novelty` as an argument that was introduced in release 0.3."""
     monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "novelty", 3)
 
 
@@ -25,7 +25,7 @@ def new_argument(monkeypatch):
         Settings({"x-novelty": 1}, {}),
     ],
 )
-def test_what_is_written_is_what_is_read(settings):
+def test_settings_round_trip_through_their_table(settings):
     assert read_settings(settings.to_table()).is_same(settings)
 
 
@@ -33,7 +33,7 @@ def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
     stored = {"arguments": {"x-novelty": 1, "x-max-length": 2}}
     settings = read_settings(stored)
     assert settings.arguments == {"x-max-length": 2}
-    # The application may go on to declare it, and earlier releases can take the queue over.
+    # The application can still declare it, and earlier releases can still lead the queue.
     assert settings.declared_arguments == stored["arguments"]
     assert settings.to_table() == stored
 
@@ -47,11 +47,11 @@ def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
         (Settings({"x-max-length": 2}, {}), 3),
     ],
 )
-def test_a_definition_says_which_release_it_needs(settings, needs):
+def test_a_definition_records_the_minimum_release_that_it_needs(settings, needs):
     assert settings.to_table().get("needs") == needs
 
 
-def test_the_history_keeps_the_first_arguments_and_the_latest_ones():
+def test_argument_history_keeps_the_original_and_the_most_recent_versions():
     settings = Settings({"n": 0}, history=tuple({"n": n} for n in range(1, HISTORY_MAX + 1)))
     settings = settings.with_arguments({"n": -1}).with_arguments({"n": -2})
     assert [each["n"] for each in settings.previous_arguments()] == [

@@ -34,7 +34,7 @@ def skip_most(node, arguments=None, properties=None):
 
 @pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
 @pytest.mark.parametrize("way", ["consume", "get", "peek"])
-def test_they_come_before_later_messages(make_node, way):
+def test_skipped_messages_are_delivered_before_later_ones(make_node, way):
     node = make_node()
     ch, move = skip_most(node)
     if way == "consume":
@@ -45,7 +45,7 @@ def test_they_come_before_later_messages(make_node, way):
     move.end()
 
 
-def test_they_count_as_ready_and_are_purged(node):
+def test_skipped_messages_count_as_ready_and_are_purged(node):
     ch, move = skip_most(node)
     queue = node.queue("q")
     assert (count_in(queue, READY), bytes_in(queue, READY)) == (len(ALL), 2 * len(ALL))
@@ -55,7 +55,7 @@ def test_they_count_as_ready_and_are_purged(node):
     assert ch.get_bodies("q") == []
 
 
-def test_a_new_message_does_not_overtake_them(node):
+def test_a_new_message_does_not_overtake_skipped_messages(node):
     ch, move = skip_most(node)
     move.send_batch(1, 10)
     node.run()
@@ -69,7 +69,7 @@ def test_a_new_message_does_not_overtake_them(node):
     move.end()
 
 
-def test_a_full_queue_drops_them_first(node):
+def test_drop_head_drops_skipped_messages_first(node):
     ch, move = skip_most(node, {"x-max-length": len(ALL)})
     ch.publish(b"new", key="q")
     node.run()
@@ -77,7 +77,7 @@ def test_a_full_queue_drops_them_first(node):
     assert ch.get_bodies("q") == [*ALL[1:], b"new"]
 
 
-def test_they_expire(node):
+def test_skipped_messages_expire(node):
     _, move = skip_most(node, properties=Basic.Properties(expiration="1000"))
     move.send_batch(1, 10)
     node.advance(1.1)

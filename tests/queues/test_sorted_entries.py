@@ -22,7 +22,7 @@ KEYS = {
 
 
 @pytest.mark.parametrize("order", KEYS)
-def test_entries_stay_sorted_wherever_they_are_added_and_removed(order):
+def test_entries_stay_sorted_under_random_inserts_and_removals(order):
     chance = random.Random(order)
     queue = make_queue(arguments={"x-max-priority": 1})
     entries = SortedEntries(order)
@@ -44,7 +44,7 @@ def test_entries_stay_sorted_wherever_they_are_added_and_removed(order):
     assert (entries.first(), entries.entries()) == (None, [])
 
 
-def test_the_first_entry_from_a_place_is_found():
+def test_first_from_returns_the_first_entry_at_or_after_an_index():
     queue = make_queue()
     entries = SortedEntries()
     last = 4 * CHUNK_MAX
@@ -56,7 +56,7 @@ def test_the_first_entry_from_a_place_is_found():
     assert entries.first_from(queue.id + 1, last).index == 0
 
 
-def test_equal_entries_are_told_apart_across_chunks():
+def test_remove_distinguishes_entries_with_equal_keys_across_chunks():
     queue = make_queue()
     entries = SortedEntries()
     added = [make_entry(queue, 7) for _ in range(CHUNK_MAX + 2)]

@@ -29,8 +29,10 @@ SAME, GONE = "same", "gone"
 
 
 class Scene:
-    """A queue with one message in the given state. A blocked one waits for an earlier message that
-    a client has, which `others` counts."""
+    """A queue with one message in the given state.
+
+    A blocked message waits behind an unacked one, which `others` counts.
+    """
 
     def __init__(self, node, state, **arguments):
         self.node, self.state = node, state
@@ -61,7 +63,7 @@ class Scene:
         self.ch.publish(body, key="q", properties=properties)
 
     def state_now(self):
-        """Return the only state that has the message, by count and by bytes."""
+        """Return the message's state, and assert that the counts and byte totals agree."""
         queue = self.queue
         counts = {state: states.count_in(queue, state) for state in STATES}
         counts[UNACKNOWLEDGED] -= self.others
@@ -70,7 +72,7 @@ class Scene:
         assert sum(counts.values()) <= 1
         return next((state for state in STATES if counts[state]), GONE)
 
-    # The operations. Each returns the number of messages that it reports, if it does.
+    # The operations. Some return the number of messages that they affected.
 
     def purge(self):
         return self.ch.purge("q")
@@ -116,7 +118,7 @@ EFFECTS = {
 
 
 def on_disk():
-    """A node that keeps no message in memory."""
+    """Return a node that keeps no message in memory."""
     node = PagingNode()
     node.broker.memory.segment_messages_min = 1
     return node
@@ -129,7 +131,7 @@ each_node = pytest.mark.parametrize("make_node", [MemoryNode, on_disk])
 @each_node
 @each_state
 @pytest.mark.parametrize("operation", EFFECTS)
-def test_an_operation_has_its_effect_on_each_state(operation, state, make_node):
+def test_each_operation_has_the_documented_effect_on_each_state(operation, state, make_node):
     scene = Scene(make_node(), state, message_ttl=TTL_S * 1000)
     effect = EFFECTS[operation][STATES.index(state)]
     reported = getattr(scene, operation)()
@@ -161,7 +163,7 @@ def test_a_length_limit_counts_ready_and_blocked_messages(state):
 
 @each_node
 @each_state
-def test_peek_shows_the_message_in_its_state_only(state, make_node):
+def test_peek_shows_a_message_only_under_its_current_state(state, make_node):
     scene = Scene(make_node(), state)
     for asked in (*STATES, None):
         peek = Peek(scene.queue, 10, asked)
@@ -188,7 +190,7 @@ def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
 
 @each_node
 @each_state
-def test_a_restart_makes_the_message_ready_and_keeps_its_mark(state, make_node):
+def test_a_restart_makes_a_message_ready_and_marks_it_if_it_was_delivered(state, make_node):
     node = make_node()
     Scene(node, state)
     node.restart(clean=True)

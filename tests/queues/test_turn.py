@@ -9,7 +9,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_a_new_turn_has_nothing_to_do() -> None:
+def test_a_new_turn_has_empty_work_lists() -> None:
     turn = Turn()
     assert (turn.scheduled_queues, turn.discards, turn.log_lines, turn.delivery_sequence) == (
         [],
@@ -19,7 +19,9 @@ def test_a_new_turn_has_nothing_to_do() -> None:
     )
 
 
-def test_whoever_has_something_to_do_is_listed_once(node: MemoryNode, ch: Channel) -> None:
+def test_queues_channels_and_clients_are_scheduled_once_per_turn(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.confirm()
     node.paused = True

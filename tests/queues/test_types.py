@@ -47,7 +47,9 @@ def ledger() -> Iterator[LedgerType]:
     del TYPES[queue_type.name]
 
 
-def test_a_third_type_creates_its_queues_at_declaration_and_recovery(ledger: LedgerType) -> None:
+def test_a_custom_queue_type_creates_its_queues_at_declaration_and_recovery(
+    ledger: LedgerType,
+) -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments=LEDGER | {"x-max-age": "7D"})
@@ -74,7 +76,7 @@ def test_a_third_type_creates_its_queues_at_declaration_and_recovery(ledger: Led
         ),
     ],
 )
-def test_a_third_type_restricts_declarations(
+def test_a_custom_queue_type_restricts_declarations(
     name: str, durable: bool, arguments: dict[str, int], error: str
 ) -> None:
     declare = QueueMethods.Declare(queue=name, durable=durable, arguments=LEDGER | arguments)
@@ -82,7 +84,7 @@ def test_a_third_type_restricts_declarations(
 
 
 @pytest.mark.usefixtures("ledger")
-def test_a_third_type_has_its_own_consumer_arguments() -> None:
+def test_a_custom_queue_type_has_its_own_consumer_arguments() -> None:
     ch = MemoryNode().channel()
     ch.declare_queue("q", durable=True, arguments=LEDGER)
     ch.consume("q", arguments={"x-stream-offset": "first"})
@@ -94,7 +96,7 @@ def test_a_third_type_has_its_own_consumer_arguments() -> None:
     )
 
 
-def test_policies_match_a_third_type_by_target_and_keys(ledger: LedgerType) -> None:
+def test_policies_match_a_custom_queue_type_by_target_and_keys(ledger: LedgerType) -> None:
     assert Policy("p", "", "streams", 0, {"max-length": 1}).matches_queue("q", ledger)
     assert not Policy("p", "", "quorum_queues", 0, {"max-length": 1}).matches_queue("q", ledger)
     assert not Policy("p", "", "queues", 0, {"message-ttl": 1}).matches_queue("q", ledger)

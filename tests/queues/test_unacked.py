@@ -10,7 +10,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import COMPACT_MIN, UnackedDeliveries
 from tests.support.factories import make_entry, make_queue
 
-# A step: how many are added first, what is done, and a number that picks a tag.
+# Each step has the number of deliveries to add, an action, and a fraction that picks a tag.
 STEPS = st.lists(
     st.tuples(
         st.integers(0, 5) | st.integers(60, 200),
@@ -27,8 +27,8 @@ STEPS = st.lists(
 )
 
 
-class Pair:
-    """Unacked, and a dict of what must be in it."""
+class UnackedModel:
+    """An `UnackedDeliveries` and its reference model, a dict by delivery tag."""
 
     def __init__(self) -> None:
         self.unacked = UnackedDeliveries()
@@ -38,7 +38,7 @@ class Pair:
         self.next_tag = 1
 
     def add(self, count: int) -> None:
-        """Deliver; now and then a tag is left out, as a delivery without ack has one too."""
+        """Add deliveries. Some tags are skipped, as no-ack deliveries would use them."""
         for _ in range(count):
             self._add(make_entry(self.queue, self.next_tag, tag=self.next_tag))
 
@@ -48,36 +48,36 @@ class Pair:
         self.model[entry.delivery_tag] = entry
 
     def pick(self, fraction: float) -> int:
-        """A tag that is outstanding, if there is one."""
+        """Return an outstanding tag, or 0 if there is none."""
         tags = list(self.model) or [0]
         return tags[int(fraction * (len(tags) - 1))]
 
     def step(self, action: str, fraction: float) -> None:
-        """Do one thing to both."""
+        """Apply one action to the list and to the model."""
         tag = self.pick(fraction)
         if action == "take":
             entry = self.unacked.take(tag)
             assert entry is self.model.get(tag)
-            self._gone([entry] if entry is not None else [])
+            self._settle([entry] if entry is not None else [])
         elif action == "until":
             wanted = [entry for key, entry in self.model.items() if key <= tag]
             found = self.unacked.take_until(tag)
             assert found == (wanted or None)
-            self._gone(wanted)
+            self._settle(wanted)
         elif action == "below":
-            # Of a tag that need not be outstanding.
+            # The bound need not be an outstanding tag.
             wanted = [entry for key, entry in self.model.items() if key < tag + 1]
             assert self.unacked.take_below(tag + 1) == wanted
-            self._gone(wanted)
+            self._settle(wanted)
         elif action == "part":
             count = 1 + int(fraction * 10)
             wanted = [entry for key, entry in self.model.items() if key <= tag]
             found = self.unacked.take_batch_before(tag, count)
             assert found == wanted[: len(found)]
             assert found or len(wanted) <= count
-            self._gone(found)
+            self._settle(found)
         elif action == "replace":
-            # Another node leads the queue, and has these messages now.
+            # After a leader change, the tag refers to a different entry.
             entry = make_entry(self.queue, tag, tag=tag)
             entry.outstanding = True
             self.unacked.replace({tag: entry})
@@ -88,7 +88,7 @@ class Pair:
                 entry.message = evicted_message(1)
         elif action == "all":
             assert self.unacked.take_all() == list(self.model.values())
-            self._gone(list(self.model.values()))
+            self._settle(list(self.model.values()))
         elif action == "again":
             # Requeued and delivered once more: the same entries under new tags.
             back, self.taken = self.taken, []
@@ -107,7 +107,7 @@ class Pair:
                     assert self.unacked.take_until(unknown) is None
 
     def check(self) -> None:
-        """Same content and right marks."""
+        """Assert that the contents and the `outstanding` flags match the model."""
         entries = list(self.model.values())
         assert self.unacked.entries() == entries
         assert self.unacked.first_tag() == min(self.model, default=0)
@@ -118,8 +118,8 @@ class Pair:
         assert all(entry.outstanding for entry in self.model.values())
         assert not any(entry.outstanding for entry in self.taken)
 
-    def _gone(self, entries: list[QueueEntry]) -> None:
-        """Settled; the list that is left is not much longer than what is outstanding."""
+    def _settle(self, entries: list[QueueEntry]) -> None:
+        """Remove settled entries from the model, and assert that the list is compacted."""
         for entry in entries:
             del self.model[entry.delivery_tag]
         self.taken += entries
@@ -128,16 +128,15 @@ class Pair:
 
 
 @given(STEPS)
-def test_it_agrees_with_a_dict(steps: list[tuple[int, str, float]]) -> None:
-    pair = Pair()
+def test_unacked_deliveries_match_a_dict(steps: list[tuple[int, str, float]]) -> None:
+    model = UnackedModel()
     for count, action, fraction in steps:
-        pair.add(count)
-        pair.step(action, fraction)
-        pair.check()
+        model.add(count)
+        model.step(action, fraction)
+        model.check()
 
 
-def test_one_delivery_that_is_never_settled_holds_back_no_other() -> None:
-    """Its successors come and go, and the list stays short."""
+def test_one_unsettled_delivery_does_not_prevent_compaction() -> None:
     unacked, queue = UnackedDeliveries(), make_queue()
     unacked.add(make_entry(queue, 0, tag=1))
     for tag in range(2, 10_000):
@@ -147,8 +146,7 @@ def test_one_delivery_that_is_never_settled_holds_back_no_other() -> None:
     assert len(unacked._entries) <= 2 * COMPACT_MIN
 
 
-def test_oldest_first_leaves_nothing_behind() -> None:
-    """The usual way to settle: memory stays within twice of what is outstanding."""
+def test_acking_in_order_keeps_the_list_within_twice_the_unacked_count() -> None:
     unacked, queue = UnackedDeliveries(), make_queue()
     for tag in range(1, 5_000):
         unacked.add(make_entry(queue, tag, tag=tag))

@@ -16,13 +16,13 @@ from tests.support.factories import make_queue
 
 
 def allow(node, count):
-    """Set the memory watermark so that so many messages may be blocked, and so many delayed."""
+    """Set the memory watermark to allow `count` blocked and `count` delayed messages."""
     node.node.limit_memory(count * WAITING_ENTRY_BYTES * WATERMARK_DIVISOR, 1 << 27)
     node.broker.alarms.memory_watermark = 1 << 40
 
 
 def block(node, name, count):
-    """Give a consumer a queue with so many messages behind `a0`, and then `b0`."""
+    """Start a consumer on a queue with `a0`, `count` more messages of group a, and `b0`."""
     ch = node.channel()
     ch.declare_queue(name, arguments=GROUPS)
     with ch.peer.one_write():
@@ -33,7 +33,7 @@ def block(node, name, count):
     return ch
 
 
-def test_all_queues_together_block_no_more_than_the_node_allows(node, ch):
+def test_the_blocked_message_quota_is_shared_by_all_queues(node, ch):
     allow(node, 10)
     first, second = block(node, "first", 8), block(node, "second", 8)
     assert [count_in(node.queue(name), BLOCKED) for name in ("first", "second")] == [8, 2]
@@ -45,7 +45,7 @@ def test_all_queues_together_block_no_more_than_the_node_allows(node, ch):
     assert node.broker.turn.blocked_quota.count == 0
 
 
-def test_a_queue_that_may_block_nothing_goes_on_in_order(node):
+def test_a_queue_with_no_blocked_message_quota_delivers_in_queue_order(node):
     allow(node, 0)
     ch = block(node, "q", 2)
     for body in (b"a0", b"a1"):
@@ -55,7 +55,7 @@ def test_a_queue_that_may_block_nothing_goes_on_in_order(node):
     assert list(bodies(ch)) == [b"a2", b"b0"]
 
 
-def test_a_long_backlog_leaves_room_for_short_ones(node):
+def test_a_long_group_backlog_leaves_quota_for_short_ones(node):
     allow(node, SMALL_BACKLOG_MAX * 5 // 4)
     long, short = block(node, "long", SMALL_BACKLOG_MAX + 10), block(node, "short", 5)
     assert count_in(node.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX
@@ -86,7 +86,7 @@ def test_a_higher_memory_watermark_resumes_a_stopped_queue(node):
     assert list(bodies(ch)) == [b"b0"]
 
 
-def test_a_stopped_queue_is_woken_only_once():
+def test_a_queue_stopped_by_the_quota_is_woken_only_once():
     queue, quota = make_queue(), Quota()
     quota.limit_to(0)
     assert not quota.allows(queue, 0)

@@ -24,7 +24,7 @@ def carry_out(node: MemoryNode, move: Move, count: int = 100) -> int:
 
 
 def finish(node, move):
-    """Carry a move out to its end."""
+    """Run a move to completion."""
     for _ in range(1000):
         if move.is_done:
             break

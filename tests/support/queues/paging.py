@@ -12,7 +12,7 @@ COUNT = 600
 
 
 class PagingNode(MemoryNode):
-    """A node that puts on disk all that waits."""
+    """A node that pages out every waiting message."""
 
     def _start(self) -> None:
         super()._start()
@@ -26,7 +26,7 @@ class PagingNode(MemoryNode):
 
 
 class LateDiskNode(PagingNode):
-    """And whose disk takes a turn for each batch."""
+    """A node that pages out every waiting message, and takes one turn to write each batch."""
 
     def _write_journal(self) -> bool:
         if self._batch is None:
@@ -46,7 +46,7 @@ def press(node: MemoryNode) -> None:
 
 
 def fill(ch: Channel, *bodies: bytes, queue: str = "q", durable: bool = True) -> None:
-    """Messages in a queue, all of them on disk."""
+    """Declare a queue, and publish persistent messages to it."""
     ch.declare_queue(queue, durable=durable)
     for body in bodies:
         ch.publish(body, key=queue, properties=PERSISTENT)
@@ -54,12 +54,12 @@ def fill(ch: Channel, *bodies: bytes, queue: str = "q", durable: bool = True) ->
 
 
 def segment_of(node: MemoryNode, number: int = 1) -> str:
-    """The name of a segment of queue "q"."""
+    """Return the file name of a segment of the queue `q`."""
     return f"queues/{node.queue('q').id}-{number}.seg"
 
 
 def damage(node: MemoryNode, offset: int, number: int = 1) -> None:
-    """One bit of a segment."""
+    """Flip one bit in a segment."""
     segments = node._disk.segments
     data = bytearray(segments[segment_of(node, number)])
     data[offset] ^= 1
@@ -67,7 +67,7 @@ def damage(node: MemoryNode, offset: int, number: int = 1) -> None:
 
 
 def rejected(node: MemoryNode, ch: Channel, arguments: FieldTable | None = None) -> list[int]:
-    """The tags of messages that are out for delivery, and only on disk."""
+    """Return the tags of unacked messages that have been evicted from memory."""
     ch.declare_queue("dead", durable=True)
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", durable=True, arguments={**dies, **(arguments or {})})
@@ -80,12 +80,12 @@ def rejected(node: MemoryNode, ch: Channel, arguments: FieldTable | None = None)
 
 
 def numbers(ch: Channel, name: str = "dead") -> list[int]:
-    """What is in a queue."""
+    """Drain a queue, and return the number at the start of each body."""
     return [int(body.split(b" ")[0]) for body in ch.get_bodies(name)]
 
 
 def count_reads(node: MemoryNode) -> list[str]:
-    """The segments that are read from now on, piece by piece."""
+    """Return a list that records the segment name of every later read."""
     reads: list[str] = []
     read_at = node._disk.read_at
 
