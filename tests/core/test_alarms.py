@@ -22,12 +22,14 @@ def alarms() -> Alarms:
 @pytest.mark.parametrize(
     ("used", "reason"), [(0, ""), (1000, ""), (1001, "low on memory"), (GIB, "low on memory")]
 )
-def test_memory_beyond_the_watermark_is_low(alarms: Alarms, used: int, reason: str) -> None:
+def test_the_memory_alarm_is_set_above_the_watermark(
+    alarms: Alarms, used: int, reason: str
+) -> None:
     alarms.measure_memory(used, used)
     assert alarms.reason() == reason
 
 
-def test_memory_has_to_fall_a_little_below_the_watermark(alarms: Alarms) -> None:
+def test_the_memory_alarm_clears_with_hysteresis(alarms: Alarms) -> None:
     alarms.measure_memory(1001, 500)
     alarms.measure_memory(951, 500)
     assert alarms.reason()
@@ -38,12 +40,14 @@ def test_memory_has_to_fall_a_little_below_the_watermark(alarms: Alarms) -> None
 
 
 @pytest.mark.parametrize(("free", "reason"), [(GIB, ""), (1000, ""), (999, "low on disk")])
-def test_less_disk_than_the_limit_is_low(alarms: Alarms, free: int, reason: str) -> None:
+def test_the_disk_alarm_is_set_below_the_free_space_limit(
+    alarms: Alarms, free: int, reason: str
+) -> None:
     alarms.measure_disk(free)
     assert alarms.reason() == reason
 
 
-def test_the_disk_has_to_take_a_little_more_than_the_limit(alarms: Alarms) -> None:
+def test_the_disk_alarm_clears_with_hysteresis(alarms: Alarms) -> None:
     alarms.measure_disk(999)
     alarms.measure_disk(1099)
     assert alarms.reason()
@@ -53,7 +57,7 @@ def test_the_disk_has_to_take_a_little_more_than_the_limit(alarms: Alarms) -> No
     assert not alarms.reason()
 
 
-def test_what_waits_for_the_disk_counts_as_if_it_were_there(alarms: Alarms) -> None:
+def test_pending_writes_count_against_free_disk_space(alarms: Alarms) -> None:
     alarms.measure_disk(1500, 500)
     assert not alarms.reason()
     alarms.measure_disk(1500, 501)
@@ -64,7 +68,7 @@ def test_what_waits_for_the_disk_counts_as_if_it_were_there(alarms: Alarms) -> N
     assert not alarms.reason()
 
 
-def test_the_disk_is_measured_again_when_half_of_the_room_may_be_gone(alarms: Alarms) -> None:
+def test_free_space_is_rechecked_when_half_the_headroom_may_be_used(alarms: Alarms) -> None:
     room = 100 * DISK_RECHECK_BYTES_MIN
     alarms.measure_disk(1000 + room + 10, 10)
     assert not alarms.needs_disk_check(10 + room // 2)
@@ -72,7 +76,7 @@ def test_the_disk_is_measured_again_when_half_of_the_room_may_be_gone(alarms: Al
     alarms.record_disk_write(room // 2)
     assert not alarms.needs_disk_check(10)
     assert alarms.needs_disk_check(11)
-    # Not for every byte behind the last one.
+    # Close to the limit, checks are still a minimum number of bytes apart.
     alarms.measure_disk(1001)
     assert not alarms.needs_disk_check(DISK_RECHECK_BYTES_MIN)
     assert alarms.needs_disk_check(DISK_RECHECK_BYTES_MIN + 1)
@@ -81,20 +85,20 @@ def test_the_disk_is_measured_again_when_half_of_the_room_may_be_gone(alarms: Al
     assert not alarms.needs_disk_check(GIB)
 
 
-def test_memory_that_only_an_allocator_keeps_is_not_low(alarms: Alarms) -> None:
+def test_memory_retained_by_the_allocator_does_not_set_the_alarm(alarms: Alarms) -> None:
     alarms.measure_memory(1100, 900)
     assert alarms.reason()
-    # All of that is drained, and little of it could be given back.
+    # The messages are consumed, but the allocator returns little to the system.
     alarms.measure_memory(1050, 100)
     assert not alarms.reason()
-    # New messages take what is free.
+    # New messages reuse the retained memory.
     alarms.measure_memory(1050, 700)
     assert not alarms.reason()
 
 
-def test_memory_that_was_given_back_hides_nothing_later(alarms: Alarms) -> None:
+def test_memory_returned_to_the_system_does_not_mask_a_later_leak(alarms: Alarms) -> None:
     alarms.measure_memory(100_000, 99_900)
-    # Drained, and given back but for 100.
+    # The messages are consumed, and the allocator retains only 100 bytes.
     alarms.measure_memory(200, 100)
     assert not alarms.reason()
     alarms.measure_memory(1_100, 100)
@@ -104,24 +108,24 @@ def test_memory_that_was_given_back_hides_nothing_later(alarms: Alarms) -> None:
     assert alarms.reason()
 
 
-def test_new_messages_take_what_is_kept_first(alarms: Alarms) -> None:
+def test_new_messages_reuse_retained_memory_first(alarms: Alarms) -> None:
     alarms.measure_memory(900, 900)
     alarms.measure_memory(900, 100)
     alarms.measure_memory(900, 700)
     assert not alarms.reason()
-    # Of 800 that were kept 600 are taken.
+    # 600 of the 800 retained bytes are in use again.
     alarms.measure_memory(1_200, 700)
     assert not alarms.reason()
     alarms.measure_memory(1_201, 700)
     assert alarms.reason()
 
 
-def test_memory_that_no_account_ever_knew_is_low(alarms: Alarms) -> None:
+def test_unaccounted_memory_sets_the_alarm(alarms: Alarms) -> None:
     alarms.measure_memory(1001, 100)
     assert alarms.reason()
     alarms.measure_memory(900, 100)
     assert not alarms.reason()
-    # What was drained explains a part of it.
+    # Memory retained from consumed messages explains part of the usage.
     alarms.measure_memory(900, 600)
     alarms.measure_memory(1500, 100)
     assert not alarms.reason()
@@ -129,35 +133,35 @@ def test_memory_that_no_account_ever_knew_is_low(alarms: Alarms) -> None:
     assert alarms.reason()
 
 
-def test_memory_that_is_accounted_for_is_low_wherever_it_is(alarms: Alarms) -> None:
+def test_accounted_memory_sets_the_alarm_even_if_it_is_not_resident(alarms: Alarms) -> None:
     alarms.measure_memory(100, 1001)
     assert alarms.reason()
 
 
-def test_both_are_named(alarms: Alarms) -> None:
+def test_the_alarm_reason_names_both_memory_and_disk(alarms: Alarms) -> None:
     alarms.measure_disk(1)
     alarms.measure_memory(GIB, GIB)
     assert alarms.reason() == "low on memory & disk"
 
 
-def test_without_limits_nothing_is_low() -> None:
+def test_no_alarm_is_set_without_limits() -> None:
     alarms = Alarms()
     alarms.measure_memory(GIB, GIB)
     alarms.measure_disk(0)
     assert alarms.reason() == ""
 
 
-def test_a_watermark_of_nothing_blocks_at_once() -> None:
+def test_a_zero_watermark_sets_the_memory_alarm_immediately() -> None:
     alarms = Alarms()
     alarms.memory_watermark = 0
     alarms.measure_memory(1, GIB)
     assert alarms.reason() == "low on memory"
 
 
-# In a node.
+# Alarms in a running node.
 
 
-def test_the_log_says_once_what_is_low_and_that_it_is_over(node: MemoryNode) -> None:
+def test_setting_and_clearing_an_alarm_are_each_logged_once(node: MemoryNode) -> None:
     node.node.limit_memory(1000 * 10**6, GIB)
     node.node.start_serving(600 * 10**6)
     node.node.limit_disk(50 * 10**6)
@@ -174,7 +178,7 @@ def test_the_log_says_once_what_is_low_and_that_it_is_over(node: MemoryNode) -> 
     ]
 
 
-def test_a_blocked_publisher_goes_on_where_it_stopped(node: MemoryNode) -> None:
+def test_a_blocked_publisher_resumes_when_the_alarm_clears(node: MemoryNode) -> None:
     peer = node.connect()
     ch = peer.open_channel()
     ch.declare_queue("q")
@@ -191,8 +195,8 @@ def test_a_blocked_publisher_goes_on_where_it_stopped(node: MemoryNode) -> None:
     ch.expect_confirms(3)
 
 
-def test_what_came_before_the_first_publish_is_carried_out(node: MemoryNode) -> None:
-    """One read has them all; a close that comes behind waits as the publish does."""
+def test_an_alarm_blocks_commands_only_from_the_first_publish_onwards(node: MemoryNode) -> None:
+    """The ack, the publishes and the queue.delete all arrive in one read."""
     peer = node.connect()
     ch = peer.open_channel()
     ch.declare_queue("q")
@@ -214,7 +218,7 @@ def test_what_came_before_the_first_publish_is_carried_out(node: MemoryNode) -> 
     assert ch.expect(Queue.DeleteOk).message_count == 100
 
 
-def test_a_connection_that_is_being_closed_hears_nothing(node: MemoryNode) -> None:
+def test_a_closing_connection_is_not_sent_connection_unblocked(node: MemoryNode) -> None:
     peer = node.connect()
     ch = peer.open_channel()
     node.node.limit_disk(100)

@@ -36,14 +36,14 @@ from tests.support.transports import MemoryDisk
 FIXED_HASH = rabbit_hash(b"fixed", b"salt")
 
 
-class Folder:
-    """A data folder that is started with one configuration after the other."""
+class DataDirectory:
+    """A data directory on which brokers with different configurations are started."""
 
     def __init__(self) -> None:
         self._disk = MemoryDisk()
 
     def start(self, config: Config) -> Broker:
-        """Write what the start before has left, and start."""
+        """Recover a broker from the directory, and apply the configuration."""
         journal, recovered = self._disk.open()
         offer = Offer({}, ["PLAIN"], 0, 0, 0)
         broker = Broker(config, offer, UserStore([], []), journal, Random(1))
@@ -53,76 +53,76 @@ class Folder:
         return broker
 
     def write(self, journal: Journal) -> None:
-        """All that waits."""
+        """Flush the journal to the directory."""
         batch = journal.take_batch()
         if batch is not None:
             self._disk.write(batch)
             journal.synced(batch.position)
 
 
-def found(broker: Broker, name: str) -> User:
+def get_user(broker: Broker, name: str) -> User:
     user = broker.users.get(name)
     assert user is not None
     return user
 
 
-def test_the_first_start_makes_guest_and_the_default_vhost() -> None:
-    broker = Folder().start(Config())
-    guest = found(broker, "guest")
+def test_the_first_start_creates_guest_and_the_default_vhost() -> None:
+    broker = DataDirectory().start(Config())
+    guest = get_user(broker, "guest")
     assert guest.tags == ("administrator",)
     assert verify(guest.password_hash, b"guest")
     assert guest.has_permission(CONFIGURE, QUEUE, "any", "/")
     assert list(broker.vhosts) == ["/"]
 
 
-def test_the_first_user_and_virtual_host_may_have_other_names() -> None:
-    folder = Folder()
-    folder.start(Config(first_start=FirstStart("ann", "secret", "orders")))
-    broker = folder.start(Config(first_start=FirstStart("bob", "other", "v")))
+def test_the_first_user_and_vhost_are_configurable() -> None:
+    directory = DataDirectory()
+    directory.start(Config(first_start=FirstStart("ann", "secret", "orders")))
+    broker = directory.start(Config(first_start=FirstStart("bob", "other", "v")))
     assert (list(broker.users.users), list(broker.vhosts)) == (["ann"], ["orders"])
-    ann = found(broker, "ann")
+    ann = get_user(broker, "ann")
     assert ann.tags == ("administrator",)
     assert is_argon2(ann.password_hash or "")
     assert verify(ann.password_hash, b"secret")
     assert ann.has_permission(CONFIGURE, QUEUE, "any", "orders")
 
 
-def test_a_password_that_everybody_knows_is_named() -> None:
-    broker = Folder().start(Config(first_start=FirstStart("ann")))
+def test_a_well_known_default_password_causes_a_warning() -> None:
+    broker = DataDirectory().start(Config(first_start=FirstStart("ann")))
     assert [line.text for line in broker.turn.log_lines] == [
         "user 'ann' has the password 'guest', a well-known default: change it (amqbroker ctl "
         "change_password ann)"
     ]
 
 
-def test_only_the_first() -> None:
-    folder = Folder()
-    broker = folder.start(Config())
+def test_a_deleted_guest_and_default_vhost_are_not_recreated() -> None:
+    directory = DataDirectory()
+    broker = directory.start(Config())
     broker.journal.undefine(definitions.user_key("guest"))
     broker.journal.undefine(definitions.vhost_key("/"))
-    folder.write(broker.journal)
-    broker = folder.start(Config())
+    directory.write(broker.journal)
+    broker = directory.start(Config())
     assert (broker.users.users, broker.vhosts) == ({}, {})
 
 
-def test_a_first_start_with_users_of_its_own_makes_no_guest() -> None:
-    folder = Folder()
+def test_a_first_start_with_configured_users_creates_no_guest() -> None:
+    directory = DataDirectory()
     named = Config(users=(ConfiguredUser("a", password="secret"),), vhosts=(Vhost("v"),))
-    broker = folder.start(named)
+    broker = directory.start(named)
     assert (list(broker.users.users), list(broker.vhosts)) == (["a"], ["v"])
-    broker = folder.start(Config())
+    broker = directory.start(Config())
     assert (list(broker.users.users), list(broker.vhosts)) == ([], ["v"])
 
 
-def test_definitions_say_which_users_and_virtual_hosts_there_are() -> None:
-    folder = Folder()
+def test_a_definitions_file_suppresses_the_default_user_and_vhost() -> None:
+    directory = DataDirectory()
     imports = Config(definitions=Definitions(file="definitions.json"))
     for config in (imports, Config()):
-        broker = folder.start(config)
+        broker = directory.start(config)
         assert (broker.users.users, broker.vhosts) == ({}, {})
 
 
-def test_users_of_the_configuration_are_what_it_says() -> None:
+def test_configured_users_get_their_passwords_permissions_and_limits() -> None:
     config = Config(
         users=(
             ConfiguredUser(
@@ -137,8 +137,8 @@ def test_users_of_the_configuration_are_what_it_says() -> None:
             ConfiguredUser("b", password_hash=FIXED_HASH, max_channels=3),
         )
     )
-    broker = Folder().start(config)
-    first, second = found(broker, "a"), found(broker, "b")
+    broker = DataDirectory().start(config)
+    first, second = get_user(broker, "a"), get_user(broker, "b")
     assert first.password_hash is not None
     assert "secret" not in first.password_hash
     assert verify(first.password_hash, b"secret")
@@ -156,71 +156,71 @@ def test_users_of_the_configuration_are_what_it_says() -> None:
     assert not is_configured_user(broker, "guest")
 
 
-def test_users_go_with_their_line_and_vhosts_stay() -> None:
-    folder = Folder()
+def test_removal_from_the_config_deletes_a_user_but_keeps_a_vhost() -> None:
+    directory = DataDirectory()
     user = ConfiguredUser("a", password="secret", permissions={"v": Permission(".*", ".*", ".*")})
-    folder.start(Config(users=(user,), vhosts=(Vhost("v", max_queues=3),)))
-    broker = folder.start(Config(users=(ConfiguredUser("b", password="x"),)))
+    directory.start(Config(users=(user,), vhosts=(Vhost("v", max_queues=3),)))
+    broker = directory.start(Config(users=(ConfiguredUser("b", password="x"),)))
     assert list(broker.users.users) == ["b"]
     assert broker.vhosts["v"].max_queues == 3
     assert not is_configured_vhost(broker, "v")
 
 
-def test_a_named_user_of_the_data_folder_is_the_configurations_from_then_on() -> None:
-    folder = Folder()
-    folder.start(Config())
+def test_a_configured_user_replaces_a_stored_user_of_the_same_name() -> None:
+    directory = DataDirectory()
+    directory.start(Config())
     named = Config(users=(ConfiguredUser("guest", password="another"),))
-    broker = folder.start(named)
-    assert verify(found(broker, "guest").password_hash, b"another")
-    assert not found(broker, "guest").may_access_vhost("/")
+    broker = directory.start(named)
+    assert verify(get_user(broker, "guest").password_hash, b"another")
+    assert not get_user(broker, "guest").may_access_vhost("/")
     assert any(
         "replaces the user 'guest' in the data directory" in x.text for x in broker.turn.log_lines
     )
-    assert not any("replaced" in line.text for line in folder.start(named).turn.log_lines)
-    assert folder.start(Config()).users.users == {}
+    assert not any("replaced" in line.text for line in directory.start(named).turn.log_lines)
+    assert directory.start(Config()).users.users == {}
 
 
-def test_vhosts_are_brought_to_what_the_configuration_says() -> None:
-    folder = Folder()
+def test_stored_vhosts_are_updated_to_match_the_config() -> None:
+    directory = DataDirectory()
     first = Vhost("v", description="one", tags=("t",), max_queues=3, max_publish_byte_rate=9)
-    folder.start(Config(vhosts=(first,)))
+    directory.start(Config(vhosts=(first,)))
     second = Vhost("v", description="two", default_queue_type="quorum", max_connections=4)
-    vhost = folder.start(Config(vhosts=(second,))).vhosts["v"]
+    vhost = directory.start(Config(vhosts=(second,))).vhosts["v"]
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == ("two", (), "quorum")
     assert (vhost.max_connections, vhost.max_queues) == (4, NO_LIMIT)
     assert not vhost.publish_limit.is_limited()
 
 
-def test_a_start_that_changes_nothing_writes_nothing() -> None:
-    folder = Folder()
+def test_a_start_with_an_unchanged_config_writes_nothing() -> None:
+    directory = DataDirectory()
     config = Config(users=(ConfiguredUser("a", password="x"),), vhosts=(Vhost("v"),))
-    folder.start(config)
-    broker = folder.start(config)
+    directory.start(config)
+    broker = directory.start(config)
     assert broker.journal.is_idle()
     assert broker.journal.take_batch() is None
 
 
-def test_nobody_at_all_is_worth_a_warning() -> None:
-    folder = Folder()
-    broker = folder.start(Config())
+def test_a_start_without_any_user_logs_a_warning() -> None:
+    directory = DataDirectory()
+    broker = directory.start(Config())
     broker.journal.undefine(definitions.user_key("guest"))
-    folder.write(broker.journal)
-    assert [line.text for line in folder.start(Config()).turn.log_lines] == [
+    directory.write(broker.journal)
+    assert [line.text for line in directory.start(Config()).turn.log_lines] == [
         "no users exist: add one to allow logins (amqbroker ctl add_user)"
     ]
 
 
 def reconfigured(broker: Broker, config: Config) -> int:
-    """Take over another configuration; the position to wait for."""
+    """Reload with another configuration, and return the journal position to wait for."""
     before, broker.config = broker.config, config
     return apply_changes(broker, before)
 
 
-def test_a_running_broker_takes_over_what_differs() -> None:
-    folder = Folder()
+def test_a_reload_applies_only_the_changed_users_and_vhosts() -> None:
+    directory = DataDirectory()
     ann = ConfiguredUser("ann", password="one", permissions={"/": Permission(".*")})
     bob = ConfiguredUser("bob", password="bob")
-    broker = folder.start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
+    broker = directory.start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
     user = broker.users.get("ann")
     unchanged = broker.users.get("bob")
     assert user is not None
@@ -239,10 +239,10 @@ def test_a_running_broker_takes_over_what_differs() -> None:
     assert "v" in broker.vhosts
 
 
-def test_what_a_cluster_does_not_know_of_a_configuration() -> None:
+def test_config_differences_lists_the_definitions_that_need_updating() -> None:
     ann = ConfiguredUser("ann", password="one", permissions={"/": Permission(".*")})
     bob = ConfiguredUser("bob", password="bob")
-    broker = Folder().start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
+    broker = DataDirectory().start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
     assert config_differences(broker) == []
     other = ConfiguredUser("ann", password="two", permissions={"/": Permission(".*")})
     broker.config = Config(vhosts=(Vhost("/", max_queues=5), Vhost("v")), users=(other, bob))
@@ -251,38 +251,38 @@ def test_what_a_cluster_does_not_know_of_a_configuration() -> None:
     for key, value in changes:
         apply_definition(broker, key, value, is_transient=False)
     assert config_differences(broker) == []
-    assert verify(found(broker, "ann").password_hash, b"two")
+    assert verify(get_user(broker, "ann").password_hash, b"two")
     assert broker.vhosts["/"].max_queues == 5
 
 
-def test_a_user_that_is_named_no_longer_goes_and_a_virtual_host_stays() -> None:
+def test_a_reload_deletes_an_unlisted_user_but_keeps_an_unlisted_vhost() -> None:
     ann = ConfiguredUser("ann", password="one")
-    broker = Folder().start(Config(vhosts=(Vhost("/"), Vhost("v")), users=(ann,)))
+    broker = DataDirectory().start(Config(vhosts=(Vhost("/"), Vhost("v")), users=(ann,)))
     reconfigured(broker, Config(vhosts=(Vhost("/"),)))
     assert broker.users.get("ann") is None
     assert "v" in broker.vhosts
 
 
-def test_a_user_of_the_folder_that_comes_to_be_named_is_the_configurations() -> None:
-    folder = Folder()
-    broker = folder.start(Config())
+def test_a_reload_turns_a_stored_user_into_a_configured_user() -> None:
+    directory = DataDirectory()
+    broker = directory.start(Config())
     guest = broker.users.get("guest")
     named = ConfiguredUser("guest", password="other")
     assert reconfigured(broker, Config(users=(named,))) > 0
     assert broker.users.get("guest") is guest
     assert guest is not None
     assert verify(guest.password_hash, b"other")
-    folder.write(broker.journal)
-    assert folder.start(Config()).users.get("guest") is None
+    directory.write(broker.journal)
+    assert directory.start(Config()).users.get("guest") is None
 
 
-def test_a_guest_whose_password_everybody_knows() -> None:
-    folder = Folder()
-    broker = folder.start(Config())
+def test_the_default_guest_password_is_detected() -> None:
+    directory = DataDirectory()
+    broker = directory.start(Config())
     assert guest_has_default_password(broker)
-    found(broker, "guest").set_password_hash(FIXED_HASH)
+    get_user(broker, "guest").set_password_hash(FIXED_HASH)
     assert not guest_has_default_password(broker)
-    found(broker, "guest").set_password_hash(None)
+    get_user(broker, "guest").set_password_hash(None)
     assert not guest_has_default_password(broker)
     broker.users.remove("guest")
     assert not guest_has_default_password(broker)

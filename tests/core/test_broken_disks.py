@@ -15,12 +15,12 @@ from tests.support.node import core
 from tests.support.peer import Channel
 from tests.support.queues.paging import PagingNode
 
-# The night's run: AMQBROKER_BROKEN_DISKS=100000.
+# For a long run, set AMQBROKER_BROKEN_DISKS=100000.
 RUNS = int(os.environ.get("AMQBROKER_BROKEN_DISKS", "60"))
 
 
-class BrokenLife:
-    """The messages of a queue, by number: those that wait, and the tags of those that are out."""
+class RandomWorkload:
+    """A random workload on one queue, with a model of its ready and unacked messages."""
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
@@ -39,7 +39,7 @@ class BrokenLife:
         self.held: dict[int, int] = {}
 
     def step(self) -> None:
-        """Nobody can get anything from a disk that is slow."""
+        """Perform one random action. Gets are skipped while the disk is slow."""
         node, random = self.node, self.random
         action = random.choice(["publish"] * 12 + ["get"] * 3 + ["settle"] * 3 + ["disk"] * 2)
         if action == "publish":
@@ -54,7 +54,7 @@ class BrokenLife:
             self.get()
 
     def publish(self, ch: Channel) -> None:
-        """Unless the node holds it back."""
+        """Publish a message, unless the channel is throttled."""
         if self.node.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
             return
         self.number += 1
@@ -63,7 +63,7 @@ class BrokenLife:
         ch.publish(body, key="q", properties=PERSISTENT if self.random.random() < 0.6 else None)
 
     def get(self) -> None:
-        """The first message, kept."""
+        """Get the first message without acknowledging it."""
         if self.ready:
             message = self.ch.must_get("q")
             number = self.ready.pop(0)
@@ -71,7 +71,7 @@ class BrokenLife:
             self.held[number] = message.tag
 
     def settle(self) -> None:
-        """Ack one, or give it back."""
+        """Acknowledge or requeue a random unacked message."""
         if self.held:
             number = self.random.choice(list(self.held))
             tag = self.held.pop(number)
@@ -83,21 +83,21 @@ class BrokenLife:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_a_disk_that_breaks_takes_nothing_along(seed: int) -> None:
-    life = BrokenLife(seed)
-    for _ in range(life.random.randint(5, 60)):
-        life.step()
-    life.node.break_disk()
-    life.node.disk_is_slow = False
-    life.node.run()
-    for _ in range(life.random.randint(0, 10)):
-        life.random.choice([life.get, life.settle])()
-    other = life.node.channel()
-    assert numbers(other) == life.ready
-    life.ch.close()
-    assert numbers(other) == sorted(life.held)
+def test_a_disk_failure_loses_no_message_while_the_node_runs(seed: int) -> None:
+    workload = RandomWorkload(seed)
+    for _ in range(workload.random.randint(5, 60)):
+        workload.step()
+    workload.node.break_disk()
+    workload.node.disk_is_slow = False
+    workload.node.run()
+    for _ in range(workload.random.randint(0, 10)):
+        workload.random.choice([workload.get, workload.settle])()
+    other = workload.node.channel()
+    assert numbers(other) == workload.ready
+    workload.ch.close()
+    assert numbers(other) == sorted(workload.held)
 
 
 def numbers(ch: Channel) -> list[int]:
-    """All that is ready."""
+    """Drain the queue, and return the message numbers."""
     return [int(body.split(b" ")[0]) for body in ch.get_bodies("q")]

@@ -12,7 +12,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_every_queue_has_an_id_of_its_own() -> None:
+def test_queue_ids_are_unique_and_increasing() -> None:
     broker = make_broker()
     vhost = broker.vhosts["/"]
     ids = [
@@ -22,7 +22,7 @@ def test_every_queue_has_an_id_of_its_own() -> None:
     assert ids == sorted(set(ids))
 
 
-def test_only_a_durable_queue_has_a_position_to_wait_for() -> None:
+def test_only_creating_a_durable_queue_waits_for_the_journal() -> None:
     broker = make_broker()
     vhost = broker.vhosts["/"]
     _, durable = broker.create_queue(vhost, "d", True, False, 0, {})
@@ -33,7 +33,7 @@ def test_only_a_durable_queue_has_a_position_to_wait_for() -> None:
     assert broker.is_durable(transient)
 
 
-def test_a_broken_journal_makes_nothing_durable() -> None:
+def test_no_position_becomes_durable_after_a_journal_failure() -> None:
     journal = Journal()
     broker = make_broker(journal)
     journal.failed("gone")
@@ -41,7 +41,7 @@ def test_a_broken_journal_makes_nothing_durable() -> None:
     assert not broker.is_durable(position)
 
 
-def test_a_queue_expires_when_it_was_unused_for_its_time(node: MemoryNode, ch: Channel) -> None:
+def test_an_unused_queue_is_deleted_after_x_expires(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-expires": 1000})
     node.advance(0.9)
     assert "q" in node.vhost().queues
@@ -51,7 +51,9 @@ def test_a_queue_expires_when_it_was_unused_for_its_time(node: MemoryNode, ch: C
 
 
 @pytest.mark.parametrize("use", ["declare", "passive", "get"])
-def test_use_starts_the_time_again(node: MemoryNode, ch: Channel, use: str) -> None:
+def test_a_declare_or_get_resets_the_queue_expiry_timer(
+    node: MemoryNode, ch: Channel, use: str
+) -> None:
     arguments = {"x-expires": 1000}
     ch.declare_queue("q", arguments=arguments)  # type: ignore[arg-type]
     for _ in range(5):
@@ -66,7 +68,7 @@ def test_use_starts_the_time_again(node: MemoryNode, ch: Channel, use: str) -> N
     assert "q" not in node.vhost().queues
 
 
-def test_publishing_is_no_use(node: MemoryNode, ch: Channel) -> None:
+def test_publishing_does_not_reset_the_queue_expiry_timer(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-expires": 1000})
     node.advance(0.9)
     ch.publish(b"m", key="q")
@@ -74,7 +76,7 @@ def test_publishing_is_no_use(node: MemoryNode, ch: Channel) -> None:
     assert not ch.queue_exists("q")
 
 
-def test_a_consumer_uses_its_queue_until_it_goes(node: MemoryNode, ch: Channel) -> None:
+def test_a_queue_does_not_expire_while_it_has_a_consumer(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-expires": 1000})
     ch.consume("q", "t")
     node.advance(10.3)
@@ -85,7 +87,7 @@ def test_a_consumer_uses_its_queue_until_it_goes(node: MemoryNode, ch: Channel) 
     assert "q" not in node.vhost().queues
 
 
-def test_the_expiry_of_a_deleted_queue_does_not_touch_the_next(
+def test_a_deleted_queues_expiry_does_not_affect_a_new_queue_of_that_name(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", arguments={"x-expires": 1000})
@@ -96,8 +98,8 @@ def test_the_expiry_of_a_deleted_queue_does_not_touch_the_next(
     assert ch.queue_exists("q")
 
 
-def test_a_deleted_queue_waits_for_no_expiry(node: MemoryNode, ch: Channel) -> None:
-    """Ten years may be long: neither it nor its timer is kept for that."""
+def test_deleting_a_queue_cancels_its_x_expires_timer(node: MemoryNode, ch: Channel) -> None:
+    """Otherwise the timer would keep the queue in memory for up to ten years."""
     for number in range(300):
         ch.declare_queue(f"q{number}", arguments={"x-expires": 315_360_000_000})
         ch.delete_queue(f"q{number}")
@@ -105,7 +107,7 @@ def test_a_deleted_queue_waits_for_no_expiry(node: MemoryNode, ch: Channel) -> N
     assert len(node.broker.timers._heap) <= 200
 
 
-def test_an_auto_delete_queue_goes_once_with_several_consumers_of_one_channel(
+def test_closing_a_channel_with_several_consumers_auto_deletes_the_queue(
     node: MemoryNode, ch: Channel
 ) -> None:
     other = node.channel()
@@ -132,7 +134,9 @@ def test_an_auto_delete_queue_stays_for_the_consumer_of_another_connection(
     assert not other.queue_exists("q")
 
 
-def test_an_auto_delete_queue_that_had_no_consumer_stays(node: MemoryNode, ch: Channel) -> None:
+def test_an_auto_delete_queue_that_never_had_a_consumer_is_kept(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", auto_delete=True)
     ch.fill("q", b"m")
     ch.must_get("q")
@@ -140,7 +144,7 @@ def test_an_auto_delete_queue_that_had_no_consumer_stays(node: MemoryNode, ch: C
     assert node.channel().get_bodies("q") == [b"m"]
 
 
-def test_an_exclusive_queue_goes_with_its_connection_and_with_no_channel(
+def test_an_exclusive_queue_is_deleted_with_its_connection_not_its_channel(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", exclusive=True)
@@ -153,10 +157,10 @@ def test_an_exclusive_queue_goes_with_its_connection_and_with_no_channel(
     assert exclusive == {}
 
 
-def test_an_exclusive_queue_that_was_deleted_is_not_deleted_again(
+def test_a_deleted_exclusive_queue_is_not_deleted_again_on_disconnect(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """By its owner's end: another queue may have its name by then."""
+    """Another queue may have the same name by then."""
     ch.declare_queue("q", exclusive=True)
     ch.delete_queue("q")
     other = node.channel()
@@ -178,13 +182,13 @@ def test_deleting_a_queue_drops_its_messages_from_the_journal(
     assert node.broker.vhosts["/"].queues == {}
 
 
-def test_reply_consumers_are_no_consumers_of_a_queue(node: MemoryNode, ch: Channel) -> None:
+def test_a_direct_reply_to_consumer_creates_no_queue(node: MemoryNode, ch: Channel) -> None:
     ch.send(Basic.Consume(queue="amq.rabbitmq.reply-to", no_ack=True, consumer_tag="t"))
     ch.expect(Basic.ConsumeOk)
     assert node.vhost().queues == {}
 
 
-def test_the_time_of_day_is_read_whenever_it_is_asked_for() -> None:
+def test_wall_ms_reads_the_clock_on_every_call() -> None:
     broker = make_broker()
     broker.now = 2.5
     assert broker.wall_ms() == 2_500

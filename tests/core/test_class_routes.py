@@ -44,7 +44,7 @@ def topic_address(key):
     st.lists(st.tuples(DESTINATIONS, keys("a", "b", "", "*", "#")), max_size=6),
     st.lists(keys("a", "b", "x", "y", "", "*"), max_size=8),
 )
-def test_topic_routes(changes, routing_keys):
+def test_cached_topic_routes_equal_uncached_ones(changes, routing_keys):
     vhost = make_vhost()
     exchange = vhost.exchange("amq.topic")
     for destination, pattern in changes + changes[:2]:
@@ -59,7 +59,7 @@ def test_topic_routes(changes, routing_keys):
     st.lists(HEADERS, max_size=6),
     st.sampled_from([None, "amq.direct"]),
 )
-def test_headers_routes(changes, messages, alternate):
+def test_cached_headers_routes_equal_uncached_ones(changes, messages, alternate):
     vhost = make_vhost()
     exchange = vhost.exchange("amq.headers")
     exchange.alternate = alternate
@@ -71,7 +71,7 @@ def test_headers_routes(changes, messages, alternate):
             assert found is None or found == list(expected.values())
 
 
-def test_unique_keys_share_one_class_and_do_not_fill_the_route_cache():
+def test_keys_that_match_the_same_bindings_share_one_cached_route():
     vhost = make_vhost()
     vhost.bind(vhost.exchange("amq.topic"), Binding(Destination(QUEUE, "a"), "order.*", {}))
     for number in range(2 * CLASS_ROUTES_ADMITTED_MAX):
@@ -80,7 +80,7 @@ def test_unique_keys_share_one_class_and_do_not_fill_the_route_cache():
     assert len(vhost.routes) == CLASS_ROUTES_ADMITTED_MAX
 
 
-def test_number_of_classes_is_limited():
+def test_the_number_of_cached_route_classes_is_bounded():
     vhost = make_vhost()
     exchange = vhost.exchange("amq.headers")
     vhost.bind(exchange, Binding(Destination(QUEUE, "a"), "", {"id": 0}))

@@ -14,7 +14,7 @@ def announced(node):
 @pytest.mark.parametrize(
     ("value", "name"), [("east", "east"), (7, "7"), ("a\ud800", "a?"), ("ü" * 5000, "ü" * 127)]
 )
-def test_the_handshake_follows_the_global_parameter(value, name):
+def test_the_handshake_announces_the_cluster_name_parameter(value, name):
     node = MemoryNode()
     set_global_parameter(node.broker, "cluster_name", value)
     assert announced(node) == name

@@ -17,8 +17,10 @@ from tests.support.peer import Channel
 from tests.support.queues.paging import fill, press
 
 
-def test_what_keeps_the_oldest_journal_file_is_moved(node: MemoryNode, ch: Channel) -> None:
-    """A message that waits, one that is out, and one that came back; in order afterwards."""
+def test_compaction_rewrites_the_live_entries_of_the_oldest_journal_file(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """A ready, an unacked and a requeued message keep their order after a restart."""
     journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, b"out", b"back", b"waits")
@@ -37,8 +39,8 @@ def test_what_keeps_the_oldest_journal_file_is_moved(node: MemoryNode, ch: Chann
     assert out.body == b"out"
 
 
-def test_a_file_that_hardly_anything_lives_in_goes_at_once(node: MemoryNode, ch: Channel) -> None:
-    """A start reads all files: one queue that nobody takes from must not keep those of others."""
+def test_a_sparse_journal_file_is_compacted_immediately(node: MemoryNode, ch: Channel) -> None:
+    """Startup reads every file, so one idle queue must not keep old files alive."""
     journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, b"out", b"waits")
@@ -54,10 +56,8 @@ def test_a_file_that_hardly_anything_lives_in_goes_at_once(node: MemoryNode, ch:
     assert node.channel().get_bodies("q") == [b"out", b"waits"]
 
 
-def test_a_long_queue_that_rests_is_written_once_more_and_never_again(
-    node: MemoryNode, ch: Channel
-) -> None:
-    """Dead letters that wait for somebody must not go from file to file."""
+def test_compaction_moves_a_long_idle_queue_to_segments(node: MemoryNode, ch: Channel) -> None:
+    """Otherwise its messages would be copied from one journal file to the next."""
     journal = node.broker.journal
     journal.file_bytes_max = 2_000_000
     bodies = [b"%d" % number for number in range(300)]
@@ -72,10 +72,10 @@ def test_a_long_queue_that_rests_is_written_once_more_and_never_again(
     assert ch.get_bodies("q") == bodies
 
 
-def test_a_file_that_large_messages_live_in_stays_for_a_while(
+def test_a_journal_file_with_much_live_data_is_not_compacted_early(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """To write them with each file once more would be as much again."""
+    """Copying that data into every new file would multiply the writes."""
     journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, bytes(5000))
@@ -87,7 +87,7 @@ def test_a_file_that_large_messages_live_in_stays_for_a_while(
     assert min(node._disk.files) == 1
 
 
-def test_what_was_settled_meanwhile_is_not_moved(node: MemoryNode, ch: Channel) -> None:
+def test_compaction_does_not_restore_an_acknowledged_message(node: MemoryNode, ch: Channel) -> None:
     journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, b"1", b"2")
@@ -103,8 +103,8 @@ def test_what_was_settled_meanwhile_is_not_moved(node: MemoryNode, ch: Channel) 
     assert node.channel().get_bodies("q") == [b"2"]
 
 
-def test_the_disk_rests_however_much_is_out_for_delivery(node: MemoryNode, ch: Channel) -> None:
-    """More than the files that are kept anyway: writing it once more would gain nothing."""
+def test_compaction_stays_idle_when_all_live_data_is_unacked(node: MemoryNode, ch: Channel) -> None:
+    """Rewriting the unacked messages would free no space."""
     journal = node.broker.journal
     journal.file_bytes_max = 2000
     fill(ch, *[b"%500d" % number for number in range(100)])
@@ -120,8 +120,9 @@ def test_the_disk_rests_however_much_is_out_for_delivery(node: MemoryNode, ch: C
     assert len(node.channel().get_bodies("q")) == 100
 
 
-def test_a_long_queue_that_is_in_newer_files_stays_in_memory(node: MemoryNode, ch: Channel) -> None:
-    """Only what keeps an old file is moved."""
+def test_compacting_an_old_file_leaves_queues_in_newer_files_in_memory(
+    node: MemoryNode, ch: Channel
+) -> None:
     journal = node.broker.journal
     fill(ch, b"old")
     old = journal._file.number
@@ -152,8 +153,10 @@ def test_a_long_tail_in_the_oldest_file_becomes_a_segment(node: MemoryNode, ch: 
     assert ch.get_bodies("q") == bodies
 
 
-def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(node: MemoryNode, ch: Channel) -> None:
-    """It waits for a full queue, and is still its old queue's."""
+def test_a_dead_letter_behind_an_evicted_one_does_not_block_compaction(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """The dead letter waits for a full target, and still belongs to its source queue."""
     node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -186,7 +189,7 @@ def test_a_dead_letter_behind_one_on_disk_keeps_no_old_file(node: MemoryNode, ch
 
 @pytest.mark.parametrize("file_bytes_max", [2000, 20_000], ids=["crowded", "sparse"])
 @pytest.mark.parametrize("arguments", [{}, {"x-message-deduplication": True}])
-def test_an_idle_message_keeps_no_journal_files_of_mirrors(
+def test_an_idle_message_does_not_block_compaction_on_mirrors(
     file_bytes_max: int, arguments: FieldTable
 ) -> None:
     cluster = MemoryCluster()

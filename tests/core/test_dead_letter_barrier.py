@@ -8,9 +8,11 @@ from tests.support.cluster.replicas import declared
 from tests.support.queues.delays import delayed
 
 
-def ladder(cluster, kind):
-    """Queues of `a` through which a message needs several steps to reach `q`, which `b` leads.
-    Returns a function that publishes through `a`."""
+def declare_chain(cluster, kind):
+    """Declare a chain of queues, led by `a`, that ends in the queue `q`, led by `b`.
+
+    Return a function that publishes to the chain through `a`.
+    """
     declared(cluster, "b")
     ch = channel(cluster, "a")
     if kind == "delay":
@@ -33,9 +35,9 @@ def check_one_extra_copy_at_most(cluster):
 
 @pytest.mark.parametrize("kind", ["delay", "dead letter"])
 @pytest.mark.parametrize("turns", [None, 4, 10, 19, 28])
-def test_a_node_that_was_isolated_adds_one_copy_at_most(cluster, kind, turns):
-    """It is cut off before the publish, or so many turns after it."""
-    publish = ladder(cluster, kind)
+def test_isolating_a_node_duplicates_a_message_at_most_once(cluster, kind, turns):
+    """The node is isolated before the publish, or `turns` turns after it."""
+    publish = declare_chain(cluster, kind)
     cuts = {frozenset("ab"), frozenset("ac")}
     if turns is None:
         cluster.cuts = cuts
@@ -52,9 +54,9 @@ def test_a_node_that_was_isolated_adds_one_copy_at_most(cluster, kind, turns):
 
 
 @pytest.mark.parametrize("kind", ["delay", "dead letter"])
-def test_a_leader_that_dies_while_a_mirror_hangs_leaves_one_extra_copy_at_most(cluster, kind):
-    """The other mirror has every step that the message has made, and none is settled."""
-    publish = ladder(cluster, kind)
+def test_a_failover_with_a_stalled_mirror_duplicates_at_most_once(cluster, kind):
+    """The other mirror has a copy from every step of the chain, and none is settled."""
+    publish = declare_chain(cluster, kind)
     cluster.slow_disks = {"c"}
     publish()
     cluster.advance(1.5)
@@ -64,8 +66,8 @@ def test_a_leader_that_dies_while_a_mirror_hangs_leaves_one_extra_copy_at_most(c
     check_one_extra_copy_at_most(cluster)
 
 
-def test_a_dead_letter_that_may_be_a_repeat_stays_marked_on_its_way(cluster):
-    ladder(cluster, "dead letter")
+def test_a_possible_duplicate_stays_marked_through_a_dead_letter_chain(cluster):
+    declare_chain(cluster, "dead letter")
     dies = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "s0"}
     declared(cluster, "b", "first", **dies, **{"x-message-ttl": 3000}).publish(b"m", key="first")
     cluster.nodes["b"].stop()

@@ -21,9 +21,9 @@ from tests.support.messages import PERSISTENT
 from tests.support.node import core, items
 from tests.support.peer import Channel
 
-# The night's run: AMQBROKER_POWER_CUTS=100000.
+# For a long run, set AMQBROKER_POWER_CUTS=100000.
 RUNS = int(os.environ.get("AMQBROKER_POWER_CUTS", "60"))
-LIVES = 4
+RESTARTS = 4
 STEPS = 14
 
 
@@ -33,7 +33,7 @@ def _to(target: str, **others: int) -> FieldTable:
     return arguments
 
 
-# In the order in which they are emptied to be looked at: a message may only go to a later one.
+# Listed in the order in which they are drained. Dead letters go only to later queues.
 QUEUES: dict[str, FieldTable] = {
     "first": _to("work"),
     "work": _to("dead", delivery_limit=2),
@@ -45,15 +45,15 @@ QUEUES: dict[str, FieldTable] = {
 }
 
 
-class Life:
-    """What was done, and what may be found."""
+class DeadLetterWorkload:
+    """A random dead-lettering workload, with a model of the messages that must survive."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        # What is out for delivery must fit into the files that are kept.
+        # The unacked messages must fit into the journal files that are kept.
         self.node = PowerCutNode(self.random, (600, 2_000))
         self.number = 0
-        # How often each message is there; those that are not confirmed are in `maybe` as well.
+        # The number of copies of each message. Unconfirmed messages are also in `maybe`.
         self.copies: dict[int, int] = {}
         self.maybe: set[int] = set()
         self.ch: Channel
@@ -63,15 +63,15 @@ class Life:
         self.held: list[tuple[str, int, int]] = []  # queue, number, tag
 
     def run(self) -> None:
-        """Some lives, each with a look at its begin."""
+        """Run through several restarts, and check the messages after each."""
         setup = self.node.channel()
         for name, arguments in QUEUES.items():
             setup.declare_queue(name, durable=True, arguments=arguments)
         clean = True
-        for life in range(LIVES):
+        for life in range(RESTARTS):
             self.begin(clean)
             disk = self.node.folder.disk
-            clean = life == LIVES - 1 or self.random.random() < 0.15
+            clean = life == RESTARTS - 1 or self.random.random() < 0.15
             if not clean:
                 disk.fail_at_call = disk.calls + self.random.randint(1, 60)
             try:
@@ -83,17 +83,17 @@ class Life:
                 continue
             disk.fail_at_call = 0
             if clean:
-                self.hear()
+                self.read_confirms()
                 self.node.restart(clean=True)
             else:
                 self.node.cut_power()
         self.begin(clean)
 
     def begin(self, clean: bool) -> None:
-        """Connect, and compare."""
+        """Compare the recovered messages with the model, and reconnect."""
         node = self.node
         self.held = []
-        found = self.look()
+        found = self.count_copies()
         confirmed = {number for number in self.copies if number not in self.maybe}
         assert confirmed <= set(found), confirmed - set(found)
         assert set(found) <= set(self.copies) | self.maybe
@@ -107,8 +107,8 @@ class Life:
         self.confirmed = 0
         self.unconfirmed = []
 
-    def look(self) -> dict[int, int]:
-        """How often each message is there. They stay, but may die of being looked at."""
+    def count_copies(self) -> dict[int, int]:
+        """Count the copies of each message, and requeue them, which may dead-letter some."""
         found: dict[int, int] = {}
         peek = self.node.channel()
         seen = -1
@@ -118,7 +118,7 @@ class Life:
                 while (message := peek.get(name)) is not None:
                     number = int(message.body.split(b" ")[0])
                     found[number] = found.get(number, 0) + 1
-            # The narrow queue has room now for what waits for it.
+            # The queue `narrow` now has room for its pending dead letters.
             self.node.advance(1.1)
         assert core(self.node.node).dead_letters.entries() == []
         peek.peer.drop()
@@ -126,8 +126,8 @@ class Life:
         return found
 
     def step(self) -> None:
-        """One thing that a client does, or time."""
-        self.hear()
+        """Perform one random client action, or advance the clock."""
+        self.read_confirms()
         action = self.random.choice(["publish"] * 5 + ["get"] * 5 + ["settle"] * 5 + ["wait"] * 2)
         if action == "publish":
             self.publish(self.random.randint(1, 8))
@@ -144,7 +144,7 @@ class Life:
             self.node.advance(self.random.choice([0.1, 0.3, 1.2]))
 
     def publish(self, count: int) -> None:
-        """Persistent messages, some with an expiration of their own."""
+        """Publish persistent messages, some with a per-message TTL."""
         for _ in range(count):
             name = self.random.choice(["first", "work", "timed", "short", "tight"])
             self.number += 1
@@ -156,21 +156,21 @@ class Life:
             if self.random.random() < 0.3:
                 properties = Basic.Properties(delivery_mode=2, expiration="150")
             self.publisher.publish(body, key=name, properties=properties)
-        self.hear()
+        self.read_confirms()
 
-    def hear(self) -> None:
-        """Confirms, which come in order."""
+    def read_confirms(self) -> None:
+        """Process the confirms received so far, which arrive in order."""
         for item in items(self.publisher):
             assert isinstance(item, Basic.Ack), item
             while self.confirmed < (item.delivery_tag or 0):
                 self.confirmed += 1
                 number = self.unconfirmed.pop(0)
-                # One that was acked meanwhile may still come back.
+                # A message that was acknowledged meanwhile may reappear after a crash.
                 if number in self.copies:
                     self.maybe.discard(number)
 
     def settle(self) -> None:
-        """Ack, reject or give back some."""
+        """Acknowledge, reject or requeue some unacked messages."""
         for _ in range(self.random.randint(1, len(self.held))):
             name, number, tag = self.held.pop(self.random.randrange(len(self.held)))
             how = self.random.choice(["ack", "nack", "reject", "reject", "reject"])
@@ -189,5 +189,5 @@ class Life:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_power_cuts_while_messages_die(seed: int) -> None:
-    Life(seed).run()
+def test_power_failures_during_dead_lettering_lose_no_message(seed: int) -> None:
+    DeadLetterWorkload(seed).run()

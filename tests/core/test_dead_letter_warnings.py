@@ -1,4 +1,4 @@
-"""The log says once why dead letters wait or skip a target."""
+"""Held and skipped dead letters are logged once, with the reason."""
 
 from tests.support.queues.dead_letters import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
 
@@ -7,14 +7,14 @@ def warnings(node):
     return [line for line in node.log_lines if "dead letter" in line]
 
 
-def test_a_missing_route_is_logged_once(node, ch):
+def test_a_missing_dead_letter_route_is_logged_once(node, ch):
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     (line,) = warnings(node)
     assert "are held, because exchange 'dlx' routes them to no queue" in line
 
 
-def test_a_full_target_is_logged_once(node, ch):
+def test_a_full_dead_letter_target_is_logged_once(node, ch):
     add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
@@ -23,7 +23,7 @@ def test_a_full_target_is_logged_once(node, ch):
     assert ch.purge("q") == len(BODIES)
 
 
-def test_a_cycle_beside_another_target_is_not_logged_as_a_drop(node, ch):
+def test_a_cycle_is_not_logged_as_a_drop_if_another_target_exists(node, ch):
     add_target(ch, "q", {**AT_LEAST_ONCE, "x-message-ttl": 100})
     add_target(ch)
     ch.fill("q", *BODIES)
@@ -33,7 +33,7 @@ def test_a_cycle_beside_another_target_is_not_logged_as_a_drop(node, ch):
     assert ch.get_bodies("dead") == BODIES
 
 
-def test_the_loss_of_an_overflowing_message_names_the_overflow_mode(node, ch):
+def test_the_warning_about_a_lost_dead_letter_recommends_reject_publish(node, ch):
     add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-max-length": 1})
     for body in BODIES:

@@ -20,7 +20,7 @@ from tests.support.peer import Channel
 
 
 def to(key: str | None, exchange: str = "") -> FieldTable:
-    """Arguments of a queue that dead-letters."""
+    """Return the arguments of a queue that dead-letters to the given key and exchange."""
     arguments: FieldTable = {"x-dead-letter-exchange": exchange}
     if key is not None:
         arguments["x-dead-letter-routing-key"] = key
@@ -28,19 +28,19 @@ def to(key: str | None, exchange: str = "") -> FieldTable:
 
 
 def warnings(node: MemoryNode) -> list[str]:
-    """What the log says of dead letters."""
+    """Return the log lines about dead letters."""
     return [line for line in node.log_lines if "dead letters" in line]
 
 
 def reject_all(ch: Channel, queue: str, count: int) -> None:
-    """Reject the first messages of a queue, all at once."""
+    """Reject the first `count` messages of a queue with one nack."""
     tag = 0
     for _ in range(count):
         tag = ch.must_get(queue).tag
     ch.nack(tag, multiple=True, requeue=False)
 
 
-def test_a_fanout_of_a_thousand_queues(node: MemoryNode, ch: Channel) -> None:
+def test_dead_letters_fan_out_to_a_thousand_queues(node: MemoryNode, ch: Channel) -> None:
     ch.declare_exchange("dlx", "fanout")
     for number in range(1000):
         ch.declare_queue(f"q{number}")
@@ -53,7 +53,7 @@ def test_a_fanout_of_a_thousand_queues(node: MemoryNode, ch: Channel) -> None:
         assert [entry.message.body for entry in entries] == [b"1", b"2"]
 
 
-def test_a_turn_sends_on_a_slice(node: MemoryNode, ch: Channel) -> None:
+def test_a_turn_routes_a_bounded_number_of_dead_letters(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments=to("dead"))
     count = DEAD_LETTERS_PER_TURN + 10
@@ -74,7 +74,9 @@ def test_a_turn_sends_on_a_slice(node: MemoryNode, ch: Channel) -> None:
     assert bodies == [b"%d" % number for number in range(count)]
 
 
-def test_a_letter_to_many_queues_counts_as_many(node: MemoryNode, ch: Channel) -> None:
+def test_each_target_queue_counts_towards_the_per_turn_dead_letter_limit(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_exchange("dlx", "fanout")
     for number in range(4):
         ch.declare_queue(f"q{number}")
@@ -95,9 +97,10 @@ def test_a_letter_to_many_queues_counts_as_many(node: MemoryNode, ch: Channel) -
 
 
 @pytest.mark.parametrize("limit", ["letters", "bytes"])
-def test_letters_wait_for_a_slow_disk(node: MemoryNode, ch: Channel, limit: str) -> None:
-    """What has died is not piled up in memory while the disk is busy, and nobody asks for turns in
-    which nothing could be done."""
+def test_dead_lettering_is_throttled_by_a_slow_disk(
+    node: MemoryNode, ch: Channel, limit: str
+) -> None:
+    """Dead letters do not pile up in memory, and the node does not busy-loop meanwhile."""
     ch.declare_queue("dead", durable=True)
     ch.declare_queue("q", durable=True, arguments={**to("dead"), "x-message-ttl": 100})
     count = 4 * NODE_UNROUTED_MAX
@@ -109,7 +112,7 @@ def test_letters_wait_for_a_slow_disk(node: MemoryNode, ch: Channel, limit: str)
     node.paused = True
     node.now += 1.0
     node.node.fire_timers(node.now)
-    # No batch is taken: the disk does nothing.
+    # No batch is taken, so nothing is written.
     node.settle()
     sent = node.queue("dead").ready_count()
     assert 1000 <= sent < count // 2
@@ -123,7 +126,9 @@ def test_letters_wait_for_a_slow_disk(node: MemoryNode, ch: Channel, limit: str)
     assert broker.dead_letters.entries() == []
 
 
-def test_a_consumer_cannot_reject_without_end(node: MemoryNode, ch: Channel) -> None:
+def test_deliveries_pause_while_the_dead_letter_backlog_is_full(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("dead", durable=True)
     ch.declare_queue("q", durable=True, arguments=to("dead"))
     ch.fill("q", *[b"%d" % number for number in range(100)], properties=PERSISTENT)
@@ -136,15 +141,14 @@ def test_a_consumer_cannot_reject_without_end(node: MemoryNode, ch: Channel) -> 
     for number in range(10):
         consumer.nack(consumer.expect_delivery(b"%d" % number).tag, requeue=False)
     consumer.expect_nothing()
-    # A get still finds what is there.
+    # A basic.get still succeeds.
     assert ch.must_get("q").body == b"10"
     broker.dead_letters.unsynced_max = 100
     node.run()
     consumer.expect_delivery(b"11")
 
 
-def test_queues_discard_in_turns(node: MemoryNode, ch: Channel) -> None:
-    """One that has much to discard does not keep another one from it."""
+def test_queues_share_the_dead_letter_backlog_fairly(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("dead")
     for name in ("a", "b"):
         ch.declare_queue(name, arguments={**to("dead"), "x-message-ttl": 100})
@@ -158,8 +162,10 @@ def test_queues_discard_in_turns(node: MemoryNode, ch: Channel) -> None:
     assert max(left) < 4 * NODE_UNROUTED_MAX
 
 
-def test_what_new_messages_push_out_goes_at_once(node: MemoryNode, ch: Channel) -> None:
-    """However much is discarded; but then publishers wait until dead letters have caught up."""
+def test_overflow_drops_immediately_and_then_throttles_the_publisher(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """The publisher resumes when dead-letter routing has caught up."""
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments={**to("dead"), "x-max-length": 1})
     count = NODE_UNROUTED_MAX + DEAD_LETTERS_PER_TURN + 1
@@ -179,7 +185,7 @@ def test_what_new_messages_push_out_goes_at_once(node: MemoryNode, ch: Channel) 
     assert node.queue("dead").ready_count() == count - 1
 
 
-def test_what_is_said_is_said_once(node: MemoryNode, ch: Channel) -> None:
+def test_dropped_dead_letters_are_logged_once(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments=to(None, "gone"))
     ch.fill("q", b"1", b"2", b"3")
     reject_all(ch, "q", 2)
@@ -191,7 +197,7 @@ def test_what_is_said_is_said_once(node: MemoryNode, ch: Channel) -> None:
     ]
 
 
-def test_a_cycle_is_said_once(node: MemoryNode, ch: Channel) -> None:
+def test_a_dead_letter_cycle_is_logged_once(node: MemoryNode, ch: Channel) -> None:
     for name, other in (("a", "b"), ("b", "a")):
         ch.declare_queue(name, arguments={**to(other), "x-delivery-limit": 0})
     for _ in range(2):
@@ -207,7 +213,9 @@ def test_a_cycle_is_said_once(node: MemoryNode, ch: Channel) -> None:
     ]
 
 
-def test_a_queue_that_is_deleted_meanwhile_still_sends_on(node: MemoryNode, ch: Channel) -> None:
+def test_dead_letters_are_routed_after_their_source_queue_is_deleted(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("dead")
     ch.declare_queue("q", durable=True, arguments=to("dead"))
     ch.fill("q", b"1", properties=PERSISTENT)
@@ -223,7 +231,9 @@ def test_a_queue_that_is_deleted_meanwhile_still_sends_on(node: MemoryNode, ch: 
     assert broker.memory_bytes == 0
 
 
-def test_an_entry_leaves_once_its_letter_is_on_disk(node: MemoryNode, ch: Channel) -> None:
+def test_the_source_entry_is_settled_only_once_its_dead_letter_is_durable(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("dead", durable=True)
     ch.declare_queue("q", durable=True, arguments=to("dead"))
     ch.fill("q", b"1", properties=PERSISTENT)
@@ -257,7 +267,7 @@ def test_dead_letters_outlive_a_restart(node: MemoryNode, ch: Channel, clean: bo
     assert ch.get_bodies("q") == [b"2"]
 
 
-def test_a_dead_letter_of_a_restart_goes_on_with_its_history(node: MemoryNode, ch: Channel) -> None:
+def test_x_death_keeps_counting_after_a_restart(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments=to("q"))
     ch.fill("q", b"1", properties=PERSISTENT)
     reject_all(ch, "q", 1)
@@ -269,11 +279,11 @@ def test_a_dead_letter_of_a_restart_goes_on_with_its_history(node: MemoryNode, c
     assert deaths[0]["count"] == 2  # type: ignore[index,call-overload]
 
 
-# Full queues.
+# Full dead-letter targets.
 
 
-def narrow(node: MemoryNode, ch: Channel, **others: FieldValue) -> None:
-    """A queue whose dead letters go to one that is full with a single message."""
+def declare_with_full_target(node: MemoryNode, ch: Channel, **others: FieldValue) -> None:
+    """Declare a queue `q` that dead-letters to the full queue `dead`, whose limit is 1."""
     ch.declare_queue(
         "dead", durable=True, arguments={"x-max-length": 1, "x-overflow": "reject-publish"}
     )
@@ -283,9 +293,11 @@ def narrow(node: MemoryNode, ch: Channel, **others: FieldValue) -> None:
     ch.fill("dead", b"first", properties=PERSISTENT)
 
 
-def test_a_letter_goes_on_as_soon_as_its_queue_has_room(node: MemoryNode, ch: Channel) -> None:
-    """A consumer that takes one message after the other gets them all, without a timer."""
-    narrow(node, ch)
+def test_a_refused_dead_letter_is_retried_as_soon_as_the_target_has_room(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """No timer is needed: each ack on the target admits the next dead letter."""
+    declare_with_full_target(node, ch)
     ch.fill("q", *[b"%d" % number for number in range(5)], properties=PERSISTENT)
     reject_all(ch, "q", 5)
     assert len(node.broker.dead_letters.entries()) == 5
@@ -300,10 +312,10 @@ def test_a_letter_goes_on_as_soon_as_its_queue_has_room(node: MemoryNode, ch: Ch
 
 
 @pytest.mark.parametrize("clean", [True, False])
-def test_what_is_refused_is_in_its_old_queue_after_a_restart(
+def test_a_restart_returns_refused_dead_letters_to_their_source_queue(
     node: MemoryNode, ch: Channel, clean: bool
 ) -> None:
-    narrow(node, ch)
+    declare_with_full_target(node, ch)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
     reject_all(ch, "q", 2)
     node.advance(5)
@@ -316,43 +328,45 @@ def test_what_is_refused_is_in_its_old_queue_after_a_restart(
     assert ch.get_bodies("dead") == [b"first"]
 
 
-def holds_back(node: MemoryNode) -> bool:
-    """Whether the queue has too much on its hands."""
+def is_suspended(node: MemoryNode) -> bool:
+    """Return whether the queue has suspended deliveries."""
     return node.queue("q").is_suspended
 
 
 @pytest.mark.parametrize(
     ("count", "size"), [(3, PENDING_DEAD_LETTER_BYTES_MAX), (PENDING_DEAD_LETTERS_MAX, 4_000)]
 )
-def test_with_too_much_refused_a_queue_holds_back(
+def test_a_queue_with_too_many_refused_dead_letters_is_suspended(
     node: MemoryNode, ch: Channel, count: int, size: int
 ) -> None:
     dead_letters = node.broker.dead_letters
     dead_letters.blocked_max, dead_letters.blocked_bytes_max = count, size
-    narrow(node, ch, message_ttl=5_000)
+    declare_with_full_target(node, ch, message_ttl=5_000)
     ch.fill("q", *[bytes(1000)] * 3, b"4", b"5", properties=PERSISTENT)
     reject_all(ch, "q", 3)
     queue = node.queue("q")
-    assert holds_back(node)
-    # Neither consumers nor time take anything from it.
+    assert is_suspended(node)
+    # Messages are neither delivered nor expired.
     assert ch.get("q") is None
     consumer = node.channel()
     consumer.consume("q")
     node.advance(6)
     consumer.expect_nothing()
     assert queue.ready_count() == 2
-    # With room for one of them it goes on: the others expire, and wait in their turn.
+    # Room for one dead letter resumes the queue. Its messages expire, and wait for the target too.
     assert ch.must_get("dead", no_ack=True).body == b"first"
     node.advance(1.1)
     assert queue.ready_count() == 0
     assert len(ch.get_bodies("dead")) == 5
-    assert not holds_back(node)
+    assert not is_suspended(node)
     assert not queue.ensure_dead_letters().is_blocked_limit_reached(1, 1)
     assert node.broker.memory_bytes == 0
 
 
-def test_a_full_queue_that_is_deleted_lets_go(node: MemoryNode, ch: Channel) -> None:
-    narrow(node, ch)
+def test_deleting_a_full_target_releases_its_pending_dead_letters(
+    node: MemoryNode, ch: Channel
+) -> None:
+    declare_with_full_target(node, ch)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
     reject_all(ch, "q", 2)
     ch.delete_queue("dead")
@@ -363,7 +377,9 @@ def test_a_full_queue_that_is_deleted_lets_go(node: MemoryNode, ch: Channel) -> 
     assert broker.memory_bytes == 0
 
 
-def test_a_letter_for_two_full_queues_leaves_with_the_last(node: MemoryNode, ch: Channel) -> None:
+def test_a_dead_letter_is_settled_only_when_all_full_targets_accept_it(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_exchange("dlx", "fanout")
     for name in ("a", "b", "c"):
         full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
@@ -382,8 +398,10 @@ def test_a_letter_for_two_full_queues_leaves_with_the_last(node: MemoryNode, ch:
     assert entry.state == SETTLED
 
 
-def test_a_letter_that_is_turned_away_twice(node: MemoryNode, ch: Channel) -> None:
-    """Full queues that send on what they refuse: the old queue keeps it until it is somewhere."""
+def test_a_dead_letter_passes_through_two_full_reject_publish_dlx_queues(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """The source queue keeps the message until some queue has stored it."""
     for name, target in (("a", "b"), ("b", "dead")):
         arguments = {**to(target), "x-max-length": 1, "x-overflow": "reject-publish-dlx"}
         ch.declare_queue(name, durable=True, arguments=arguments)
@@ -405,8 +423,10 @@ def test_a_letter_that_is_turned_away_twice(node: MemoryNode, ch: Channel) -> No
     assert [death["queue"] for death in deaths] == ["b", "a", "q"]  # type: ignore[index,call-overload]
 
 
-def test_a_chain_of_a_thousand_queues(node: MemoryNode, ch: Channel) -> None:
-    """Each is too short for its message: more dead letters than one turn sends on, and no stack."""
+def test_a_dead_letter_passes_through_a_chain_of_a_thousand_queues(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """The chain takes several turns, and must not be followed recursively."""
     length = 1000
     for number in range(length):
         ch.declare_queue(f"q{number}", arguments={**to(f"q{number + 1}"), "x-max-length": 0})
@@ -418,7 +438,7 @@ def test_a_chain_of_a_thousand_queues(node: MemoryNode, ch: Channel) -> None:
     assert len(deaths) == length
 
 
-def test_rejecting_what_was_in_a_queue_that_is_gone_does_nothing(
+def test_rejecting_a_message_of_a_deleted_queue_does_not_dead_letter_it(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("dead")
@@ -432,7 +452,7 @@ def test_rejecting_what_was_in_a_queue_that_is_gone_does_nothing(
     assert node.broker.memory_bytes == 0
 
 
-def test_the_history_of_a_publisher_can_be_ignored(node: MemoryNode, ch: Channel) -> None:
+def test_published_history_ignored_resets_the_death_count(node: MemoryNode, ch: Channel) -> None:
     broker = node.broker
     history = DeadLetters(published_history="ignored")
     broker.config = replace(broker.config, dead_letters=history)

@@ -19,7 +19,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.turn import Turn
 from amqbroker.wire.tables import decode_table
 
-# Short strings as they come off the wire: any octets, what is not UTF-8 as surrogates.
+# Short strings as decoded from the wire: any bytes, with surrogates for invalid UTF-8.
 NAMES = st.binary(max_size=255).map(lambda raw: raw.decode("utf-8", "surrogateescape")) | st.text(
     st.characters(exclude_categories=["Cs"]), max_size=60
 )
@@ -38,7 +38,7 @@ TABLES: st.SearchStrategy[Table] = st.dictionaries(KEYS, VALUES, max_size=4)
 
 
 @given(NAMES, NAMES)
-def test_keys_give_back_their_names(vhost: str, name: str) -> None:
+def test_names_round_trip_through_definition_keys(vhost: str, name: str) -> None:
     for kind, key in (
         (definitions.EXCHANGE_KIND, definitions.exchange_key(vhost, name)),
         (definitions.QUEUE_KIND, definitions.queue_key(vhost, name)),
@@ -48,7 +48,7 @@ def test_keys_give_back_their_names(vhost: str, name: str) -> None:
 
 
 @given(NAMES, NAMES, st.sampled_from([QUEUE, EXCHANGE]), NAMES, NAMES, TABLES)
-def test_a_binding_is_all_in_its_key(
+def test_a_binding_round_trips_through_its_key(
     vhost: str, source: str, kind: int, destination: str, key: str, arguments: Table
 ) -> None:
     binding = Binding(Destination(kind, destination), key, arguments)
@@ -62,7 +62,7 @@ def test_a_binding_is_all_in_its_key(
 
 
 @given(TABLES)
-def test_the_order_of_arguments_does_not_make_another_binding(arguments: Table) -> None:
+def test_argument_order_does_not_change_a_bindings_key(arguments: Table) -> None:
     turned = dict(reversed(arguments.items()))
     keys = [
         definitions.binding_key("/", "x", Binding(Destination(QUEUE, "q"), "k", table))
@@ -72,7 +72,9 @@ def test_the_order_of_arguments_does_not_make_another_binding(arguments: Table) 
 
 
 @given(TABLES, st.booleans())
-def test_values_hold_the_rest(arguments: Table, auto_delete: bool) -> None:
+def test_queue_and_exchange_properties_round_trip_through_their_values(
+    arguments: Table, auto_delete: bool
+) -> None:
     queue = Queue(Turn(), 2**40, "q", True, auto_delete, 0, arguments)
     table: Table = dict(decode_table(definitions.queue_value(queue), 0))
     assert (table["id"], table["auto_delete"]) == (2**40, auto_delete)

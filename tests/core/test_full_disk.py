@@ -16,7 +16,7 @@ from tests.support.node import PENDING_BYTES_MAX, core
 from tests.support.power_cuts import QUEUES, Life
 from tests.support.store.fake_disk import PLENTY
 
-# The night's run: AMQBROKER_FULL_DISKS=100000.
+# For a long run, set AMQBROKER_FULL_DISKS=100000.
 RUNS = int(os.environ.get("AMQBROKER_FULL_DISKS", "60"))
 
 
@@ -25,7 +25,7 @@ def node() -> SmallDiskNode:
     return SmallDiskNode()
 
 
-def test_publishers_wait_and_are_confirmed_when_there_is_room(node: SmallDiskNode) -> None:
+def test_publishes_to_a_full_disk_are_confirmed_once_space_is_freed(node: SmallDiskNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.confirm()
@@ -45,8 +45,8 @@ def test_publishers_wait_and_are_confirmed_when_there_is_room(node: SmallDiskNod
     assert node.channel().get_bodies("q") == [b"1", b"2"]
 
 
-def test_who_waits_for_a_confirm_hears_of_the_alarm(node: SmallDiskNode) -> None:
-    """Its own time limit begins when it is told. One that has its confirms hears nothing."""
+def test_a_publisher_waiting_for_a_confirm_gets_connection_blocked(node: SmallDiskNode) -> None:
+    """This starts the client's own blocked timeout. A fully confirmed publisher is not notified."""
     waiting, idle = node.channel(), node.channel()
     waiting.declare_queue("q", durable=True)
     for ch in (waiting, idle):
@@ -57,7 +57,7 @@ def test_who_waits_for_a_confirm_hears_of_the_alarm(node: SmallDiskNode) -> None
     waiting.publish(b"1", key="q", properties=PERSISTENT)
     node.advance(3)
     assert waiting.peer.expect(Connection.Blocked).reason == "low on disk"
-    # One more publish is no news.
+    # Another publish causes no second notification.
     waiting.publish(b"2", key="q", properties=PERSISTENT)
     node.advance(10)
     assert not waiting.peer.waiting()
@@ -68,7 +68,9 @@ def test_who_waits_for_a_confirm_hears_of_the_alarm(node: SmallDiskNode) -> None
     assert not idle.peer.waiting()
 
 
-def test_who_waits_for_another_answer_hears_of_the_alarm(node: SmallDiskNode) -> None:
+def test_a_client_waiting_for_a_commit_or_declare_gets_connection_blocked(
+    node: SmallDiskNode,
+) -> None:
     committing, declaring = node.channel(), node.channel()
     committing.declare_queue("q", durable=True)
     committing.call(Tx.Select(), Tx.SelectOk)
@@ -88,8 +90,8 @@ def test_who_waits_for_another_answer_hears_of_the_alarm(node: SmallDiskNode) ->
     declaring.expect(Queue.DeclareOk)
 
 
-def test_who_was_told_can_still_make_room(node: SmallDiskNode) -> None:
-    """It is read until it publishes once more."""
+def test_a_client_notified_of_a_full_disk_can_still_acknowledge(node: SmallDiskNode) -> None:
+    """The broker reads from the connection until its next publish."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"0")
@@ -103,8 +105,8 @@ def test_who_was_told_can_still_make_room(node: SmallDiskNode) -> None:
     assert node.queue("q").unacked_count == 0
 
 
-def test_who_is_held_back_hears_of_the_alarm(node: SmallDiskNode) -> None:
-    """A publisher without confirms may have filled all that waits for the disk, and its socket."""
+def test_a_throttled_publisher_gets_connection_blocked_on_a_full_disk(node: SmallDiskNode) -> None:
+    """Without confirms, a publisher may already have filled the journal buffer and its socket."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     node.leave_room(10)
@@ -123,8 +125,8 @@ def test_who_is_held_back_hears_of_the_alarm(node: SmallDiskNode) -> None:
     assert node.queue("q").ready_count() == 20
 
 
-def test_the_alarm_comes_before_the_disk_is_full(node: SmallDiskNode) -> None:
-    """However fast publishers are, if the disk is measured whenever the node asks for it."""
+def test_the_disk_alarm_is_set_before_the_disk_is_full(node: SmallDiskNode) -> None:
+    """This holds at any publish rate, if free space is measured whenever the node asks."""
     limit, room = 20_000_000, 50_000_000
     node.node.limit_disk(limit)
     node.leave_room(room)
@@ -133,7 +135,7 @@ def test_the_alarm_comes_before_the_disk_is_full(node: SmallDiskNode) -> None:
     ch.declare_queue("q", durable=True)
     measured = 0
     while not node.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
-        # Much comes while one batch is written.
+        # Many publishes arrive while one batch is written.
         node.disk_is_slow = True
         for _ in range(9):
             ch.publish(bytes(PENDING_BYTES_MAX // 10), key="q", properties=PERSISTENT)
@@ -147,7 +149,7 @@ def test_the_alarm_comes_before_the_disk_is_full(node: SmallDiskNode) -> None:
     assert "the disk is full" not in "".join(node.log_lines)
 
 
-def test_what_the_log_says(node: SmallDiskNode) -> None:
+def test_a_full_disk_and_its_recovery_are_logged(node: SmallDiskNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     node.log_lines.clear()
@@ -164,7 +166,7 @@ def test_what_the_log_says(node: SmallDiskNode) -> None:
     ]
 
 
-def test_measured_room_is_used_at_once(node: SmallDiskNode) -> None:
+def test_measuring_free_space_triggers_a_retry_of_the_refused_write(node: SmallDiskNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.confirm()
@@ -176,8 +178,8 @@ def test_measured_room_is_used_at_once(node: SmallDiskNode) -> None:
     ch.expect_confirms(1)
 
 
-def test_consumers_go_on_and_make_room(node: SmallDiskNode) -> None:
-    """The disk is full of what they take: journal files go as soon as all in them is acked."""
+def test_consumers_can_free_space_on_a_full_disk(node: SmallDiskNode) -> None:
+    """A journal file is deleted as soon as all its messages are acknowledged."""
     publisher, consumer = node.channel(), node.channel()
     publisher.declare_queue("q", durable=True)
     publisher.confirm()
@@ -194,7 +196,7 @@ def test_consumers_go_on_and_make_room(node: SmallDiskNode) -> None:
     publisher.expect_confirms(30)
 
 
-def test_a_queue_can_be_deleted_to_make_room(node: SmallDiskNode) -> None:
+def test_deleting_a_queue_frees_space_on_a_full_disk(node: SmallDiskNode) -> None:
     publisher, other = node.channel(), node.channel()
     for name in ("q", "other"):
         publisher.declare_queue(name, durable=True)
@@ -210,8 +212,8 @@ def test_a_queue_can_be_deleted_to_make_room(node: SmallDiskNode) -> None:
     other.expect(Queue.DeleteOk)
 
 
-def test_what_is_purged_before_there_is_room_leaves_memory(node: SmallDiskNode) -> None:
-    """Some of it was refused, and some was to be in the batch behind that."""
+def test_a_purge_on_a_full_disk_frees_the_memory_of_pending_page_outs(node: SmallDiskNode) -> None:
+    """Some of the messages are in the refused batch, and some in the next one."""
     ch, other = node.channel(), node.channel()
     ch.declare_queue("q")
     memory = node.broker.memory
@@ -231,8 +233,8 @@ def test_what_is_purged_before_there_is_room_leaves_memory(node: SmallDiskNode) 
     assert (memory.bytes, memory.writing_bytes) == (0, 0)
 
 
-def test_what_was_purged_on_its_way_to_a_segment_stays_so(node: SmallDiskNode) -> None:
-    """It was in the journal already."""
+def test_messages_purged_during_a_refused_page_out_stay_purged(node: SmallDiskNode) -> None:
+    """The messages were already in the journal."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", *[bytes(1000)] * 10, properties=PERSISTENT)
@@ -248,7 +250,7 @@ def test_what_was_purged_on_its_way_to_a_segment_stays_so(node: SmallDiskNode) -
     assert node.queue("q").ready_count() == 0
 
 
-def test_a_clean_stop_does_not_wait_for_room(node: SmallDiskNode) -> None:
+def test_a_clean_stop_does_not_wait_for_free_disk_space(node: SmallDiskNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     node.leave_room(10)
@@ -262,11 +264,11 @@ def test_a_clean_stop_does_not_wait_for_room(node: SmallDiskNode) -> None:
     assert node.channel().queue_exists("q")
 
 
-# At random.
+# Randomized runs.
 
 
 class FullLife(Life):
-    """Some lives on a disk that is full now and then."""
+    """A random workload with restarts, on a disk that is intermittently full."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -276,17 +278,17 @@ class FullLife(Life):
         self.is_told = False
 
     def begin(self) -> None:
-        """With a new connection."""
+        """Reset the blocked state for the new connection."""
         self.is_told = False
         super().begin()
 
     def end(self, *, cuts: bool) -> None:
-        """Stop, or not, on a disk with room: the check needs some."""
+        """Free disk space, which the next check needs, and then stop or crash."""
         self.make_room()
         super().end(cuts=cuts)
 
     def step(self) -> None:
-        """As in other lives; while the disk is full, nothing that waits for it."""
+        """Perform one random action. While the disk is full, skip those that wait for it."""
         random = self.random
         if random.random() < 0.25:
             if self.is_full:
@@ -326,7 +328,7 @@ class FullLife(Life):
             self.drop(name, delete=False)
 
     def hear(self) -> None:
-        """Also of the alarm."""
+        """Also process connection.blocked and connection.unblocked."""
         super().hear()
         inbox = self.publisher.peer._inbox.get(0, [])
         for item in list(inbox):
@@ -336,18 +338,18 @@ class FullLife(Life):
         self.publisher.peer._inbox[0].clear()
 
     def publish(self, count: int) -> None:
-        """Not more than a few small journal files hold."""
+        """Publish, unless the backlog would exceed a few small journal files."""
         if sum(map(len, self.wanted.values())) + len(self.unconfirmed) < 20:
             super().publish(count)
         else:
             self.node.advance(0.1)
 
     def make_room(self) -> None:
-        """As much as anybody wants."""
+        """Give the disk ample free space."""
         self.is_full = False
         leave_room(self.node.folder, PLENTY)
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_full_disks(seed: int) -> None:
+def test_an_intermittently_full_disk_loses_no_confirmed_message(seed: int) -> None:
     FullLife(seed).run()

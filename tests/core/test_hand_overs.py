@@ -19,7 +19,7 @@ from tests.support.node import items
 from tests.support.peer import Channel
 from tests.support.store.fake_disk import PLENTY, FakeDisk
 
-# The night's run: AMQBROKER_HAND_OVERS=100000.
+# For a long run, set AMQBROKER_HAND_OVERS=100000.
 RUNS = int(os.environ.get("AMQBROKER_HAND_OVERS", "60"))
 LIVES = 4
 STEPS = 25
@@ -28,7 +28,7 @@ PLACES = ("in", "out")
 
 
 def begin(node: SmallDiskNode, count: int = 1, *, size: int = 0) -> Channel:
-    """A worker has the inputs, which are on disk, and has said what is to become of them."""
+    """Return a channel whose open transaction acks durable inputs and publishes outputs."""
     publisher = node.channel()
     for name in ("in", "out", "other"):
         publisher.declare_queue(name, durable=True)
@@ -49,8 +49,8 @@ def begin(node: SmallDiskNode, count: int = 1, *, size: int = 0) -> Channel:
     return ch
 
 
-def left(node: SmallDiskNode, disk: FakeDisk) -> list[bytes]:
-    """What a start on this disk finds, without padding."""
+def recovered_bodies(node: SmallDiskNode, disk: FakeDisk) -> list[bytes]:
+    """Restart on the given disk, and return the recovered bodies without their padding."""
     node.folder.disk = disk
     node.restart(clean=False)
     ch = node.channel()
@@ -62,14 +62,16 @@ def left(node: SmallDiskNode, disk: FakeDisk) -> list[bytes]:
     ("count", "size", "calls", "cuts"),
     [(2, 0, 2, range(0, 300)), (3, 100_000, 3, range(0, 400_000, 9_999))],
 )
-def test_a_batch_that_is_cut_at_any_byte(count: int, size: int, calls: int, cuts: range) -> None:
-    """The second one is larger than a block of the journal usually is."""
+def test_a_commit_is_atomic_wherever_its_batch_is_torn(
+    count: int, size: int, calls: int, cuts: range
+) -> None:
+    """In the second case, the batch is larger than a usual journal block."""
     node = SmallDiskNode()
     node.folder = type(node.folder)(64 * 1024 * 1024)
     node._start()
     ch = begin(node, count, size=size)
     disk = node.folder.disk
-    disk.fail_at_call = disk.calls + calls  # its sync: all of it was written
+    disk.fail_at_call = disk.calls + calls  # the fsync, after all data was written
     with pytest.raises(DiskError, match="cannot sync"):
         ch.send(Tx.Commit())
     disk.fail_at_call = 0
@@ -79,14 +81,14 @@ def test_a_batch_that_is_cut_at_any_byte(count: int, size: int, calls: int, cuts
     for kept in cuts:
         cut = copy.deepcopy(disk)
         cut.crash(kept_bytes=kept)
-        found.append(left(node, cut))
+        found.append(recovered_bodies(node, cut))
     whole_from = found.index(outputs * 2)
     assert whole_from > 0
     assert found == [inputs] * whole_from + [outputs * 2] * (len(found) - whole_from)
 
 
-def test_what_a_commit_settles_is_on_disk_with_the_answer(node: SmallDiskNode) -> None:
-    """Also if somebody has taken the output already, so that it is never written."""
+def test_the_acks_of_a_commit_are_durable_when_commit_ok_is_sent(node: SmallDiskNode) -> None:
+    """This holds even if the output was consumed at once and was never written."""
     ch = begin(node)
     consumers = [node.channel() for _ in range(2)]
     for consumer, name in zip(consumers, ("out", "other"), strict=True):
@@ -94,11 +96,13 @@ def test_what_a_commit_settles_is_on_disk_with_the_answer(node: SmallDiskNode) -
     ch.call(Tx.Commit(), Tx.CommitOk)
     disk = node.folder.disk
     disk.crash()
-    assert left(node, disk) == []
+    assert recovered_bodies(node, disk) == []
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 30])
-def test_a_full_disk_and_a_crash(node: SmallDiskNode, seconds: int) -> None:
+def test_a_crash_on_a_full_disk_rolls_back_a_pending_commit(
+    node: SmallDiskNode, seconds: int
+) -> None:
     ch = begin(node, size=1_000)
     node.leave_room(300)
     ch.send(Tx.Commit())
@@ -106,7 +110,7 @@ def test_a_full_disk_and_a_crash(node: SmallDiskNode, seconds: int) -> None:
     assert items(ch) == []
     leave_room(node.folder, PLENTY)
     node.folder.disk.crash()
-    assert left(node, node.folder.disk) == [b"in 0"]
+    assert recovered_bodies(node, node.folder.disk) == [b"in 0"]
 
 
 def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(node: SmallDiskNode) -> None:
@@ -129,10 +133,10 @@ def test_a_requeue_that_overflows_a_queue_keeps_the_commit_atomic(node: SmallDis
     assert items(worker) == []
     leave_room(node.folder, PLENTY)
     node.folder.disk.crash()
-    assert b"job" in left(node, node.folder.disk)
+    assert b"job" in recovered_bodies(node, node.folder.disk)
 
 
-def test_a_full_disk_has_room_again(node: SmallDiskNode) -> None:
+def test_a_pending_commit_completes_when_disk_space_is_freed(node: SmallDiskNode) -> None:
     ch = begin(node, size=1_000)
     node.leave_room(300)
     ch.send(Tx.Commit())
@@ -141,11 +145,11 @@ def test_a_full_disk_has_room_again(node: SmallDiskNode) -> None:
     node.advance(10)
     ch.expect(Tx.CommitOk)
     node.folder.disk.crash()
-    assert left(node, node.folder.disk) == [b"out 0"] * 2
+    assert recovered_bodies(node, node.folder.disk) == [b"out 0"] * 2
 
 
-def test_consumers_make_room_though_a_commit_waits(node: SmallDiskNode) -> None:
-    """Its input is in the oldest journal file, and does not keep those behind it."""
+def test_consumers_can_free_disk_space_while_a_commit_waits(node: SmallDiskNode) -> None:
+    """The commit's input is in the oldest journal file, but newer files can be deleted."""
     ch = begin(node, size=30_000)
     publisher, consumer = node.channel(), node.channel()
     publisher.declare_queue("q", durable=True)
@@ -167,11 +171,11 @@ def node() -> SmallDiskNode:
     return SmallDiskNode()
 
 
-# At random.
+# Randomized runs.
 
 
 class Worker:
-    """One that hands tokens over, and those that it has."""
+    """A transactional channel, and the messages that it has not settled."""
 
     def __init__(self, node: PowerCutNode) -> None:
         self.ch = node.channel()
@@ -181,7 +185,10 @@ class Worker:
 
 
 class HandOvers:
-    """Tokens that go from "in" to "out" and back, and numbers of which "last" keeps the newest."""
+    """A workload that moves tokens between "in" and "out" in transactions.
+
+    It also publishes increasing numbers to "last", which keeps only the newest.
+    """
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
@@ -189,12 +196,12 @@ class HandOvers:
         self.workers: list[Worker] = []
         self.publisher: Channel
         self.sent: list[int] = []
-        # Tokens that somebody has taken for good.
+        # Tokens that were consumed without an ack.
         self.gone: set[int] = set()
-        self.newest = 0  # number that was confirmed
+        self.newest = 0  # the highest confirmed number
 
     def run(self) -> None:
-        """Some lives, each of which ends with a power cut."""
+        """Run through several power failures, and check the tokens after each."""
         ch = self.node.channel()
         for name in PLACES:
             ch.declare_queue(name, durable=True)
@@ -209,7 +216,7 @@ class HandOvers:
             self.check()
 
     def live(self) -> None:
-        """Until the power fails."""
+        """Perform random actions until the power fails."""
         node, random = self.node, self.random
         self.workers = [Worker(node) for _ in range(2)]
         self.publisher = node.channel()
@@ -234,18 +241,18 @@ class HandOvers:
         node.cut_power()
 
     def is_held_back(self, ch: Channel) -> bool:
-        """Whether the node reads nothing from it now, or would take any command for a mistake."""
+        """Return whether the channel is throttled or is waiting for commit-ok."""
         transport = ch.peer.transport
         is_committing = self.node.core_channel(ch).waiting_position != 0
         return is_committing or self.node.is_held_back(transport)  # type: ignore[arg-type]
 
     def fetch(self, worker: Worker | None = None) -> None:
-        """Nobody can get anything from a disk that is slow."""
+        """Get some tokens for a worker, unless the disk is slow."""
         worker = worker or self.random.choice(self.workers)
         if self.node.disk_is_slow or self.is_held_back(worker.ch):
             return
         items(worker.ch)
-        worker.ch.peer._inbox[0].clear()  # it was blocked for a while
+        worker.ch.peer._inbox[0].clear()  # discard connection.blocked and connection.unblocked
         name = self.random.choice(PLACES)
         for _ in range(self.random.randint(1, 4)):
             message = worker.ch.get(name)
@@ -255,7 +262,7 @@ class HandOvers:
             worker.numbers.append(message)
 
     def hand_over(self, worker: Worker | None = None) -> None:
-        """Some tokens, each to the other queue."""
+        """Move some tokens to the other queue in one transaction."""
         worker = worker or self.random.choice(self.workers)
         if self.is_held_back(worker.ch):
             return
@@ -272,7 +279,7 @@ class HandOvers:
         worker.ch.send(Tx.Commit())
 
     def publish(self) -> None:
-        """Newer numbers for "last"."""
+        """Publish higher numbers to "last"."""
         for _ in range(self.random.randint(1, 3)):
             if not self.is_held_back(self.publisher):
                 self.sent.append(max([self.newest, *self.sent]) + 1)
@@ -290,21 +297,21 @@ class HandOvers:
         self.node.advance(0.1)
 
     def take(self) -> None:
-        """One token for good."""
+        """Consume one token permanently."""
         if not self.node.disk_is_slow:
             message = self.node.channel().get("out", no_ack=True)
             if message is not None:
                 self.gone.add(number_of(message))
 
     def change_disk(self) -> None:
-        """It is slow, or full, or neither any more; time passes."""
+        """Make the disk slow, full or healthy at random, and advance the clock."""
         node, random = self.node, self.random
         node.disk_is_slow = random.random() < 0.3
         leave_room(node.folder, random.choice([0, 100, 500, 2_000, PLENTY, PLENTY]))
         node.advance(random.choice([0.1, 3, 7]))
 
     def check(self) -> None:
-        """Each token is in one place."""
+        """Assert that each token is in exactly one queue, or was consumed."""
         ch = self.node.channel()
         found: list[int] = []
         last: list[int] = []
@@ -321,10 +328,10 @@ class HandOvers:
 
 
 def number_of(message: Message) -> int:
-    """What its body begins with."""
+    """Return the number at the start of a message's body."""
     return int(message.body.split(b" ")[0])
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_hand_overs(seed: int) -> None:
+def test_transactions_stay_atomic_under_random_disk_faults(seed: int) -> None:
     HandOvers(seed).run()

@@ -13,12 +13,12 @@ REFUSED = "ACCESS_REFUSED - queue 'q' in vhost '/' "
 
 
 def set_homes(broker, homes):
-    """Name the cluster `east`, and give all queues these homes."""
+    """Name the cluster `east`, and set `partition-homes` for all queues."""
     set_global_parameter(broker, "cluster_name", "east")
     set_policy(broker, "/", "homes", "", {"partition-homes": homes})
 
 
-def test_partitions_take_turns_and_other_queues_belong_to_the_first_cluster(node, ch):
+def test_partitions_get_homes_round_robin_and_other_queues_the_first_home(node, ch):
     ch.declare_exchange("p", "x-consistent-hash", arguments={"x-partitions": 3})
     ch.declare_queue("q-1")
     set_homes(node.broker, ["east", "west"])
@@ -27,7 +27,7 @@ def test_partitions_take_turns_and_other_queues_belong_to_the_first_cluster(node
 
 
 @pytest.mark.parametrize("method", [Basic.Consume(queue="q"), Basic.Get(queue="q")])
-def test_an_outbox_refuses_clients_and_names_the_home(node, ch, method):
+def test_an_outbox_refuses_consumers_and_names_its_home_cluster(node, ch, method):
     ch.declare_queue("q")
     set_homes(node.broker, "west")
     ch.fails(method, 403, REFUSED + "is an outbox: consume in its home cluster 'west'")
@@ -42,7 +42,9 @@ def test_an_outbox_refuses_clients_and_names_the_home(node, ch, method):
         (None, "west", "it has no partition-homes policy"),
     ],
 )
-def test_only_an_outbox_admits_a_link_and_only_that_of_its_home(node, ch, homes, claimed, actual):
+def test_a_link_may_consume_only_from_an_outbox_for_its_own_cluster(
+    node, ch, homes, claimed, actual
+):
     ch.declare_queue("q")
     set_global_parameter(node.broker, "cluster_name", "east")
     if homes:
@@ -54,7 +56,7 @@ def test_only_an_outbox_admits_a_link_and_only_that_of_its_home(node, ch, homes,
     )
 
 
-def test_a_new_home_cancels_consumers_but_accepts_their_acks(node, ch):
+def test_changing_the_home_cluster_cancels_consumers_but_accepts_acks(node, ch):
     ch.declare_queue("q")
     for tag in ("first", "second"):
         ch.consume("q", tag)
@@ -70,7 +72,7 @@ def test_a_new_home_cancels_consumers_but_accepts_their_acks(node, ch):
 
 
 @pytest.mark.parametrize("has_leader", [True, False])
-def test_consumers_on_other_nodes_are_cancelled_too(has_leader):
+def test_changing_the_home_cluster_cancels_consumers_on_other_nodes(has_leader):
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     consumers = [channel(cluster, node) for node in "ac"]

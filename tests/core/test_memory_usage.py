@@ -18,7 +18,7 @@ from amqbroker.core.memory_usage import (
 from tests.support.node import MemoryNode
 
 
-def test_everything_is_in_the_account(node: MemoryNode) -> None:
+def test_memory_usage_covers_every_kind_of_object(node: MemoryNode) -> None:
     before = measure_usage(node.broker, 7)
     assert before.base == 7
     ch = node.channel()
@@ -40,7 +40,7 @@ def test_everything_is_in_the_account(node: MemoryNode) -> None:
     assert found.total() == sum(found.by_category().values())
 
 
-def test_what_is_gone_is_not_in_the_account(node: MemoryNode) -> None:
+def test_memory_usage_excludes_deleted_objects(node: MemoryNode) -> None:
     before = measure_usage(node.broker, 0).by_category()
     ch = node.channel()
     ch.declare_queue("q")
@@ -51,7 +51,7 @@ def test_what_is_gone_is_not_in_the_account(node: MemoryNode) -> None:
     assert after | {"routes": 0} == before | {"routes": 0}
 
 
-def test_what_went_and_is_still_resident_is_unused(node: MemoryNode) -> None:
+def test_freed_memory_that_stays_resident_is_reported_as_retained(node: MemoryNode) -> None:
     node.node.start_serving(0)
     node.node.memory_measured(50_000_000, 0.0)
     assert node.node.memory_usage().retained_by_allocator == 0
@@ -61,7 +61,7 @@ def test_what_went_and_is_still_resident_is_unused(node: MemoryNode) -> None:
     account = node.node.memory_usage()
     assert account.retained_by_allocator == 1_000_000
     assert account.total() - account.used_bytes() == 1_000_000
-    # Most of it was given back, and new messages take the rest.
+    # The allocator returns most of it to the system, and new messages reuse the rest.
     node.node.memory_measured(account.used_bytes() + 300_000, 2.0)
     assert node.node.memory_usage().retained_by_allocator == 300_000
     node.broker.memory.bytes += 200_000
@@ -69,7 +69,7 @@ def test_what_went_and_is_still_resident_is_unused(node: MemoryNode) -> None:
     node.broker.memory.bytes -= 200_000
 
 
-def test_what_waits_is_in_the_account(node: MemoryNode) -> None:
+def test_memory_usage_includes_partially_received_frames(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q")
     buffers = measure_usage(node.broker, 0).buffers
@@ -79,7 +79,7 @@ def test_what_waits_is_in_the_account(node: MemoryNode) -> None:
     assert measure_usage(node.broker, 0).buffers >= buffers + 1000
 
 
-def test_the_base_is_what_was_there_before(node: MemoryNode) -> None:
+def test_memory_usage_includes_the_baseline_at_startup(node: MemoryNode) -> None:
     node.node.start_serving(1_000_000)
     assert node.node.memory_usage().total() == 1_000_000
     node.channel()

@@ -19,19 +19,19 @@ from amqbroker.core.names import (
 )
 
 
-def test_a_made_up_name_has_22_url_safe_characters_of_the_generator_given() -> None:
+def test_generated_names_have_22_url_safe_characters_and_follow_the_seed() -> None:
     names = [generate_name("amq.gen", Random(seed)) for seed in range(200)]
     assert len(set(names)) == 200
     assert all(re.fullmatch(r"amq\.gen-[A-Za-z0-9_-]{22}", name) for name in names)
     assert generate_name("amq.gen", Random(7)) == names[7]
 
 
-def test_resources_in_words() -> None:
+def test_resource_descriptions_name_the_resource_and_its_vhost() -> None:
     assert queue_resource("q", "/") == "queue 'q' in vhost '/'"
     assert exchange_resource("", "v") == "exchange '' in vhost 'v'"
 
 
-def test_line_ends_are_dropped_wherever_they_are() -> None:
+def test_strip_line_ends_removes_every_cr_and_lf() -> None:
     assert strip_line_ends("\r\na\nb\r") == "ab"
     assert strip_line_ends("\r\n") == ""
 
@@ -48,5 +48,5 @@ def test_line_ends_are_dropped_wherever_they_are() -> None:
         ("", "x" + REPLY_PREFIX + "g-abc", False),
     ],
 )
-def test_addresses_of_direct_replies(exchange: str, key: str, found: bool) -> None:
+def test_direct_reply_addresses_are_recognised(exchange: str, key: str, found: bool) -> None:
     assert is_reply_address(encode_short_string(exchange) + encode_short_string(key)) is found

@@ -12,7 +12,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_a_limit_counts_what_is_there_and_what_comes() -> None:
+def test_the_queue_limit_counts_existing_and_new_queues() -> None:
     vhost = VirtualHost("/", None)
     vhost.max_queues = 3
     vhost.add_queue(make_queue("a"))
@@ -24,7 +24,7 @@ def test_a_limit_counts_what_is_there_and_what_comes() -> None:
     check_queue_limit(vhost, "d", 100)
 
 
-def test_what_is_refused_is_not_made(node: MemoryNode, ch: Channel) -> None:
+def test_an_invalid_declaration_creates_no_queue(node: MemoryNode, ch: Channel) -> None:
     for arguments in ({"x-queue-type": "quorum"}, {"x-max-priority": 256}):
         with pytest.raises(AssertionError):
             ch.declare_queue("q", arguments=dict(arguments))

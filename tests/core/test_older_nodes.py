@@ -16,13 +16,13 @@ OLD = "node 'node-b' runs the older version 0.2.0"
 
 @pytest.fixture(autouse=True)
 def new_argument(monkeypatch):
-    """As if release 0.3 were the first to know this argument, and this setting of policies."""
+    """Pretend that `max-length` was introduced in release 0.3."""
     monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "max-length", 3)
 
 
 @pytest.mark.parametrize("node", "ab")
-def test_an_argument_waits_until_all_nodes_know_it(node):
-    """Whether the client's node decides about definitions or another one."""
+def test_a_new_argument_is_refused_until_all_nodes_support_it(node):
+    """The client's node may or may not be the controller."""
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.2.0")
     ch = channel(cluster, "c" if node == "b" else "a")
@@ -34,7 +34,7 @@ def test_an_argument_waits_until_all_nodes_know_it(node):
     assert queue(cluster, "c").arguments == ARGUMENTS
 
 
-def test_a_setting_of_a_policy_waits_until_all_nodes_know_it():
+def test_a_new_policy_key_is_refused_while_an_older_node_runs():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.2.0")
     with pytest.raises(ManagementError, match=OLD):
@@ -42,8 +42,8 @@ def test_a_setting_of_a_policy_waits_until_all_nodes_know_it():
 
 
 @pytest.mark.parametrize("away_s", [0, 1])
-def test_an_old_node_is_not_let_in_while_a_queue_needs_a_newer_one(away_s):
-    """Not even if it is back before anybody has noticed that it was gone."""
+def test_an_older_node_cannot_join_while_a_queue_needs_a_newer_release(away_s):
+    """This holds even if the node returns before its absence is detected."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True, arguments=ARGUMENTS)
@@ -57,7 +57,7 @@ def test_an_old_node_is_not_let_in_while_a_queue_needs_a_newer_one(away_s):
     assert set(cluster.register.members) == set("abc")
 
 
-def test_several_headers_make_an_id_only_when_all_nodes_know_that():
+def test_a_deduplication_header_list_is_refused_until_all_nodes_support_it():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.3.0")
     one = {"x-message-deduplication": True, "x-deduplication-header": "id"}
@@ -74,7 +74,7 @@ def test_several_headers_make_an_id_only_when_all_nodes_know_that():
     assert queue(cluster, "b").settings().to_table()["needs"] == 4
 
 
-def test_the_federation_exchange_type_needs_all_nodes_to_know_it():
+def test_the_federation_exchange_type_is_refused_until_all_nodes_support_it():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.3.0")
     declare = commands.Exchange.Declare(

@@ -28,7 +28,10 @@ def restart(cluster, name):
 
 
 def declare(cluster, name, arguments=None):
-    """Declare queue `q` on a node. Return a channel once only the snapshot has the definition."""
+    """Declare the queue `q` on a node, write a snapshot, and return a channel.
+
+    Afterwards only the snapshot contains the queue's definition.
+    """
     channel(cluster, name).declare_queue("q", durable=True, arguments=arguments or {})
     cluster.advance(1.0)
     broker(cluster, name).journal.replace_files()
@@ -51,7 +54,7 @@ def assert_repaired(cluster, name):
     assert not has_orphans(broker(cluster, name))
 
 
-def test_an_unreplicated_queue_adopts_the_messages_of_all_its_priorities():
+def test_an_unreplicated_queue_adopts_its_orphaned_messages_of_all_priorities():
     cluster = make_cluster()
     ch = declare(cluster, "b", {"x-max-priority": 5})
     for priority in (0, 5, 2):
@@ -65,7 +68,7 @@ def test_an_unreplicated_queue_adopts_the_messages_of_all_its_priorities():
     assert channel(cluster, "a").get_bodies("q") == [b"5", b"2", b"0"]
 
 
-def test_a_queue_that_only_the_snapshot_restores_is_reported_as_damaged():
+def test_a_queue_restored_by_the_controllers_snapshot_is_reported_as_damaged():
     cluster = make_cluster()
     declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
     lose_definitions(cluster, "b")
@@ -75,7 +78,7 @@ def test_a_queue_that_only_the_snapshot_restores_is_reported_as_damaged():
     assert damage.has_lost_records
 
 
-def test_a_segment_with_messages_whose_records_are_lost_is_not_deleted():
+def test_a_segment_with_lost_journal_records_is_kept_as_a_damaged_file():
     cluster = make_cluster()
     node, ch = cluster.nodes["b"], declare(cluster, "b")
     memory = node.node.broker.memory
@@ -98,7 +101,7 @@ def test_a_segment_with_messages_whose_records_are_lost_is_not_deleted():
 
 
 @pytest.mark.parametrize("is_clean", [False, True])
-def test_orphans_survive_restarts_before_the_snapshot_arrives(is_clean):
+def test_orphaned_messages_survive_restarts_before_the_snapshot_arrives(is_clean):
     cluster = make_cluster()
     ch = declare(cluster, "b")
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
@@ -113,7 +116,7 @@ def test_orphans_survive_restarts_before_the_snapshot_arrives(is_clean):
     assert channel(cluster, "a").get_bodies("q") == [b"1", b"2"]
 
 
-def test_orphans_in_segments_survive_a_new_snapshot_and_a_restart():
+def test_orphaned_segments_survive_a_new_snapshot_and_a_restart():
     cluster = make_cluster()
     ch = channel(cluster, "b")
     node = cluster.nodes["b"]
@@ -137,7 +140,7 @@ def test_orphans_in_segments_survive_a_new_snapshot_and_a_restart():
     assert channel(cluster, "a").get_bodies("q") == bodies
 
 
-def test_an_unreplicated_queue_adopts_its_deduplication_ids():
+def test_an_unreplicated_queue_adopts_its_orphaned_deduplication_ids():
     cluster = make_cluster()
     ch = declare(cluster, "b", ONCE | {"x-queue-type": "classic"})
     confirmed(cluster, "b", 1)
@@ -148,7 +151,7 @@ def test_an_unreplicated_queue_adopts_its_deduplication_ids():
     assert channel(cluster, "b").get_bodies("q") == [b"2"]
 
 
-def test_a_replicated_stream_adopts_its_messages_without_skipping_offsets():
+def test_a_replicated_stream_adopts_orphaned_messages_without_offset_gaps():
     cluster = make_cluster()
     publish(declare(cluster, "b", {"x-queue-type": "stream"}), range(3), name="q")
     lose_definitions(cluster, "b")
@@ -162,7 +165,7 @@ def test_a_replicated_stream_adopts_its_messages_without_skipping_offsets():
     assert (reader.numbers(), reader.offsets()) == ([0, 1, 2, 3], [0, 1, 2, 3])
 
 
-def test_a_replica_adopts_its_messages_and_can_lead_with_them():
+def test_a_replica_adopts_its_orphaned_messages_and_can_become_leader():
     cluster = make_cluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     ch = declare(cluster, "b")
@@ -177,7 +180,7 @@ def test_a_replica_adopts_its_messages_and_can_lead_with_them():
     assert channel(cluster, "b").get_bodies("q") == [b"1", b"2"]
 
 
-def test_the_orphans_of_a_queue_that_was_deleted_meanwhile_are_dropped():
+def test_orphaned_messages_of_a_queue_deleted_meanwhile_are_dropped():
     cluster = make_cluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
@@ -191,7 +194,7 @@ def test_the_orphans_of_a_queue_that_was_deleted_meanwhile_are_dropped():
     assert "q" not in broker(cluster, "b").vhosts["/"].queues
 
 
-def test_a_node_that_becomes_the_controller_falls_back_to_lost_and_found():
+def test_a_controller_moves_its_orphaned_messages_to_lost_and_found():
     cluster = make_cluster("a")
     declare(cluster, "a").fill("q", b"1", b"2", properties=PERSISTENT)
     lose_definitions(cluster, "a")

@@ -17,7 +17,7 @@ TRANSIENT = commands.Basic.Properties(delivery_mode=1)
 
 
 def publish(ch: Channel, *, durable: bool = True, persistent: bool = True) -> list[bytes]:
-    """Messages in a new queue."""
+    """Declare and fill the queue `q`, and return the bodies."""
     ch.declare_queue("q", durable=durable)
     bodies = [b"%d " % number + BODY for number in range(COUNT)]
     for body in bodies:
@@ -26,7 +26,7 @@ def publish(ch: Channel, *, durable: bool = True, persistent: bool = True) -> li
 
 
 def deliver(ch: Channel) -> list[int]:
-    """The tags of all that a consumer gets, who does not ack."""
+    """Consume every message without acknowledging, and return the tags."""
     ch.consume("q")
     return [ch.expect_delivery().tag for _ in range(COUNT)]
 
@@ -34,7 +34,7 @@ def deliver(ch: Channel) -> list[int]:
 @pytest.mark.parametrize("durable", [True, False])
 @pytest.mark.parametrize("persistent", [True, False])
 @pytest.mark.parametrize("at_once", [COUNT, COUNT // 2])
-def test_what_is_out_leaves_memory(
+def test_unacked_messages_are_evicted_under_memory_pressure(
     node: MemoryNode, ch: Channel, durable: bool, persistent: bool, at_once: int
 ) -> None:
     memory = node.broker.memory
@@ -57,7 +57,7 @@ def test_what_is_out_leaves_memory(
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_what_is_out_with_gaps_is_written_once(
+def test_unacked_messages_with_index_gaps_share_one_segment(
     node: MemoryNode, ch: Channel, persistent: bool
 ) -> None:
     publish(ch, persistent=persistent)
@@ -71,7 +71,7 @@ def test_what_is_out_with_gaps_is_written_once(
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_what_is_settled_needs_no_memory_and_leaves_no_file(
+def test_settling_evicted_messages_deletes_their_segment(
     node: MemoryNode, ch: Channel, persistent: bool
 ) -> None:
     publish(ch, persistent=persistent)
@@ -88,7 +88,7 @@ def test_what_is_settled_needs_no_memory_and_leaves_no_file(
     assert node._disk.segments == {}
 
 
-def test_a_message_that_is_on_disk_already_is_not_written_again(
+def test_evicting_a_message_that_is_already_in_a_segment_writes_nothing(
     node: MemoryNode, ch: Channel
 ) -> None:
     publish(ch)
@@ -102,8 +102,8 @@ def test_a_message_that_is_on_disk_already_is_not_written_again(
     assert sum(map(len, node._disk.segments.values())) == written
 
 
-def test_what_a_full_disk_refused_leaves_memory_once(node: MemoryNode, ch: Channel) -> None:
-    """It can be read, and so leave memory, before it is on disk at last."""
+def test_messages_in_a_refused_batch_are_evicted_only_once(node: MemoryNode, ch: Channel) -> None:
+    """They can be evicted before the batch is finally written."""
     publish(ch, persistent=False)
     deliver(ch)
     memory = node.broker.memory
@@ -129,7 +129,7 @@ def test_what_a_full_disk_refused_leaves_memory_once(node: MemoryNode, ch: Chann
 
 
 @pytest.mark.parametrize("at_once", [COUNT, 235])
-def test_a_crash_brings_all_of_it_back_in_order(
+def test_evicted_unacked_messages_are_recovered_in_order_after_a_crash(
     node: MemoryNode, ch: Channel, at_once: int
 ) -> None:
     memory = node.broker.memory
@@ -151,7 +151,9 @@ def test_a_crash_brings_all_of_it_back_in_order(
     assert again.get_bodies("q") == left[1:]
 
 
-def test_a_clean_stop_says_what_was_delivered(node: MemoryNode, ch: Channel) -> None:
+def test_a_clean_stop_keeps_the_redelivered_flag_of_evicted_messages(
+    node: MemoryNode, ch: Channel
+) -> None:
     publish(ch)
     ch.qos(300)
     ch.consume("q")
@@ -163,7 +165,9 @@ def test_a_clean_stop_says_what_was_delivered(node: MemoryNode, ch: Channel) -> 
     assert [again.must_get("q").redelivered for _ in range(COUNT)] == [True] * 300 + [False] * 300
 
 
-def test_what_comes_back_stands_between_what_is_in_memory(node: MemoryNode, ch: Channel) -> None:
+def test_requeued_evicted_messages_are_merged_in_order_with_ready_ones(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies = publish(ch)
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     press(node)
@@ -180,7 +184,7 @@ def test_what_comes_back_stands_between_what_is_in_memory(node: MemoryNode, ch: 
     assert found == [bodies[4], bodies[21], bodies[300], bodies[500], *more]
 
 
-def test_a_transaction_that_is_rolled_back_has_it_out_again(node: MemoryNode, ch: Channel) -> None:
+def test_a_rollback_makes_evicted_messages_unacked_again(node: MemoryNode, ch: Channel) -> None:
     bodies = publish(ch)
     ch.call(commands.Tx.Select(), commands.Tx.SelectOk)
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
@@ -195,7 +199,7 @@ def test_a_transaction_that_is_rolled_back_has_it_out_again(node: MemoryNode, ch
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_a_purge_leaves_what_is_out_and_a_deleted_queue_does_not(
+def test_evicted_unacked_messages_survive_a_purge_but_not_a_queue_delete(
     node: MemoryNode, ch: Channel, persistent: bool
 ) -> None:
     bodies = publish(ch, persistent=persistent)
@@ -213,7 +217,7 @@ def test_a_purge_leaves_what_is_out_and_a_deleted_queue_does_not(
     assert node._disk.segments == {}
 
 
-def test_a_delivery_count_outlives_the_way_to_disk(node: MemoryNode, ch: Channel) -> None:
+def test_eviction_keeps_the_delivery_count(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     for _ in range(COUNT):
         ch.publish(BODY, key="q", properties=PERSISTENT)
@@ -227,7 +231,9 @@ def test_a_delivery_count_outlives_the_way_to_disk(node: MemoryNode, ch: Channel
         ch.nack(message.tag)
 
 
-def test_a_disk_that_refuses_it_leaves_it_in_memory(node: MemoryNode, ch: Channel) -> None:
+def test_unacked_messages_stay_in_memory_if_their_page_out_fails(
+    node: MemoryNode, ch: Channel
+) -> None:
     bodies = publish(ch)
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
     memory = node.broker.memory
@@ -246,7 +252,7 @@ def test_a_disk_that_refuses_it_leaves_it_in_memory(node: MemoryNode, ch: Channe
 
 
 @pytest.mark.parametrize("persistent", [True, False])
-def test_what_a_transaction_holds_is_written_once_or_not_at_all(
+def test_eviction_terminates_when_a_transaction_holds_the_messages(
     node: MemoryNode, ch: Channel, persistent: bool
 ) -> None:
     bodies = publish(ch, persistent=persistent)
@@ -258,7 +264,7 @@ def test_what_a_transaction_holds_is_written_once_or_not_at_all(
     node.queue("q").wake()
     for _ in range(10):
         node._turn()
-    # It has come to rest.
+    # The node is idle now.
     assert not node._turn()
     assert not memory.is_evicting_unacked
     ch.call(commands.Tx.Rollback(), commands.Tx.RollbackOk)

@@ -54,13 +54,13 @@ def _exchange(name: str, partitions: int) -> ConsistentHashExchange:
     return ConsistentHashExchange(name, "x-consistent-hash", False, False, False, table)
 
 
-class Fussy(MemoryNode):
-    """A node whose user `fussy` may do all to the exchange and most to its queues."""
+class RestrictedNode(MemoryNode):
+    """A node whose user `fussy` lacks one permission on the last partition."""
 
     kind = ""
 
     def __init__(self, kind: str) -> None:
-        Fussy.kind = kind
+        RestrictedNode.kind = kind
         super().__init__()
 
     @staticmethod
@@ -68,8 +68,8 @@ class Fussy(MemoryNode):
         config = MemoryNode._config()
         most = "^orders(-[01])?$"
         allowed = Permission(
-            most if Fussy.kind == "configure" else ".*",
-            most if Fussy.kind == "write" else ".*",
+            most if RestrictedNode.kind == "configure" else ".*",
+            most if RestrictedNode.kind == "write" else ".*",
             ".*",
         )
         user = User("fussy", password="fussy-pw", permissions={"/": allowed})
@@ -77,11 +77,13 @@ class Fussy(MemoryNode):
 
 
 def _contents(ch: Channel, *names: str) -> dict[bytes, str]:
-    """Which queue each message is in."""
+    """Drain the queues, and return each body's queue name."""
     return {body: name for name in names or NAMES for body in ch.get_bodies(name)}
 
 
-def test_one_declare_makes_queues_and_bindings(node: MemoryNode, ch: Channel) -> None:
+def test_declaring_a_partitioned_exchange_creates_its_queues_and_bindings(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch, single_active_consumer=True)
     assert sorted(node.vhost().queues) == NAMES
     for name in NAMES:
@@ -97,7 +99,9 @@ def test_one_declare_makes_queues_and_bindings(node: MemoryNode, ch: Channel) ->
     ]
 
 
-def test_a_key_stays_in_its_partition_in_order(node: MemoryNode, ch: Channel) -> None:
+def test_messages_with_one_key_stay_in_order_in_one_partition(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch)
     for number in range(300):
         ch.publish(b"%d" % number, exchange="orders", key=f"customer {number % 30}")
@@ -111,7 +115,7 @@ def test_a_key_stays_in_its_partition_in_order(node: MemoryNode, ch: Channel) ->
     assert len(Counter(min(names) for names in homes.values())) == 3
 
 
-def test_a_restart_brings_it_back_whole(node: MemoryNode, ch: Channel) -> None:
+def test_a_partitioned_queue_survives_a_restart(node: MemoryNode, ch: Channel) -> None:
     _declare(ch)
     ch.publish(b"m", exchange="orders", key="k", properties=PERSISTENT)
     ch.sync()
@@ -125,7 +129,7 @@ def test_a_restart_brings_it_back_whole(node: MemoryNode, ch: Channel) -> None:
     assert not node.vhost().queues
 
 
-def test_the_declare_is_answered_when_all_of_it_is_durable(node: MemoryNode, ch: Channel) -> None:
+def test_declare_ok_waits_until_all_partitions_are_durable(node: MemoryNode, ch: Channel) -> None:
     node.disk_is_slow = True
     ch.send(
         Exchange.Declare(
@@ -141,14 +145,18 @@ def test_the_declare_is_answered_when_all_of_it_is_durable(node: MemoryNode, ch:
     ch.expect(Exchange.DeclareOk)
 
 
-def test_without_durability_nothing_of_it_survives(node: MemoryNode, ch: Channel) -> None:
+def test_a_transient_partitioned_queue_does_not_survive_a_restart(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch, durable=False)
     node.restart(clean=True)
     assert not node.vhost().queues
     assert "orders" not in node.vhost().exchanges
 
 
-def test_declaring_it_again_changes_nothing(node: MemoryNode, ch: Channel) -> None:
+def test_redeclaring_a_partitioned_queue_requires_equivalent_arguments(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch, max_length=5)
     before = dict(node.vhost().queues)
     _declare(ch, max_length=5)
@@ -159,13 +167,15 @@ def test_declaring_it_again_changes_nothing(node: MemoryNode, ch: Channel) -> No
     assert node.vhost().queues == before
 
 
-def test_an_exchange_without_partitions_gets_none_later(node: MemoryNode, ch: Channel) -> None:
+def test_a_redeclaration_cannot_add_partitions_to_an_exchange(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_exchange("orders", "x-consistent-hash", durable=True)
     _refused(ch, 406, "inequivalent arg 'x-partitions'")
     assert not node.vhost().queues
 
 
-def test_declaring_it_again_makes_what_was_deleted(node: MemoryNode, ch: Channel) -> None:
+def test_a_redeclaration_recreates_a_deleted_partition(node: MemoryNode, ch: Channel) -> None:
     _declare(ch)
     ch.delete_queue("orders-1")
     ch.publish(b"1", exchange="orders", key="k")
@@ -174,7 +184,9 @@ def test_declaring_it_again_makes_what_was_deleted(node: MemoryNode, ch: Channel
     assert len(node.vhost().exchanges["orders"].bindings()) == 3
 
 
-def test_a_queue_of_such_a_name_refuses_all(node: MemoryNode, ch: Channel) -> None:
+def test_a_partition_name_clash_refuses_the_whole_declaration(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("orders-1")
     _refused(
         ch,
@@ -185,7 +197,9 @@ def test_a_queue_of_such_a_name_refuses_all(node: MemoryNode, ch: Channel) -> No
     assert "orders" not in node.vhost().exchanges
 
 
-def test_what_the_queues_cannot_be_refuses_all(node: MemoryNode, ch: Channel) -> None:
+def test_invalid_queue_arguments_refuse_the_whole_declaration(
+    node: MemoryNode, ch: Channel
+) -> None:
     _refused(ch, 406, "invalid arg 'x-max-priority'", _arguments(3, max_priority=256))
     _refused(ch, 406, "{value_zero,0}", _arguments(3, expires=0))
     with pytest.raises(AssertionError, match="non-durable"):
@@ -208,12 +222,14 @@ def test_what_the_queues_cannot_be_refuses_all(node: MemoryNode, ch: Channel) ->
         ({"x-partition-arguments": {}}, "arg 'x-partition-arguments' without 'x-partitions'"),
     ],
 )
-def test_bad_arguments(node: MemoryNode, ch: Channel, arguments: FieldTable, text: str) -> None:
+def test_invalid_partition_arguments_are_refused(
+    node: MemoryNode, ch: Channel, arguments: FieldTable, text: str
+) -> None:
     _refused(ch, 406, text, arguments)
     assert "orders" not in node.vhost().exchanges
 
 
-def test_names_that_would_be_too_long(node: MemoryNode, ch: Channel) -> None:
+def test_partition_names_over_255_bytes_are_refused(node: MemoryNode, ch: Channel) -> None:
     user = node.core_channel(ch).client.user
     vhost = node.vhost()
     for count, name in ((10, "x" * 253), (11, "x" * 252)):
@@ -222,13 +238,13 @@ def test_names_that_would_be_too_long(node: MemoryNode, ch: Channel) -> None:
         check_partitions(None, user, vhost, _exchange("x" * 253, 11))
 
 
-def test_auto_delete_is_refused(node: MemoryNode, ch: Channel) -> None:
+def test_a_partitioned_exchange_cannot_be_auto_delete(node: MemoryNode, ch: Channel) -> None:
     with pytest.raises(AssertionError, match="invalid property 'auto-delete' for partitioned"):
         ch.declare_exchange("orders", "x-consistent-hash", auto_delete=True, arguments=_arguments())
     assert not node.vhost().queues
 
 
-def test_the_queues_count_in_the_limit_of_the_virtual_host(node: MemoryNode, ch: Channel) -> None:
+def test_partitions_count_towards_the_vhost_queue_limit(node: MemoryNode, ch: Channel) -> None:
     node.vhost().max_queues = 3
     _declare(ch)
     ch.delete_queue("orders-0")
@@ -237,8 +253,8 @@ def test_the_queues_count_in_the_limit_of_the_virtual_host(node: MemoryNode, ch:
     assert len(node.vhost().queues) == 3
 
 
-def test_it_takes_the_permissions_that_the_single_steps_take(node: MemoryNode) -> None:
-    """alice may do what she wants with names that begin with `mine-`."""
+def test_declaring_partitions_needs_the_permissions_of_each_step(node: MemoryNode) -> None:
+    """The user `alice` has full access only to names that begin with `mine-`."""
     alice = node.connect("alice").open_channel()
     _declare(alice, name="mine-orders")
     _refused(alice, 403, "configure access to exchange 'orders'")
@@ -251,9 +267,9 @@ def test_it_takes_the_permissions_that_the_single_steps_take(node: MemoryNode) -
 
 
 @pytest.mark.parametrize("kind", ["configure", "write"])
-def test_each_queue_needs_permission(kind: str) -> None:
-    """To configure it and to write to it, and to configure it to delete it with the exchange."""
-    node = Fussy(kind)
+def test_permissions_are_checked_for_every_partition(kind: str) -> None:
+    """Declaring needs configure and write access. Deleting needs configure access."""
+    node = RestrictedNode(kind)
     with pytest.raises(AssertionError, match=f"{kind} access to queue 'orders-2'"):
         _declare(node.connect("fussy").open_channel())
     assert not node.vhost().queues
@@ -267,8 +283,8 @@ def test_each_queue_needs_permission(kind: str) -> None:
         fussy.call(Exchange.Delete(exchange="orders"), Exchange.DeleteOk)
 
 
-def test_the_queues_go_with_their_exchange(node: MemoryNode, ch: Channel) -> None:
-    """With messages and consumers; other queues that were bound stay."""
+def test_deleting_the_exchange_deletes_its_partitions(node: MemoryNode, ch: Channel) -> None:
+    """Their consumers are cancelled. Other bound queues are kept."""
     _declare(ch)
     ch.declare_queue("other")
     ch.bind("other", "orders", "5")
@@ -282,7 +298,9 @@ def test_the_queues_go_with_their_exchange(node: MemoryNode, ch: Channel) -> Non
     assert list(node.vhost().queues) == ["other"]
 
 
-def test_a_namesake_that_is_no_partition_stays(node: MemoryNode, ch: Channel) -> None:
+def test_deleting_the_exchange_keeps_a_queue_that_reuses_a_partition_name(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch)
     ch.delete_queue("orders-1")
     ch.declare_queue("orders-1")
@@ -290,7 +308,7 @@ def test_a_namesake_that_is_no_partition_stays(node: MemoryNode, ch: Channel) ->
     assert list(node.vhost().queues) == ["orders-1"]
 
 
-def test_unused_is_an_exchange_without_other_bindings_and_consumers(
+def test_if_unused_fails_while_there_are_consumers_or_other_bindings(
     node: MemoryNode, ch: Channel
 ) -> None:
     _declare(ch)
@@ -305,16 +323,14 @@ def test_unused_is_an_exchange_without_other_bindings_and_consumers(
     assert not node.vhost().queues
 
 
-def test_consumers_may_declare_their_queue_as_it_is(node: MemoryNode, ch: Channel) -> None:
-    """Frameworks declare what they consume: they need to know the arguments, not whose it is."""
+def test_a_partition_can_be_redeclared_as_an_ordinary_queue(node: MemoryNode, ch: Channel) -> None:
+    """Frameworks declare the queues that they consume, without naming the exchange."""
     _declare(ch, max_length=5)
     ch.declare_queue("orders-1", durable=True, arguments={"x-max-length": 5})
     ch.fails(Queue.Declare(queue="orders-1", durable=True), 406)
 
 
-def test_the_default_type_of_the_virtual_host_is_that_of_partitions(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_partitions_use_the_default_queue_type_of_the_vhost(node: MemoryNode, ch: Channel) -> None:
     node.vhost().default_queue_type = "quorum"
     _declare(ch)
     assert node.queue("orders-0").arguments["x-queue-type"] == "quorum"
@@ -323,7 +339,9 @@ def test_the_default_type_of_the_virtual_host_is_that_of_partitions(
     assert "x-queue-type" not in node.queue("transient-0").arguments
 
 
-def test_one_consumer_a_partition_with_the_next_in_waiting(node: MemoryNode, ch: Channel) -> None:
+def test_each_partition_fails_over_to_its_next_single_active_consumer(
+    node: MemoryNode, ch: Channel
+) -> None:
     _declare(ch, 2, single_active_consumer=True)
     first, second = node.channel(), node.channel()
     for worker, names in ((first, ("orders-0", "orders-1")), (second, ("orders-1", "orders-0"))):

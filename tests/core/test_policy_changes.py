@@ -26,7 +26,7 @@ def _queue(home: Restartable, name: str, arguments: Table | None = None) -> Queu
     return queue
 
 
-def test_what_is_there_and_what_comes_gets_the_policy() -> None:
+def test_a_policy_applies_to_existing_and_new_queues() -> None:
     home = Restartable()
     before = _queue(home, "a-1")
     other = _queue(home, "b-1")
@@ -39,7 +39,7 @@ def test_what_is_there_and_what_comes_gets_the_policy() -> None:
     assert before.rules.max_length == after.rules.max_length == NO_LIMIT
 
 
-def test_the_next_best_policy_takes_over() -> None:
+def test_the_next_matching_policy_applies_when_the_first_is_changed() -> None:
     home = Restartable()
     queue = _queue(home, "q")
     set_policy(home.broker, home.vhost, _policy("low", "q", 1, max_length=1), False)
@@ -51,8 +51,8 @@ def test_the_next_best_policy_takes_over() -> None:
     assert queue.rules.max_length == 2
 
 
-def test_many_queues_have_their_policies_in_the_order_of_the_changes(node: MemoryNode) -> None:
-    """Some turns later; one that is deleted meanwhile stays as it was."""
+def test_policy_changes_reach_many_queues_in_order_over_several_turns(node: MemoryNode) -> None:
+    """A queue that is deleted meanwhile is skipped."""
     broker, vhost = node.broker, node.vhost()
     for number in range(3 * QUEUES_PER_TURN):
         broker.create_queue(vhost, f"q{number}", False, False, 0, {})
@@ -71,7 +71,7 @@ def test_many_queues_have_their_policies_in_the_order_of_the_changes(node: Memor
     assert {queue.rules.max_length for queue in queues} == {NO_LIMIT}
 
 
-def test_users_and_operators_have_a_policy_each() -> None:
+def test_a_policy_and_an_operator_policy_of_one_name_are_independent() -> None:
     home = Restartable()
     queue = _queue(home, "q")
     set_policy(home.broker, home.vhost, _policy("p", "q", 9, max_length=9), False)
@@ -84,7 +84,7 @@ def test_users_and_operators_have_a_policy_each() -> None:
     assert queue.rules.max_length == NO_LIMIT
 
 
-def test_a_restart_finds_policies_and_gives_them_to_queues() -> None:
+def test_policies_are_restored_and_applied_after_a_restart() -> None:
     home = Restartable()
     _queue(home, "q")
     set_policy(home.broker, home.vhost, _policy("p", "q", 4, max_length=3), False)
@@ -104,9 +104,8 @@ def test_a_restart_finds_policies_and_gives_them_to_queues() -> None:
     assert home.vhost.exchanges["amq.fanout"].alternate == "x"
 
 
-def test_a_queue_expires_by_a_policy_that_came_later(node: MemoryNode, ch: Channel) -> None:
-    """The time begins when the policy is set; another policy of the same time does not restart
-    it."""
+def test_an_expires_policy_applies_to_an_existing_queue(node: MemoryNode, ch: Channel) -> None:
+    """The timer starts when the policy is set. An update with the same value does not reset it."""
     broker, vhost = node.broker, node.vhost()
     ch.declare_queue("q")
     node.advance(60.0)
@@ -119,7 +118,7 @@ def test_a_queue_expires_by_a_policy_that_came_later(node: MemoryNode, ch: Chann
     assert not ch.queue_exists("q")
 
 
-def test_a_queue_without_the_policy_does_not_expire_any_more(node: MemoryNode, ch: Channel) -> None:
+def test_clearing_an_expires_policy_cancels_the_queue_expiry(node: MemoryNode, ch: Channel) -> None:
     broker, vhost = node.broker, node.vhost()
     ch.declare_queue("q")
     set_policy(broker, vhost, _policy("p", "q", expires=10_000), False)
@@ -128,17 +127,16 @@ def test_a_queue_without_the_policy_does_not_expire_any_more(node: MemoryNode, c
     assert ch.queue_exists("q")
 
 
-def test_a_shorter_expiry_begins_at_once(node: MemoryNode, ch: Channel) -> None:
+def test_a_shorter_expires_policy_takes_effect_immediately(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-expires": 50_000})
     set_policy(node.broker, node.vhost(), _policy("p", "q", expires=5_000), False)
     node.advance(6.0)
     assert not ch.queue_exists("q")
 
 
-def test_an_alternate_exchange_by_policy_changes_routes_at_once(
+def test_an_alternate_exchange_policy_invalidates_cached_routes(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Routes that are cached included, and back again."""
     broker, vhost = node.broker, node.vhost()
     ch.declare_exchange("e")
     ch.declare_exchange("lost", "fanout")
@@ -155,7 +153,7 @@ def test_an_alternate_exchange_by_policy_changes_routes_at_once(
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_the_argument_of_an_exchange_overrules_its_policy() -> None:
+def test_an_alternate_exchange_argument_overrides_the_policy() -> None:
     home = Restartable()
     set_policy(home.broker, home.vhost, _policy("p", "", alternate_exchange="b"), False)
     for name, arguments in (("argued", {"alternate-exchange": "a"}), ("plain", {})):
@@ -177,10 +175,9 @@ CHANGES = st.lists(
 
 
 @given(CHANGES)
-def test_changes_one_by_one_lead_where_a_look_at_all_leads(
+def test_incremental_policy_updates_match_a_full_recomputation(
     changes: list[tuple[str, str, int, bool] | str | bool],
 ) -> None:
-    """A queue always has the policies that a queue of its name would get that is declared now."""
     home = Restartable()
     queues = [_queue(home, name) for name in ("a", "b", "ab", "c")]
     operator = False

@@ -21,18 +21,20 @@ from tests.support.disk_nodes import PowerCutNode
 from tests.support.messages import PERSISTENT
 from tests.support.power_cuts import Life
 
-# The night's run: AMQBROKER_POWER_CUTS=100000.
+# For a long run, set AMQBROKER_POWER_CUTS=100000.
 RUNS = int(os.environ.get("AMQBROKER_POWER_CUTS", "60"))
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_power_cuts(seed: int) -> None:
+def test_random_power_failures_lose_no_confirmed_message(seed: int) -> None:
     Life(seed).run()
 
 
 @pytest.mark.parametrize("holds", [False, True], ids=["", "backup"])
 @pytest.mark.parametrize("delete", [False, True], ids=["purge", "delete"])
-def test_every_cut_while_a_long_queue_is_dropped(delete: bool, holds: bool) -> None:
+def test_a_purge_or_delete_of_a_long_queue_is_safe_at_every_crash_point(
+    delete: bool, holds: bool
+) -> None:
     cuts = 0
     is_over = False
     while not is_over:
@@ -72,8 +74,10 @@ def test_every_cut_while_a_long_queue_is_dropped(delete: bool, holds: bool) -> N
 
 
 def long_queue() -> tuple[PowerCutNode, list[int]]:
-    """Queue "a" has these messages in many segments, some of which are settled in part; "b" a few
-    in the journal."""
+    """Return a node and the message numbers of its queue "a".
+
+    "a" spans many segments, some partly settled. "b" has a few messages in the journal.
+    """
     node = PowerCutNode(Random(1), (2_000,))
     memory = node.broker.memory
     memory.bytes_max = 0

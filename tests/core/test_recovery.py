@@ -25,7 +25,7 @@ from tests.support.peer import Channel
 clean_or_not = pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 
 
-def test_a_queue_that_never_held_a_message_keeps_its_id() -> None:
+def test_an_empty_queue_keeps_its_id_after_a_restart() -> None:
     home = Restartable()
     old, _ = home.broker.create_queue(home.vhost, "old", True, False, 0, {})
     home.restart()
@@ -35,7 +35,7 @@ def test_a_queue_that_never_held_a_message_keeps_its_id() -> None:
 
 
 @clean_or_not
-def test_messages_of_a_deleted_queue_are_not_those_of_the_next(
+def test_a_recreated_queue_does_not_recover_the_old_queues_messages(
     node: MemoryNode, ch: Channel, clean: bool
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -50,10 +50,10 @@ def test_messages_of_a_deleted_queue_are_not_those_of_the_next(
 
 
 @clean_or_not
-def test_new_messages_come_after_those_of_before(
+def test_messages_published_after_a_restart_follow_the_recovered_ones(
     node: MemoryNode, ch: Channel, clean: bool
 ) -> None:
-    """The indexes go on, also when all messages of a queue are gone, and over several restarts."""
+    """Indexes keep increasing across restarts, even after the queue was empty."""
     ch.declare_queue("q", durable=True)
     for number in range(4):
         ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
@@ -66,7 +66,9 @@ def test_new_messages_come_after_those_of_before(
     assert ch.get_bodies("q") == [b"2", b"3"]
 
 
-def test_one_message_in_several_queues_is_settled_in_each(node: MemoryNode, ch: Channel) -> None:
+def test_a_shared_message_acked_in_one_queue_is_recovered_in_the_other(
+    node: MemoryNode, ch: Channel
+) -> None:
     for queue in ("a", "b"):
         ch.declare_queue(queue, durable=True)
         ch.bind(queue, "amq.fanout")
@@ -78,7 +80,7 @@ def test_one_message_in_several_queues_is_settled_in_each(node: MemoryNode, ch: 
     assert (ch.get_bodies("a"), ch.get_bodies("b")) == ([], [b"m"])
 
 
-def test_queues_of_a_vhost_without_a_record_bring_it_back() -> None:
+def test_a_missing_vhost_definition_is_recreated_from_its_queues() -> None:
     queue = Queue(make_broker().turn, 7, "q", True, False, 0, {"x-max-length": 5})
     recovered = Recovered()
     recovered.definitions[definitions.queue_key("old", "q")] = definitions.queue_value(queue)
@@ -98,14 +100,14 @@ def test_queues_of_a_vhost_without_a_record_bring_it_back() -> None:
         (definitions.BINDING_KIND + b"\x01/", b""),
     ],
 )
-def test_a_definition_that_makes_no_sense_stops_the_start(key: bytes, value: bytes) -> None:
+def test_an_invalid_stored_definition_stops_the_startup(key: bytes, value: bytes) -> None:
     recovered = Recovered()
     recovered.definitions[key] = value
     with pytest.raises(DiskError, match=r"^a definition in the data directory is invalid, b'"):
         restore(make_broker(Journal(recovered)), recovered)
 
 
-def test_messages_that_no_queue_claims_are_counted_in_the_log(
+def test_recovery_logs_the_number_of_leftover_messages_of_deleted_queues(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -117,7 +119,7 @@ def test_messages_that_no_queue_claims_are_counted_in_the_log(
 
 
 def damaged(*queue_ids: int) -> Recovered:
-    """A message in each of these queues, which nothing defines, and damage."""
+    """Return a recovery result with damage, and one message in each undefined queue."""
     recovered = Recovered()
     recovered.files.append(RecoveredFile(1, 100))
     recovered.files[0].blocks = 1
@@ -129,7 +131,7 @@ def damaged(*queue_ids: int) -> Recovered:
     return recovered
 
 
-def test_messages_are_kept_whose_queue_is_lost_in_what_is_damaged() -> None:
+def test_messages_whose_queue_definition_is_damaged_go_to_lost_and_found() -> None:
     recovered = damaged(9)
     broker = make_broker(Journal(recovered, 2))
     restore(broker, recovered)
@@ -143,9 +145,10 @@ def test_messages_are_kept_whose_queue_is_lost_in_what_is_damaged() -> None:
     ]
 
 
-def test_messages_of_queues_that_were_deleted_are_not() -> None:
+def test_messages_of_deleted_queues_do_not_go_to_lost_and_found() -> None:
     recovered = damaged(9, 10, 11, 12)
-    # The snapshot would have number 9; 10 has a priority, and was found to be deleted.
+    # Queue 9 predates the snapshot, which lacks it. Ids 10 and 11 belong to a deleted priority
+    # queue.
     recovered.snapshot_queue_id = 10
     gone = Queue(make_broker().turn, 10, "q", True, False, 0, {"x-max-priority": 1})
     recovered.superseded_definitions.append(
@@ -158,7 +161,9 @@ def test_messages_of_queues_that_were_deleted_are_not() -> None:
 
 
 @pytest.mark.parametrize("block", [0, 1, 2])
-def test_no_damaged_block_costs_a_queue(node: MemoryNode, ch: Channel, block: int) -> None:
+def test_a_queue_definition_survives_any_single_damaged_block(
+    node: MemoryNode, ch: Channel, block: int
+) -> None:
     node.run()
     data = node._disk.files[1]
     before = len(data)
@@ -177,7 +182,7 @@ def test_no_damaged_block_costs_a_queue(node: MemoryNode, ch: Channel, block: in
     assert queue.line.ready.count == (0 if block == 2 else 1)
 
 
-def test_expiry_runs_again_from_the_start(node: MemoryNode, ch: Channel) -> None:
+def test_a_restart_resets_the_queue_expiry_timer(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-expires": 10_000})
     node.advance(8.0)
     node.restart(clean=True)
@@ -188,7 +193,7 @@ def test_expiry_runs_again_from_the_start(node: MemoryNode, ch: Channel) -> None
     assert not ch.queue_exists("q")
 
 
-def test_the_redelivered_flag_survives_a_clean_stop_on_its_own_message(
+def test_a_clean_stop_keeps_the_redelivered_flag_of_each_message(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -205,7 +210,9 @@ def test_the_redelivered_flag_survives_a_clean_stop_on_its_own_message(
     ]
 
 
-def test_a_queue_without_durable_messages_comes_back_empty(node: MemoryNode, ch: Channel) -> None:
+def test_a_durable_queue_with_only_transient_messages_is_recovered_empty(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True, auto_delete=True)
     ch.publish(b"m", key="q", properties=Basic.Properties(delivery_mode=1))
     node.restart(clean=True)
@@ -213,8 +220,8 @@ def test_a_queue_without_durable_messages_comes_back_empty(node: MemoryNode, ch:
     assert (queue.auto_delete, queue.durable, queue.line.ready.count) == (True, True, 0)
 
 
-def test_expensive_stored_hash_matches_no_password(node: MemoryNode) -> None:
-    """An earlier version took it: the broker starts all the same."""
+def test_a_stored_hash_that_is_too_expensive_disables_password_login(node: MemoryNode) -> None:
+    """An earlier version accepted the hash, so it must not prevent the startup."""
     broker = node.broker
     users.add_user(broker, "ann", rabbit_hash(b"a", b"salt"))
     ann = broker.users.users["ann"]
@@ -226,8 +233,8 @@ def test_expensive_stored_hash_matches_no_password(node: MemoryNode) -> None:
     assert any("user 'ann' cannot log in with a password" in line for line in node.log_lines)
 
 
-def test_a_pattern_that_only_an_earlier_version_read_matches_nothing(node: MemoryNode) -> None:
-    """It took `[:alpha:]` for a set of these characters; the broker starts all the same."""
+def test_a_stored_pattern_that_is_no_longer_valid_matches_nothing(node: MemoryNode) -> None:
+    """An earlier version accepted `[:alpha:]`, so it must not prevent the startup."""
     broker = node.broker
     users.add_user(broker, "ann", None)
     table = decode_table(definitions.user_value(broker.users.users["ann"]), 0)

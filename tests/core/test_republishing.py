@@ -15,14 +15,14 @@ from amqbroker.errors import DiskError
 from tests.support.disk_nodes import PowerCutNode
 from tests.support.node import items
 
-# The night's run: AMQBROKER_REPUBLISHING=100000.
+# For a long run, set AMQBROKER_REPUBLISHING=100000.
 RUNS = int(os.environ.get("AMQBROKER_REPUBLISHING", "100"))
 CUTS = 10
 ONCE = {"x-message-deduplication": True}
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_a_message_that_is_published_until_it_is_confirmed_is_there_once(seed: int) -> None:
+def test_a_message_republished_until_confirmed_is_stored_once(seed: int) -> None:
     random = Random(seed)
     node = PowerCutNode(random)
     node.channel().declare_queue("q", durable=True, arguments=ONCE)
@@ -59,5 +59,5 @@ def test_a_message_that_is_published_until_it_is_confirmed_is_there_once(seed: i
         node.cut_power()
     found = node.channel().get_bodies("q")
     assert len(found) == len(set(found))
-    # What was acknowledged may be back.
+    # Every missing message was consumed. Acknowledged messages may reappear.
     assert wanted.keys() - found <= taken

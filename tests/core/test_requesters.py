@@ -66,7 +66,7 @@ def test_a_waiting_request_gets_no_message_after_its_user_lost_access(revocable)
     wait_for_queue(admin, messages_ready=1, consumers=0)
 
 
-def test_leased_messages_return_when_their_user_loses_access(revocable):
+def test_leased_messages_are_requeued_when_their_user_loses_access(revocable):
     admin, user, revoke = revocable
     publish(admin)
     assert len(user.ask("POST", f"{QUEUE}/get", LEASE)[1]) == 1
@@ -86,7 +86,7 @@ def test_a_move_fails_when_its_user_loses_access(revocable):
     wait_for_queue(admin, messages_ready=1)
 
 
-def test_a_request_that_waits_on_another_node_ends_with_its_user():
+def test_deleting_a_user_ends_its_request_waiting_on_another_node():
     with cluster(nodes=2, management=API_ONLY) as nodes, ThreadPoolExecutor() as pool:
         port = nodes._nodes[0].wait().http_listeners[0]["port"]
         first = SimpleNamespace(management_url=f"http://127.0.0.1:{port}")

@@ -11,7 +11,7 @@ def counted(node, name=""):
     return traffic.dropped, traffic.returned
 
 
-def test_only_a_dropped_message_is_logged(node, ch):
+def test_a_dropped_unroutable_message_is_logged_but_a_returned_one_is_not(node, ch):
     ch.publish(b"m", key="returned", mandatory=True)
     ch.publish(b"m", key="dropped")
     assert counted(node) == (1, 1)
@@ -19,7 +19,7 @@ def test_only_a_dropped_message_is_logged(node, ch):
     assert "routing key: 'dropped'" in line
 
 
-def test_a_direct_reply_is_unroutable_only_without_its_requester(node, ch):
+def test_a_direct_reply_counts_as_unroutable_once_its_requester_is_gone(node, ch):
     ch.declare_queue("requests")
     ch.consume("amq.rabbitmq.reply-to", "replies", no_ack=True)
     ch.publish(b"m", key="requests", properties=Basic.Properties(reply_to="amq.rabbitmq.reply-to"))
@@ -43,7 +43,7 @@ def test_celery_broadcasts_are_counted_but_not_reported(node, ch, name):
     assert ledger.totals.count(reasons.UNROUTABLE) == 0
 
 
-def test_a_delayed_message_is_counted_when_its_delay_ends(node, ch):
+def test_an_unroutable_delayed_message_is_counted_when_its_delay_ends(node, ch):
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     ch.publish(b"m", exchange="later", properties=Basic.Properties(headers={"x-delay": 1000}))
     assert counted(node, "later") == (0, 0)

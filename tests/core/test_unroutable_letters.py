@@ -1,4 +1,4 @@
-"""An `at-least-once` queue keeps a dead letter until a queue has it."""
+"""An `at-least-once` queue holds a dead letter until a target queue accepts it."""
 
 from __future__ import annotations
 
@@ -59,13 +59,17 @@ def test_dead_letters_wait_for_the_exchange_and_the_binding(
     assert (held(node), removed(node)) == (0, {"dead_lettered": 3})
 
 
-def test_other_queues_drop_and_count_unroutable_dead_letters(node: MemoryNode, ch: Channel) -> None:
+def test_at_most_once_queues_drop_and_count_unroutable_dead_letters(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
     reject(ch, BODIES)
     assert (held(node), removed(node)) == (0, {"no_dead_letter_target": 3})
 
 
-def test_dead_letters_outlive_the_full_target_they_wait_for(node: MemoryNode, ch: Channel) -> None:
+def test_held_dead_letters_survive_the_deletion_of_their_full_target(
+    node: MemoryNode, ch: Channel
+) -> None:
     add_target(ch, arguments=FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
@@ -75,7 +79,7 @@ def test_dead_letters_outlive_the_full_target_they_wait_for(node: MemoryNode, ch
     assert ch.get_bodies("dead") == BODIES
 
 
-def test_they_delay_neither_deliveries_nor_other_dead_letters(
+def test_unroutable_dead_letters_block_neither_deliveries_nor_routable_ones(
     node: MemoryNode, ch: Channel
 ) -> None:
     node.broker.dead_letters.blocked_max = 2
@@ -100,7 +104,9 @@ def test_a_cyclic_dead_letter_waits_for_another_target(node: MemoryNode, ch: Cha
     assert (ch.get_bodies("dead"), held(node)) == ([b"m"], 0)
 
 
-def test_they_are_dropped_once_the_strategy_is_withdrawn(node: MemoryNode, ch: Channel) -> None:
+def test_held_dead_letters_are_dropped_when_at_least_once_is_turned_off(
+    node: MemoryNode, ch: Channel
+) -> None:
     set_strategy_by_policy(node)
     ch.declare_queue("q", durable=True)
     reject(ch, BODIES)
@@ -111,7 +117,9 @@ def test_they_are_dropped_once_the_strategy_is_withdrawn(node: MemoryNode, ch: C
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])
-def test_a_purge_removes_them(node: MemoryNode, ch: Channel, has_full_target: bool) -> None:
+def test_a_purge_removes_held_dead_letters(
+    node: MemoryNode, ch: Channel, has_full_target: bool
+) -> None:
     if has_full_target:
         add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
@@ -122,7 +130,7 @@ def test_a_purge_removes_them(node: MemoryNode, ch: Channel, has_full_target: bo
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])
-def test_deleting_the_queue_counts_them(
+def test_delete_ok_counts_held_dead_letters(
     node: MemoryNode, waiting: Channel, has_full_target: bool
 ) -> None:
     if has_full_target:
@@ -133,7 +141,9 @@ def test_deleting_the_queue_counts_them(
     assert queue.ledger.counts(reasons.REMOVALS) == {"queue_deleted": 3}
 
 
-def test_their_queue_is_not_empty(node: MemoryNode, waiting: Channel) -> None:
+def test_if_empty_refuses_a_queue_with_held_dead_letters(
+    node: MemoryNode, waiting: Channel
+) -> None:
     with pytest.raises(ManagementError, match="is not empty"):
         actions.delete_queue(node.broker, "/", "q", if_empty=True, if_unused=False)
     waiting.send(commands.Queue.Delete(queue="q", if_empty=True))
@@ -141,7 +151,7 @@ def test_their_queue_is_not_empty(node: MemoryNode, waiting: Channel) -> None:
     assert held(node) == 3
 
 
-def test_their_queue_does_not_expire(node: MemoryNode, ch: Channel) -> None:
+def test_a_queue_with_held_dead_letters_does_not_expire(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-expires": 2000})
     reject(ch, BODIES)
     node.advance(10.0)
@@ -151,7 +161,9 @@ def test_their_queue_does_not_expire(node: MemoryNode, ch: Channel) -> None:
     assert "q" not in node.vhost().queues
 
 
-def test_they_raise_a_finding(node: MemoryNode, waiting: Channel) -> None:
+def test_held_dead_letters_are_reported_as_a_health_finding(
+    node: MemoryNode, waiting: Channel
+) -> None:
     def counts() -> list[object]:
         findings = Findings(node.broker)
         findings.inspect(node.queue("q"))
@@ -167,7 +179,7 @@ def test_they_raise_a_finding(node: MemoryNode, waiting: Channel) -> None:
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_they_are_paged_out_and_arrive_in_order(
+def test_held_dead_letters_are_paged_out_and_later_routed_in_order(
     node: MemoryNode, ch: Channel, durable: bool
 ) -> None:
     bodies = [b"%1000d" % number for number in range(SLICE_SIZE + 50)]
@@ -186,7 +198,9 @@ def test_they_are_paged_out_and_arrive_in_order(
     assert ch.get_bodies("dead") == bodies
 
 
-def test_they_outlive_a_policy_that_is_replaced(node: MemoryNode, ch: Channel) -> None:
+def test_held_dead_letters_survive_the_replacement_of_their_policy(
+    node: MemoryNode, ch: Channel
+) -> None:
     set_strategy_by_policy(node)
     ch.declare_queue("q", durable=True)
     reject(ch, BODIES)
@@ -202,7 +216,7 @@ def test_they_outlive_a_policy_that_is_replaced(node: MemoryNode, ch: Channel) -
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_they_count_towards_the_limit_for_publishers(
+def test_held_dead_letters_count_towards_the_reject_publish_limit(
     node: MemoryNode, ch: Channel, limit: str
 ) -> None:
     arguments = {**AT_LEAST_ONCE, limit: 3, "x-overflow": "reject-publish"}

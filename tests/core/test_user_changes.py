@@ -4,7 +4,7 @@ from amqbroker.management.users import add_user, delete_user
 from tests.support.auth.token_node import TokenNode, log_in
 
 
-def test_a_new_internal_user_displaces_an_external_namesake():
+def test_adding_an_internal_user_disconnects_an_external_user_of_that_name():
     node = TokenNode()
     namesake, other = (log_in(node, node.issuer.token(sub=name)) for name in ("new", "other"))
     add_user(node.node.broker, "new", None)

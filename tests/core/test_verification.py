@@ -26,7 +26,7 @@ def test_damage_to_the_journal_is_repaired_without_loss(kind, fault, is_encrypte
     assert node.bodies_after_power_cut() == BODIES
 
 
-def test_the_files_of_an_earlier_run_are_verified():
+def test_files_written_before_a_restart_are_verified():
     node = VerifiedNode()
     node.restart(clean=False)
     node.advance(FOUND_S)
@@ -59,7 +59,7 @@ def test_new_messages_are_not_appended_to_a_damaged_segment():
 
 
 @pytest.mark.parametrize("kind", ["segment", "current"])
-def test_only_a_persistent_read_error_is_damage(kind):
+def test_only_a_persistent_read_error_counts_as_damage(kind):
     node = VerifiedNode(pages=True)
     name = node.file_name(kind)
     for _ in range(3):
@@ -72,7 +72,7 @@ def test_only_a_persistent_read_error_is_damage(kind):
     assert node.damage.found_count == 1
 
 
-def test_files_that_are_removed_or_replaced_during_a_read_are_not_damaged():
+def test_a_file_removed_during_verification_is_not_reported_as_damaged():
     node = VerifiedNode(pages=True)
     for _ in range(12):
         node.disk_is_slow = True
@@ -88,7 +88,7 @@ def test_files_that_are_removed_or_replaced_during_a_read_are_not_damaged():
     assert node.damage.found_count == 0
 
 
-def test_data_that_a_full_disk_has_refused_is_not_damage():
+def test_a_write_refused_by_a_full_disk_is_not_reported_as_damage():
     node = VerifiedNode(pages=True)
     node.folder._files.truncate_padding()
     node.disk.capacity_bytes -= node.disk.free_bytes()
@@ -102,7 +102,7 @@ def test_data_that_a_full_disk_has_refused_is_not_damage():
     assert node.damage.found_count == 0
 
 
-def test_a_small_directory_is_read_once_per_interval():
+def test_a_small_directory_is_verified_once_per_interval():
     node = VerifiedNode()
     verifier = node.node.verifier
     before = verifier.pass_count()
@@ -111,7 +111,7 @@ def test_a_small_directory_is_read_once_per_interval():
     assert verifier.age_s() <= FOUND_S
 
 
-def test_the_rate_limits_the_reads_and_the_journal_does_not_wait_for_a_backlog():
+def test_verification_is_rate_limited_and_segments_do_not_starve_the_journal():
     node = VerifiedNode(pages=True)
     node.ch.fill("q", *[bytes(100_000)] * 50, properties=PERSISTENT)
     node.set_rate(100_000)

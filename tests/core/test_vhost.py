@@ -33,22 +33,22 @@ def _binding(binding: NaiveBinding) -> Binding:
     return Binding(Destination(kind, binding.destination), binding.key, binding.arguments())
 
 
-class Pair:
-    """A virtual host and its model, kept in step; `check` compares all that they say."""
+class VhostAndModel:
+    """A virtual host and its reference model. Each operation is applied to both."""
 
     def __init__(self) -> None:
         self.home = Restartable()
         self.model = NaiveVhost()
-        # What channels do: keep a route as long as the version stays the same.
+        # Routes cached as a channel does it: until the routing version changes.
         self.kept: dict[bytes, tuple[int, Route]] = {}
 
     @property
     def vhost(self) -> VirtualHost:
-        """The one under test."""
+        """The virtual host under test."""
         return self.home.vhost
 
     def declare_exchange(self, name: str, new: NaiveExchange) -> None:
-        """Declare an exchange that is not there."""
+        """Declare an exchange, unless it exists."""
         if name in self.model.exchanges:
             return
         self.model.exchanges[name] = new
@@ -58,44 +58,44 @@ class Pair:
         )
 
     def delete_exchange(self, name: str) -> None:
-        """Delete an exchange that is there."""
+        """Delete an exchange, if it exists."""
         if name in self.model.exchanges:
             self.model.delete_exchange(name)
             self.vhost.remove_exchange(self.vhost.exchange(name))
 
     def declare_queue(self, name: str, durable: bool) -> None:
-        """Declare a queue that is not there."""
+        """Declare a queue, unless it exists."""
         if name not in self.model.queues:
             self.model.queues[name] = durable
             self.home.broker.create_queue(self.vhost, name, durable, False, 0, {})
 
     def delete_queue(self, name: str) -> None:
-        """Delete a queue that is there."""
+        """Delete a queue, if it exists."""
         if name in self.model.queues:
             self.model.delete_queue(name)
             self.home.broker.delete_queue(self.vhost, self.vhost.queue(name))
 
     def bind(self, binding: NaiveBinding) -> None:
-        """Bind, if both ends are there."""
+        """Add a binding, if its source and destination exist."""
         ends = self.model.exchanges if binding.to_exchange else self.model.queues
         if binding.source in self.model.exchanges and binding.destination in ends:
             self.model.bind(binding)
             self.vhost.bind(self.vhost.exchange(binding.source), _binding(binding))
 
     def unbind(self, binding: NaiveBinding) -> None:
-        """Unbind, whether it was bound or not."""
+        """Remove a binding, which need not exist."""
         if binding.source in self.model.exchanges:
             self.model.unbind(binding)
             self.vhost.unbind(self.vhost.exchange(binding.source), _binding(binding))
 
     def restart(self) -> None:
-        """Start again from the journal."""
+        """Restart from the journal."""
         self.model.restart()
         self.home.restart()
         self.kept = {}
 
     def check(self) -> None:
-        """Definitions, bindings from both ends, and the route of every address."""
+        """Assert that definitions, bindings and the route of every address match the model."""
         vhost, model = self.vhost, self.model
         own = {name: each for name, each in vhost.exchanges.items() if name in EXCHANGES}
         assert {name: _described(exchange) for name, exchange in own.items()} == model.exchanges
@@ -187,11 +187,11 @@ STEPS = st.one_of(
     bindings=st.lists(BINDINGS, max_size=6),
     steps=st.lists(STEPS, max_size=12),
 )
-def test_a_virtual_host_agrees_with_its_model(
+def test_a_virtual_host_matches_the_reference_model(
     exchanges: list[NaiveExchange], bindings: list[NaiveBinding], steps: list[tuple[object, ...]]
 ) -> None:
-    """Cached routes are those of a walk without a cache, after any change and after a restart."""
-    pair = Pair()
+    """Cached routes equal uncached ones after every change and after a restart."""
+    pair = VhostAndModel()
     actions = {
         "declare exchange": pair.declare_exchange,
         "delete exchange": pair.delete_exchange,
@@ -221,7 +221,7 @@ def _fanout(vhost: VirtualHost, name: str, *, auto_delete: bool = False) -> Exch
     return exchange
 
 
-def test_a_chain_of_auto_delete_exchanges_is_longer_than_the_stack() -> None:
+def test_a_long_chain_of_auto_delete_exchanges_is_deleted_without_recursion() -> None:
     vhost = VirtualHost("/", None)
     queue = make_queue()
     vhost.add_queue(queue)
@@ -235,7 +235,7 @@ def test_a_chain_of_auto_delete_exchanges_is_longer_than_the_stack() -> None:
     assert not [name for name in vhost.exchanges if name.startswith("x")]
 
 
-def test_a_ring_of_auto_delete_exchanges_goes_as_a_whole() -> None:
+def test_a_cycle_of_auto_delete_exchanges_is_deleted_entirely() -> None:
     vhost = VirtualHost("/", None)
     ring = [_fanout(vhost, name, auto_delete=True) for name in ("x", "y", "z")]
     for source, destination in zip(ring, [*ring[1:], ring[0]], strict=True):
@@ -253,10 +253,8 @@ def test_an_exchange_bound_to_itself_can_be_deleted() -> None:
     assert vhost.bindings_to(Destination(EXCHANGE, "x")) == []
 
 
-def test_a_binding_is_found_by_value_not_by_the_octets_of_its_arguments(
-    node: MemoryNode, ch: Channel
-) -> None:
-    """What was unbound with arguments in other types must not be back after a restart."""
+def test_unbind_matches_arguments_by_value_not_by_encoding(node: MemoryNode, ch: Channel) -> None:
+    """The binding must not reappear after a restart either."""
     ch.declare_exchange("x", "headers", durable=True)
     ch.declare_queue("q", durable=True)
     for bound, unbound in (
@@ -271,7 +269,7 @@ def test_a_binding_is_found_by_value_not_by_the_octets_of_its_arguments(
 
 
 def test_hashing_a_property_works_behind_another_exchange(ch: Channel) -> None:
-    """The address is the same for all of them: no route may be kept."""
+    """All the messages have the same exchange and routing key, so the route cannot be cached."""
     ch.declare_exchange("hash", "x-consistent-hash", arguments={"hash-property": "message_id"})
     ch.bind_exchange("hash", "amq.fanout")
     for queue in ("p", "q"):
@@ -287,7 +285,7 @@ def test_hashing_a_property_works_behind_another_exchange(ch: Channel) -> None:
     assert not set(taken[0]) & set(taken[1])
 
 
-def test_hashing_the_routing_key_leaves_the_route_cached() -> None:
+def test_a_route_that_hashes_the_routing_key_is_cached() -> None:
     vhost = VirtualHost("/", None)
     exchange = make_exchange("x", "x-consistent-hash", True, False, False, {})
     vhost.add_exchange(exchange)
@@ -304,8 +302,10 @@ def test_hashing_the_routing_key_leaves_the_route_cached() -> None:
 
 
 @pytest.mark.parametrize("kind", ["x-consistent-hash", "x-modulus-hash"])
-def test_a_key_is_in_its_queue_after_a_restart(node: MemoryNode, ch: Channel, kind: str) -> None:
-    """Whatever became of the bindings before it: only what is bound now counts."""
+def test_a_key_hashes_to_the_same_queue_after_a_restart(
+    node: MemoryNode, ch: Channel, kind: str
+) -> None:
+    """Only the current bindings matter, not the order of earlier changes."""
     ch.declare_exchange("x", kind, durable=True)
     for queue in ("r", "p", "s", "q"):
         ch.declare_queue(queue, durable=True)
@@ -325,7 +325,7 @@ def test_a_key_is_in_its_queue_after_a_restart(node: MemoryNode, ch: Channel, ki
         assert all(found)
 
 
-def test_the_cache_of_routes_has_a_limit() -> None:
+def test_the_route_cache_is_bounded() -> None:
     vhost = VirtualHost("/", None)
     limit = vhost_module.ROUTES_MAX
     for number in range(limit + 10):
@@ -345,10 +345,10 @@ def test_names_that_are_not_utf_8_route_like_any_other() -> None:
 
 
 @pytest.mark.parametrize("how", ["delete", "expire", "lose"])
-def test_a_queue_that_listens_to_its_own_end_hears_nothing_of_it(
+def test_events_about_deleting_a_subscribed_queue_reach_the_other_subscribers(
     node: MemoryNode, how: str
 ) -> None:
-    """Its bindings go with it, and that is told to the others only."""
+    """The deleted queue is itself bound to these events."""
     ch, other = node.channel(), node.channel()
     other.declare_queue("all")
     ch.declare_queue("q", exclusive=how == "lose", arguments={"x-expires": 1000})

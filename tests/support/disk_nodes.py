@@ -16,7 +16,7 @@ from tests.support.store.journal import SEED
 
 
 class FolderDisk:
-    """A fake disk in the place of a MemoryDisk."""
+    """Adapts a `FakeDisk` to the interface of `MemoryDisk`."""
 
     def __init__(self, journal_bytes: int, is_encrypted: bool = False) -> None:
         self.disk = FakeDisk(is_encrypted=is_encrypted)
@@ -25,7 +25,7 @@ class FolderDisk:
         self._files: JournalFiles | None = None
 
     def open(self) -> tuple[Journal, Recovered]:
-        """Start on what the disk has."""
+        """Recover from the disk's contents."""
         self.holding = PinnedDisk(self.disk)
         recovered, journal, self._files = open_directory(
             self.holding, SEED, self._journal_bytes, self.disk.keys.keyring()
@@ -34,17 +34,17 @@ class FolderDisk:
         return journal, recovered
 
     def write(self, batch: Batch) -> None:
-        """Carry out a batch."""
+        """Write a batch."""
         assert self._files is not None
         self._files.write(batch)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """A piece of a segment."""
+        """Read part of a segment."""
         return self.disk.read_at(name, offset, length)
 
 
 class PowerCutNode(MemoryNode):
-    """A node on a fake disk, with journal files of one of these sizes."""
+    """A node on a fake disk, with a random journal file size and random memory limits."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class PowerCutNode(MemoryNode):
         super().__init__()
 
     def __del__(self) -> None:
-        # The garbage collector does not see entries: a hundred thousand nodes would fill memory.
+        # The garbage collector cannot see queue entries, so a long run would otherwise leak memory.
         self.node.release()
 
     def _start(self) -> None:
@@ -77,17 +77,17 @@ class PowerCutNode(MemoryNode):
         memory.segment_messages_min = self._draws.choice([1, 2, 4])
 
     def _read(self, request: FileRead) -> None:
-        """The power fails with the disk: nobody hears of the error."""
+        """Read from the disk. A disk error propagates, because it stands for a power failure."""
         data = self.folder.read_at(request.name, request.offset, request.length)
         self.node.messages_read(request, data, "", self.now)
 
     def cut_power(self) -> None:
-        """Lose what the disk may lose, and start again."""
+        """Discard a random part of the unsynced data, and restart."""
         assert core(self.node).turn.damage.found_count == 0
         draws = self._draws
         self.folder.disk.crash(
             kept_bytes=draws.choice([0, 7, 100, 1 << 20]),
-            # File systems keep the order of changes to a folder; how many, nobody knows.
+            # Directory changes persist in order, so a random prefix of them survives.
             kept_changes=(1 << draws.randint(0, 12)) - 1,
             zeros=draws.choice([0, 30]),
             overwrites=draws.choice([0, 1, 5, 0b110, ~0]),
@@ -107,10 +107,10 @@ class SmallDiskNode(MemoryNode):
         super()._start()
 
     def leave_room(self, size: int) -> None:
-        """The disk takes so much more."""
+        """Leave `size` bytes free on the disk."""
         leave_room(self.folder, size)
 
 
 def leave_room(folder: FolderDisk, size: int) -> None:
-    """The disk takes so much more."""
+    """Leave `size` bytes free on the disk."""
     folder.disk.capacity_bytes += size - folder.disk.free_bytes()

@@ -18,18 +18,21 @@ QUEUES = ("a", "b")
 
 
 class Life:
-    """What was done, and what may be found."""
+    """A random workload with restarts, and a model of the messages that must survive."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.node = PowerCutNode(self.random, is_encrypted=seed % 2 == 1)
-        self.persistent = self.random.choice([0.2, 0.8])  # this share of the messages
+        self.persistent = self.random.choice(
+            [0.2, 0.8]
+        )  # the fraction of messages that are persistent
         self.number = 0
-        # Of each queue: number to whether it was confirmed; unacked and not purged only.
+        # By queue, whether each message that is neither acked nor purged was confirmed.
         self.wanted: dict[str, dict[int, bool]] = {name: {} for name in QUEUES}
-        # What may come back: its settling was perhaps not written.
+        # Messages that may or may not be recovered, because their publish or ack may not be
+        # durable.
         self.maybe: dict[str, set[int]] = {name: set() for name in QUEUES}
-        # Whether the queue must be there: None says that the answer never came.
+        # Whether each queue must exist. None means that a declare or delete got no reply.
         self.there: dict[str, bool | None] = dict.fromkeys(QUEUES, False)
         self.ch: Channel
         self.publisher: Channel
@@ -41,7 +44,7 @@ class Life:
         self.is_held = False
 
     def run(self) -> None:
-        """Some lives, each with a check at its begin."""
+        """Run through several restarts, and check the messages after each."""
         for life in range(LIVES):
             self.begin()
             disk = self.node.folder.disk
@@ -58,14 +61,14 @@ class Life:
         self.begin()
 
     def end(self, *, cuts: bool) -> None:
-        """The power fails, or the node stops."""
+        """Cut the power, or stop the node cleanly, and restart."""
         if cuts:
             self.node.cut_power()
         else:
             self.node.restart(clean=True)
 
     def begin(self) -> None:
-        """Connect, and compare."""
+        """Reconnect, and compare the recovered queues with the model."""
         node = self.node
         self.is_held = False
         self.ch = node.channel()
@@ -86,7 +89,7 @@ class Life:
             self.compare(name, durable.line.ready.count)
 
     def compare(self, name: str, count: int) -> None:
-        """All that is ready in a queue, which stays there."""
+        """Compare a queue's ready messages with the model, without removing them."""
         wanted, maybe = self.wanted[name], self.maybe[name]
         found: list[int] = []
         peek = self.node.channel()
@@ -104,7 +107,7 @@ class Life:
         self.maybe[name] = set()
 
     def step(self) -> None:
-        """One thing that a client does."""
+        """Perform one random client action."""
         random, node = self.random, self.node
         self.hear()
         if random.random() < 0.1:
@@ -138,7 +141,7 @@ class Life:
             keys.rotate(core(self.node.node).journal)
 
     def back_up(self) -> None:
-        """A backup begins or ends: between two batches."""
+        """Start or finish a backup between two batches."""
         holding = self.node.folder.holding
         if self.is_held:
             holding.release()
@@ -147,7 +150,7 @@ class Life:
         self.is_held = not self.is_held
 
     def publish(self, count: int) -> None:
-        """To one queue or both, persistent or not. Much may happen while one batch is written."""
+        """Publish to random queues. Acks and purges may happen while a batch is being written."""
         random = self.random
         self.node.disk_is_slow = random.random() < 0.5
         for _ in range(count):
@@ -169,7 +172,7 @@ class Life:
         self.hear()
 
     def hear(self) -> None:
-        """Confirms, which come in order."""
+        """Process the confirms received so far, which arrive in order."""
         for item in items(self.publisher):
             assert isinstance(item, Basic.Ack), item
             while self.confirmed < (item.delivery_tag or 0):
@@ -180,14 +183,14 @@ class Life:
                     self.wanted[name][number] = True
 
     def get(self, name: str) -> None:
-        """One message, kept."""
+        """Get one message without acknowledging it."""
         answer = self.ch.get(name)
         if answer is not None:
             number = int(answer.body.split(b" ")[0])
             self.held.append((name, number, answer.tag))
 
     def settle(self) -> None:
-        """Ack, or give back, one or some."""
+        """Acknowledge or requeue some unacked messages."""
         random = self.random
         for _ in range(random.randint(1, len(self.held))):
             name, number, tag = self.held.pop(random.randrange(len(self.held)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def run_version(cluster, node, version, away_s=1.0):
-    """Another version of the broker is installed on this node."""
+    """Restart a node with another version of the broker."""
     cluster.nodes[node].stop()
     cluster.advance(away_s)
     cluster.nodes[node].start()

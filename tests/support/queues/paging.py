@@ -36,7 +36,7 @@ class LateDiskNode(PagingNode):
 
 
 def press(node: MemoryNode) -> None:
-    """There is no memory for messages any more."""
+    """Set the message memory limit to zero, and let paging run."""
     memory = node.broker.memory
     memory.bytes_max = 0
     memory.head_eviction_min_bytes = 1

@@ -350,7 +350,7 @@ class FakeDisk:
 
 
 def leave_room(disk: FakeDisk, size: int) -> None:
-    """The disk takes so much more."""
+    """Leave `size` bytes free on the disk."""
     disk.capacity_bytes += size - disk.free_bytes()
 
 
