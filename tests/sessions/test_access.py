@@ -25,7 +25,7 @@ def _client(configure: str, write: str, read: str, number: int = 1) -> Client:
     return client
 
 
-def test_each_permission_is_its_own() -> None:
+def test_configure_write_and_read_permissions_are_independent() -> None:
     client = _client("^c", "^w", "^r")
     access.check(client, access.CONFIGURE, access.QUEUE, "c1")
     access.check(client, access.READ, access.EXCHANGE, "r1")
@@ -37,7 +37,7 @@ def test_each_permission_is_its_own() -> None:
     )
 
 
-def test_an_exclusive_queue_is_its_owners_only() -> None:
+def test_only_the_owner_can_access_an_exclusive_queue() -> None:
     owner, other = _client("", "", ""), _client("", "", "", 2)
     queue = make_queue()
     access.check_owner(other, queue, "/")

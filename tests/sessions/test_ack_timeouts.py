@@ -14,7 +14,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 TIMEOUT_MS = 8_000
-# A timeout is at most an eighth late.
+# A timeout fires at most an eighth of its length late.
 LATE_S = 9.1
 
 
@@ -24,7 +24,7 @@ def _policy(node: MemoryNode, timeout_ms: int) -> None:
 
 
 def _consume(ch: Channel, *bodies: bytes, **arguments: int) -> None:
-    """Consumer `c` of the new queue `q`, with these messages outstanding."""
+    """Start the consumer `c` on a new queue `q`, and leave the given messages unacked."""
     ch.declare_queue("q")
     ch.fill("q", *bodies)
     ch.consume("q", "c", arguments={name.replace("_", "-"): arguments[name] for name in arguments})
@@ -32,8 +32,10 @@ def _consume(ch: Channel, *bodies: bytes, **arguments: int) -> None:
         ch.expect_delivery(body)
 
 
-def test_only_what_is_too_old_goes_back(node: MemoryNode, ch: Channel) -> None:
-    """What came later is outstanding until its own time is over, though its consumer is gone."""
+def test_a_consumer_timeout_requeues_only_the_overdue_deliveries(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """A later delivery stays unacked until its own timeout, although its consumer is cancelled."""
     _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
     node.advance(5.0)
     ch.publish(b"2", key="q")
@@ -50,7 +52,7 @@ def test_only_what_is_too_old_goes_back(node: MemoryNode, ch: Channel) -> None:
     assert node.broker.timers.next_deadline() is None
 
 
-def test_a_consumer_that_answers_in_time_stays(node: MemoryNode, ch: Channel) -> None:
+def test_a_consumer_that_acks_in_time_is_not_cancelled(node: MemoryNode, ch: Channel) -> None:
     _consume(ch, x_consumer_timeout=TIMEOUT_MS)
     for number in range(1, 10):
         ch.publish(b"m", key="q")
@@ -61,7 +63,7 @@ def test_a_consumer_that_answers_in_time_stays(node: MemoryNode, ch: Channel) ->
     assert node.queue("q").consumers.all
 
 
-def test_a_timeout_may_be_shorter_than_the_time_between_looks(
+def test_a_timeout_shorter_than_the_check_interval_still_fires(
     node: MemoryNode, ch: Channel
 ) -> None:
     _consume(ch, b"1", x_consumer_timeout=1)
@@ -70,22 +72,24 @@ def test_a_timeout_may_be_shorter_than_the_time_between_looks(
     assert node.channel().get_bodies("q") == [b"1"]
 
 
-def test_no_ack_consumers_have_nothing_to_be_late_with(node: MemoryNode, ch: Channel) -> None:
+def test_no_ack_consumers_are_not_tracked_for_timeouts(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.consume("q", "c", no_ack=True)
     assert node.core_channel(ch).ack_watches == []
 
 
-def test_without_a_timeout_nothing_is_watched(node: MemoryNode, ch: Channel) -> None:
+def test_deliveries_are_not_tracked_without_a_consumer_timeout(
+    node: MemoryNode, ch: Channel
+) -> None:
     _consume(ch, b"1")
     assert node.core_channel(ch).ack_watches == []
     assert node.broker.timers.next_deadline() is None
 
 
-def test_the_consumer_says_it_before_the_queue_and_the_policy(
+def test_a_consumers_timeout_argument_overrides_the_queue_and_the_policy(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Of queue and policy the smaller one holds; of all, the consumer's own."""
+    """Without that argument, the smaller of the queue's and the policy's timeout applies."""
     _policy(node, 3_000)
     ch.declare_queue("q", arguments={"x-consumer-timeout": 5_000})
     ch.fill("q", b"1", b"2")
@@ -102,7 +106,7 @@ def test_the_consumer_says_it_before_the_queue_and_the_policy(
     ch.expect_nothing()
 
 
-def test_a_policy_that_comes_later_counts_from_then(node: MemoryNode, ch: Channel) -> None:
+def test_a_new_timeout_policy_counts_from_the_time_it_is_set(node: MemoryNode, ch: Channel) -> None:
     _consume(ch, b"1")
     node.advance(100.0)
     _policy(node, TIMEOUT_MS)
@@ -112,7 +116,7 @@ def test_a_policy_that_comes_later_counts_from_then(node: MemoryNode, ch: Channe
     ch.expect(Basic.Cancel)
 
 
-def test_a_policy_that_goes_takes_the_timeout_along(node: MemoryNode, ch: Channel) -> None:
+def test_clearing_the_policy_cancels_the_consumer_timeout(node: MemoryNode, ch: Channel) -> None:
     _policy(node, TIMEOUT_MS)
     _consume(ch, b"1")
     node.advance(7.0)
@@ -122,8 +126,8 @@ def test_a_policy_that_goes_takes_the_timeout_along(node: MemoryNode, ch: Channe
     assert node.core_channel(ch).ack_watches == []
 
 
-def test_a_shorter_policy_holds_from_now(node: MemoryNode, ch: Channel) -> None:
-    """What was noted before counts: a delivery is as old as it is."""
+def test_a_shortened_timeout_applies_to_existing_deliveries(node: MemoryNode, ch: Channel) -> None:
+    """Their age counts from the delivery, not from the policy change."""
     _policy(node, 80_000)
     _consume(ch, b"1")
     node.advance(40.0)
@@ -132,14 +136,14 @@ def test_a_shorter_policy_holds_from_now(node: MemoryNode, ch: Channel) -> None:
     ch.expect(Basic.Cancel)
 
 
-def test_the_configured_timeout_is_for_all_that_say_nothing(node: MemoryNode, ch: Channel) -> None:
+def test_the_configured_consumer_timeout_is_the_default(node: MemoryNode, ch: Channel) -> None:
     node.broker.consumer_timeout_ms = TIMEOUT_MS
     _consume(ch, b"1")
     node.advance(LATE_S)
     ch.expect(Basic.Cancel)
 
 
-def test_another_configured_timeout_holds_for_consumers_that_are_there(
+def test_changing_the_configured_timeout_affects_existing_consumers(
     node: MemoryNode, ch: Channel
 ) -> None:
     _consume(ch, b"1")
@@ -150,10 +154,10 @@ def test_another_configured_timeout_holds_for_consumers_that_are_there(
 
 
 @pytest.mark.parametrize("consumes", [True, False])
-def test_the_channel_is_closed_where_that_is_configured(
+def test_the_close_action_closes_the_channel_on_a_timeout(
     node: MemoryNode, ch: Channel, consumes: bool
 ) -> None:
-    """All its messages go back, and one line of the log says why."""
+    """All its messages are requeued, and one log line gives the reason."""
     broker = node.broker
     broker.config = Config(
         limits=Limits(consumer_timeout_ms=TIMEOUT_MS, consumer_timeout_action="close")
@@ -187,8 +191,8 @@ def test_the_channel_is_closed_where_that_is_configured(
     assert not any("PRECONDITION_FAILED" in line for line in node.log_lines)
 
 
-def test_what_was_got_goes_back_too(node: MemoryNode, ch: Channel) -> None:
-    """Nobody is cancelled, and the channel may get again. Each queue is watched."""
+def test_messages_from_basic_get_are_requeued_on_a_timeout(node: MemoryNode, ch: Channel) -> None:
+    """No basic.cancel is sent, and the channel stays usable. Each queue is tracked separately."""
     for name in ("q", "other"):
         ch.declare_queue(name, arguments={"x-consumer-timeout": TIMEOUT_MS})
         ch.fill(name, b"1", b"2")
@@ -207,8 +211,8 @@ def test_what_was_got_goes_back_too(node: MemoryNode, ch: Channel) -> None:
     assert node.core_channel(ch).ack_watches == []
 
 
-def test_late_answers_are_without_effect(node: MemoryNode, ch: Channel) -> None:
-    """Once for each delivery, of any kind; the channel lives on."""
+def test_settling_a_timed_out_delivery_is_ignored_once(node: MemoryNode, ch: Channel) -> None:
+    """A second settlement of the same tag closes the channel."""
     _consume(ch, b"1", b"2", b"3", x_consumer_timeout=TIMEOUT_MS)
     node.advance(LATE_S)
     ch.expect(Basic.Cancel)
@@ -222,7 +226,9 @@ def test_late_answers_are_without_effect(node: MemoryNode, ch: Channel) -> None:
     ch.expect_channel_close(406, "PRECONDITION_FAILED - unknown delivery tag 1")
 
 
-def test_a_late_multiple_answer_settles_what_is_below(node: MemoryNode, ch: Channel) -> None:
+def test_a_multiple_ack_of_a_timed_out_tag_settles_the_earlier_deliveries(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("other")
     ch.fill("other", b"o1", b"o2")
     first = ch.must_get("other")
@@ -236,8 +242,8 @@ def test_a_late_multiple_answer_settles_what_is_below(node: MemoryNode, ch: Chan
     assert first.tag < last.tag - 1
 
 
-def test_late_answers_in_a_transaction(node: MemoryNode, ch: Channel) -> None:
-    """An answer in time that waits for the commit is no answer too late."""
+def test_an_uncommitted_ack_does_not_time_out(node: MemoryNode, ch: Channel) -> None:
+    """An ack sent before the timeout counts, even if it is committed afterwards."""
     _consume(ch, b"1", b"2", x_consumer_timeout=TIMEOUT_MS)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.ack(1)
@@ -248,8 +254,10 @@ def test_late_answers_in_a_transaction(node: MemoryNode, ch: Channel) -> None:
     assert node.channel().get_bodies("q") == [b"2"]
 
 
-def test_what_was_got_is_watched_after_a_rollback(node: MemoryNode, ch: Channel) -> None:
-    """As old as it is: nothing was said about it."""
+def test_a_delivery_can_time_out_after_its_ack_is_rolled_back(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Its age still counts from the delivery."""
     ch.declare_queue("q", arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.fill("q", b"1")
     ch.call(Tx.Select(), Tx.SelectOk)
@@ -265,8 +273,8 @@ def test_what_was_got_is_watched_after_a_rollback(node: MemoryNode, ch: Channel)
     assert node.core_channel(ch).ack_watches == []
 
 
-def test_a_client_that_hears_no_cancels_loses_its_channel(node: MemoryNode) -> None:
-    """RabbitMQ 3.13's answer, and all that was outstanding goes back."""
+def test_a_timeout_closes_the_channel_of_a_client_without_cancel_notify(node: MemoryNode) -> None:
+    """As in RabbitMQ 3.13. All unacked messages are requeued."""
     ch = node.connect(capabilities={}).open_channel()
     _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
     node.advance(5.0)
@@ -283,7 +291,9 @@ def test_a_client_that_hears_no_cancels_loses_its_channel(node: MemoryNode) -> N
     assert node.broker.timers.next_deadline() is None
 
 
-def test_the_log_says_who_was_late(node: MemoryNode, ch: Channel) -> None:
+def test_a_consumer_timeout_is_logged_with_the_consumer_and_queue(
+    node: MemoryNode, ch: Channel
+) -> None:
     _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
     node.advance(LATE_S)
     lines = [line for line in node.log_lines if "did not acknowledge" in line]
@@ -294,7 +304,9 @@ def test_the_log_says_who_was_late(node: MemoryNode, ch: Channel) -> None:
     )
 
 
-def test_an_auto_delete_queue_goes_with_its_late_consumer(node: MemoryNode, ch: Channel) -> None:
+def test_an_auto_delete_queue_is_deleted_when_its_consumer_times_out(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", auto_delete=True, arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.fill("q", b"1")
     ch.consume("q", "c")
@@ -304,7 +316,7 @@ def test_an_auto_delete_queue_goes_with_its_late_consumer(node: MemoryNode, ch: 
     assert not ch.queue_exists("q")
 
 
-def test_the_next_consumer_of_a_single_active_one_takes_over(node: MemoryNode, ch: Channel) -> None:
+def test_a_single_active_consumer_that_times_out_is_replaced(node: MemoryNode, ch: Channel) -> None:
     other = node.channel()
     arguments: FieldTable = {"x-consumer-timeout": TIMEOUT_MS, "x-single-active-consumer": True}
     ch.declare_queue("q", arguments=arguments)
@@ -318,7 +330,9 @@ def test_the_next_consumer_of_a_single_active_one_takes_over(node: MemoryNode, c
 
 
 @pytest.mark.parametrize("closing", ["channel", "connection"])
-def test_a_closed_channel_is_not_watched(node: MemoryNode, ch: Channel, closing: str) -> None:
+def test_closing_a_channel_cancels_its_timeout_timer(
+    node: MemoryNode, ch: Channel, closing: str
+) -> None:
     _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
     if closing == "channel":
         ch.close()
@@ -327,7 +341,7 @@ def test_a_closed_channel_is_not_watched(node: MemoryNode, ch: Channel, closing:
     assert node.broker.timers.next_deadline() is None
 
 
-def test_a_deleted_queue_is_watched_no_more(node: MemoryNode, ch: Channel) -> None:
+def test_deleting_a_queue_stops_tracking_its_deliveries(node: MemoryNode, ch: Channel) -> None:
     _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
     node.channel().delete_queue("q")
     ch.expect(Basic.Cancel)
@@ -337,7 +351,7 @@ def test_a_deleted_queue_is_watched_no_more(node: MemoryNode, ch: Channel) -> No
     assert node.broker.timers.next_deadline() is None
 
 
-def test_forgiven_tags_are_bounded(node: MemoryNode, ch: Channel) -> None:
+def test_the_number_of_remembered_revoked_tags_is_bounded(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.sync()
     channel = node.core_channel(ch)
@@ -358,7 +372,9 @@ def test_forgiven_tags_are_bounded(node: MemoryNode, ch: Channel) -> None:
         (315_360_000_001, "{value_too_large,315360000001}"),
     ],
 )
-def test_bad_timeouts(node: MemoryNode, ch: Channel, value: int | str, reason: str) -> None:
+def test_an_invalid_x_consumer_timeout_is_refused(
+    node: MemoryNode, ch: Channel, value: int | str, reason: str
+) -> None:
     ch.declare_queue("q")
     ch.send(Basic.Consume(queue="q", arguments={"x-consumer-timeout": value}))
     ch.expect_channel_close(
@@ -368,8 +384,8 @@ def test_bad_timeouts(node: MemoryNode, ch: Channel, value: int | str, reason: s
     )
 
 
-def test_a_timeout_counts_as_a_failure(node: MemoryNode, ch: Channel) -> None:
-    """So a message that hangs its workers ends as a dead letter."""
+def test_a_consumer_timeout_counts_as_a_failed_delivery(node: MemoryNode, ch: Channel) -> None:
+    """A message that hangs its workers is therefore dead-lettered eventually."""
     arguments: FieldTable = {
         "x-consumer-timeout": TIMEOUT_MS,
         "x-delayed-retry-type": "failed",

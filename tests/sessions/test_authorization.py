@@ -45,7 +45,7 @@ def ann(node, service, ch):
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_every_check_precedes_the_first_change(name):
+def test_a_command_changes_nothing_until_all_its_permissions_are_granted(name):
     attempt, case = Attempt(), CASES[name]
     attempt.broker.users.remove("ann")
     service = ManualService(attempt.node)
@@ -84,13 +84,13 @@ def test_a_refused_command_has_no_effect(node, service, ann, outcome):
 
 
 @pytest.mark.parametrize("outcome", ["deny", "fail"])
-def test_a_refused_virtual_host(node, service, outcome):
+def test_a_denied_or_failed_vhost_check_closes_the_connection(node, service, outcome):
     peer = begin_open(node)
     getattr(service, outcome)()
     peer.expect_connection_close(530)
 
 
-def test_a_decision_after_the_handshake_timeout_opens_nothing(node, service):
+def test_a_decision_after_the_handshake_timeout_does_not_open_the_connection(node, service):
     node.sockets_are_full = True
     peer = Peer(node.transport())
     with peer.one_write():
@@ -124,7 +124,7 @@ def test_each_cc_key_is_checked_before_the_message_is_routed(service, ann, ch):
 
 
 @pytest.mark.parametrize("ending", ["close", "drop"])
-def test_the_end_of_the_connection_does_not_overtake_a_publish(service, ann, ch, ending):
+def test_a_disconnect_does_not_drop_publishes_that_await_authorization(service, ann, ch, ending):
     ann.publish(b"1", key="q")
     ann.publish(b"2", key="q")
     if ending == "close":
@@ -136,7 +136,7 @@ def test_the_end_of_the_connection_does_not_overtake_a_publish(service, ann, ch,
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_waiting_does_not_count_against_the_heartbeat(node, service, ch):
+def test_waiting_for_authorization_causes_no_heartbeat_timeout(node, service, ch):
     ch.declare_queue("q")
     ann = open_channel(node, service, heartbeat=1)
     ann.send(Queue.Purge(queue="q"))
@@ -146,7 +146,7 @@ def test_waiting_does_not_count_against_the_heartbeat(node, service, ch):
     ann.expect(Queue.PurgeOk)
 
 
-def test_a_cached_route_expires_with_its_decision(node, service, ann, ch):
+def test_a_cached_route_expires_with_its_authorization_decision(node, service, ann, ch):
     ann.publish(b"1", key="q")
     service.allow()
     node.advance(CACHE_S - 1)
@@ -163,7 +163,7 @@ def test_a_cached_route_expires_with_its_decision(node, service, ann, ch):
 
 
 @pytest.mark.parametrize("target_queue", ["", "q"])
-def test_changing_routing_keys_does_not_extend_a_decision(node, service, ann, target_queue):
+def test_changing_routing_keys_does_not_extend_a_cached_decision(node, service, ann, target_queue):
     node.core_client(ann.peer).target_queue = target_queue
     ann.publish(key="a")
     service.allow()
@@ -200,7 +200,7 @@ def test_a_shovel_stops_when_its_author_loses_a_permission():
     assert sites.here.get_bodies("out") == [b"2"]
 
 
-def test_a_client_that_always_waits_cannot_keep_an_old_decision(node, service, ann):
+def test_cached_decisions_expire_even_if_the_client_is_always_waiting(node, service, ann):
     with ann.peer.one_write():
         for name in ("q", "other", "q"):
             ann.send(Queue.Declare(queue=name, nowait=True))
@@ -211,7 +211,7 @@ def test_a_client_that_always_waits_cannot_keep_an_old_decision(node, service, a
     ann.expect_channel_close(403)
 
 
-def test_a_publish_that_waits_is_charged_once_against_a_rate_limit(node, service, ann):
+def test_a_publish_that_awaits_authorization_is_rate_limited_only_once(node, service, ann):
     set_vhost_limits(node.broker, "/", {"max-publish-rate": 1})
     ann.publish(b"m", key="q")
     service.allow()
@@ -254,21 +254,21 @@ def bench():
     return ClusterBench()
 
 
-def test_the_node_that_executes_a_command_checks_it_again(bench):
+def test_the_node_that_executes_a_forwarded_command_authorizes_it_again(bench):
     bench.ann.send(Queue.Purge(queue="q"))
     assert bench.services["c"].allow() == bench.services["b"].deny()
     bench.ann.expect_channel_close(403)
     assert bench.queue("b").ready_count() == 2
 
 
-def test_the_controller_checks_the_name_that_it_generates(bench):
+def test_the_controller_authorizes_the_queue_name_that_it_generates(bench):
     bench.ann.send(Queue.Declare(queue="", exclusive=True))
     bench.services["c"].allow()
     name = bench.services["a"].allow()["name"]
     assert bench.ann.expect(Queue.DeclareOk).queue == name
 
 
-def test_a_waiting_proxy_still_settles_on_other_channels(bench):
+def test_a_proxy_that_awaits_authorization_processes_acks_of_other_channels(bench):
     bench.ann.send(Basic.Get(queue="q"))
     bench.allow_all()
     tag = bench.ann.expect(Message).method.delivery_tag
@@ -281,7 +281,7 @@ def test_a_waiting_proxy_still_settles_on_other_channels(bench):
 
 
 @pytest.mark.parametrize("waiting_node", ["c", "b"])
-def test_a_failover_while_a_decision_is_pending(bench, waiting_node):
+def test_a_consume_that_awaits_authorization_survives_a_failover(bench, waiting_node):
     bench.ann.send(Basic.Consume(queue="q", consumer_tag="t"))
     if waiting_node == "b":
         bench.services["c"].allow()
@@ -294,7 +294,7 @@ def test_a_failover_while_a_decision_is_pending(bench, waiting_node):
     assert bench.ann.peer.waiting() == []
 
 
-def test_a_waiting_client_keeps_its_deliveries_through_a_failover(bench):
+def test_a_client_awaiting_authorization_keeps_its_deliveries_in_a_failover(bench):
     bench.ann.send(Basic.Consume(queue="q", consumer_tag="t"))
     bench.allow_all()
     bench.ann.expect(Basic.ConsumeOk)

@@ -16,15 +16,15 @@ def node() -> MemoryNode:
 
 
 def confirming(node: MemoryNode) -> Channel:
-    """A channel with confirms, and the durable queue `q`."""
+    """Return a channel in confirm mode, and declare the durable queue `q`."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.confirm()
     return ch
 
 
-def test_who_is_answered_in_time_hears_nothing(node: MemoryNode) -> None:
-    """Whenever the broker looks, it waits, but each time for another answer."""
+def test_a_client_that_gets_prompt_replies_is_not_sent_connection_blocked(node: MemoryNode) -> None:
+    """The client is waiting at every check, but each time for a different reply."""
     ch = confirming(node)
     node.measured(disk_is_low=True)
     for number in range(20):
@@ -37,7 +37,7 @@ def test_who_is_answered_in_time_hears_nothing(node: MemoryNode) -> None:
     assert not ch.peer.waiting()
 
 
-def test_who_waits_without_an_alarm_hears_nothing(node: MemoryNode) -> None:
+def test_a_waiting_client_is_not_sent_connection_blocked_without_an_alarm(node: MemoryNode) -> None:
     ch = confirming(node)
     node.disk_is_slow = True
     ch.publish(key="q", properties=PERSISTENT)
@@ -48,14 +48,14 @@ def test_who_waits_without_an_alarm_hears_nothing(node: MemoryNode) -> None:
     assert not ch.peer.waiting()
 
 
-def test_who_still_waits_after_the_alarm_is_blocked_until_the_answer_comes(
+def test_a_client_stays_blocked_after_the_alarm_until_its_confirm_arrives(
     node: MemoryNode,
 ) -> None:
     ch = confirming(node)
     node.disk_is_slow = True
     ch.publish(key="q", properties=PERSISTENT)
     node.measured(disk_is_low=True)
-    # Another alarm makes it no later.
+    # A second alarm does not postpone the notification.
     node.measured(disk_is_low=True, memory_is_low=True)
     assert not ch.peer.waiting()
     node.advance(3)
@@ -63,7 +63,7 @@ def test_who_still_waits_after_the_alarm_is_blocked_until_the_answer_comes(
     node.measured()
     node.advance(10)
     assert not ch.peer.waiting()
-    # It is read again.
+    # The broker reads from the connection again.
     ch.publish(key="nowhere")
     assert node.core_client(ch.peer).pending_commands.commands == []
     node.disk_is_slow = False
@@ -73,7 +73,7 @@ def test_who_still_waits_after_the_alarm_is_blocked_until_the_answer_comes(
     ch.expect_confirms(2)
 
 
-def test_who_is_answered_as_the_alarm_ends_is_blocked_no_longer(node: MemoryNode) -> None:
+def test_a_client_confirmed_as_the_alarm_clears_is_unblocked_promptly(node: MemoryNode) -> None:
     ch = confirming(node)
     node.disk_is_slow = True
     ch.publish(key="q", properties=PERSISTENT)
@@ -86,8 +86,8 @@ def test_who_is_answered_as_the_alarm_ends_is_blocked_no_longer(node: MemoryNode
     ch.peer.expect(Connection.Unblocked)
 
 
-def test_an_alarm_that_is_over_at_once_leaves_nobody_blocked(node: MemoryNode) -> None:
-    """It began and ended between two turns, and a publish came in between."""
+def test_a_momentary_alarm_leaves_no_connection_blocked(node: MemoryNode) -> None:
+    """The alarm is set and cleared within one turn, with a publish in between."""
     ch = confirming(node)
     node.node.limit_disk(100)
     node.paused = True
@@ -102,8 +102,8 @@ def test_an_alarm_that_is_over_at_once_leaves_nobody_blocked(node: MemoryNode) -
     ch.expect_confirms(1)
 
 
-def test_alarms_that_come_and_go_do_not_make_the_looks_more_frequent(node: MemoryNode) -> None:
-    """Who is looked at too soon is told of an alarm though the answer is in time."""
+def test_flapping_alarms_do_not_shorten_the_check_interval(node: MemoryNode) -> None:
+    """An early check would send connection.blocked to a client whose reply is on time."""
     ch = confirming(node)
     node.disk_is_slow = True
     ch.publish(key="q", properties=PERSISTENT)
@@ -120,7 +120,7 @@ def test_alarms_that_come_and_go_do_not_make_the_looks_more_frequent(node: Memor
     assert looks[2] - looks[0] == pytest.approx(2.0)
 
 
-def test_nothing_is_looked_at_without_an_alarm(node: MemoryNode) -> None:
+def test_the_blocked_check_timer_stops_when_the_alarm_clears(node: MemoryNode) -> None:
     confirming(node)
     node.measured(disk_is_low=True)
     node.advance(3)

@@ -9,7 +9,7 @@ from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode, items
 
 
-def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(node: MemoryNode) -> None:
+def test_delete_ok_precedes_basic_cancel_on_all_of_the_deleters_channels(node: MemoryNode) -> None:
     peer = node.connect()
     ch, second = peer.open_channel(), peer.open_channel()
     ch.declare_queue("q")
@@ -25,7 +25,7 @@ def test_all_channels_of_who_deletes_hear_of_it_behind_the_answer(node: MemoryNo
     assert seen == [(1, Queue.DeleteOk), (1, Basic.Cancel), (2, Basic.Cancel)]
 
 
-def test_an_answer_that_waits_for_the_disk_comes_first(node: MemoryNode) -> None:
+def test_basic_cancel_waits_for_a_delete_ok_that_waits_for_the_disk(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.consume("q", "c")
@@ -37,7 +37,7 @@ def test_an_answer_that_waits_for_the_disk_comes_first(node: MemoryNode) -> None
     assert ch.expect(Basic.Cancel).consumer_tag == "c"
 
 
-def test_after_that_others_are_heard_of_at_once(node: MemoryNode) -> None:
+def test_an_earlier_delete_does_not_hold_back_a_later_basic_cancel(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q")
     ch.delete_queue("q")
@@ -47,7 +47,7 @@ def test_after_that_others_are_heard_of_at_once(node: MemoryNode) -> None:
     ch.expect(Basic.Cancel)
 
 
-def test_the_answer_to_a_cancel_may_cross_a_commit(node: MemoryNode) -> None:
+def test_a_clients_cancel_ok_is_accepted_during_a_commit(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.call(Tx.Select(), Tx.SelectOk)
@@ -59,7 +59,7 @@ def test_the_answer_to_a_cancel_may_cross_a_commit(node: MemoryNode) -> None:
     ch.expect(Tx.CommitOk)
 
 
-def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(node: MemoryNode) -> None:
+def test_a_clients_cancel_ok_is_accepted_after_its_channel_is_closed(node: MemoryNode) -> None:
     ch = node.channel()
     ch.send(Queue.Purge(queue="missing"))
     ch.expect(Channel.Close)
@@ -68,7 +68,7 @@ def test_the_answer_to_a_cancel_may_follow_the_end_of_its_channel(node: MemoryNo
     ch.peer.open_channel().declare_queue("q")
 
 
-def test_an_answer_to_no_cancel_leaves_the_consumer(node: MemoryNode) -> None:
+def test_an_unsolicited_cancel_ok_does_not_cancel_the_consumer(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q")
     ch.consume("q", "c")

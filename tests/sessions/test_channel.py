@@ -10,8 +10,9 @@ from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
 
 
-def test_nothing_follows_close_ok(node: MemoryNode, ch: Channel) -> None:
-    """A confirm that was still waiting for the disk is for a channel that is no more."""
+def test_a_pending_confirm_is_not_sent_after_channel_close_ok(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
     node.disk_is_slow = True
@@ -35,7 +36,9 @@ def test_a_confirm_of_the_same_turn_does_not_follow_close_ok(node: MemoryNode, c
     assert [type(item) for item in found] == [ChannelMethods.CloseOk]
 
 
-def test_nothing_follows_close_ok_of_the_connection(node: MemoryNode, ch: Channel) -> None:
+def test_a_pending_confirm_is_not_sent_after_connection_close_ok(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
     node.disk_is_slow = True
@@ -47,8 +50,8 @@ def test_nothing_follows_close_ok_of_the_connection(node: MemoryNode, ch: Channe
     ch.peer.expect_dropped()
 
 
-def test_commands_behind_a_reply_that_waits_keep_their_order(node: MemoryNode, ch: Channel) -> None:
-    """Each of these waits for the journal by itself; what comes between stays between."""
+def test_commands_behind_a_pending_reply_keep_their_order(node: MemoryNode, ch: Channel) -> None:
+    """Each durable declare waits for the journal separately."""
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="a", durable=True))
     ch.publish(b"1", key="a", properties=PERSISTENT)
@@ -64,7 +67,9 @@ def test_commands_behind_a_reply_that_waits_keep_their_order(node: MemoryNode, c
     assert ch.expect(Queue.DeclareOk).message_count == 1
 
 
-def test_one_channel_that_waits_does_not_hold_up_another(node: MemoryNode, ch: Channel) -> None:
+def test_a_channel_that_waits_for_the_disk_does_not_block_another(
+    node: MemoryNode, ch: Channel
+) -> None:
     other = ch.peer.open_channel()
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="a", durable=True))
@@ -72,8 +77,10 @@ def test_one_channel_that_waits_does_not_hold_up_another(node: MemoryNode, ch: C
     assert items(ch) == []
 
 
-def test_who_finds_nothing_left_to_do_waits_as_well(node: MemoryNode, ch: Channel) -> None:
-    """A crash could undo what somebody else has just asked for."""
+def test_a_repeated_command_waits_until_the_first_one_is_durable(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Otherwise a crash could undo a change that was already acknowledged."""
     ch.declare_queue("old", durable=True)
     ch.bind("old", "amq.direct", "before")
     commands = (
@@ -95,7 +102,9 @@ def test_who_finds_nothing_left_to_do_waits_as_well(node: MemoryNode, ch: Channe
         other.expect(answer)
 
 
-def test_a_connection_that_ends_while_a_reply_waits(node: MemoryNode, ch: Channel) -> None:
+def test_a_disconnect_discards_a_declare_queued_behind_a_pending_reply(
+    node: MemoryNode, ch: Channel
+) -> None:
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="a", durable=True))
     ch.send(Queue.Declare(queue="b"))
@@ -107,7 +116,7 @@ def test_a_connection_that_ends_while_a_reply_waits(node: MemoryNode, ch: Channe
     assert not other.queue_exists("b"), "a command that waited was carried out for nobody"
 
 
-def test_a_consumer_goes_on_after_an_ack_though_its_channel_has_a_limit_too(ch: Channel) -> None:
+def test_an_ack_resumes_a_consumer_under_both_kinds_of_prefetch_limit(ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     ch.qos(1)
@@ -119,7 +128,7 @@ def test_a_consumer_goes_on_after_an_ack_though_its_channel_has_a_limit_too(ch: 
         ch.ack(message.tag)
 
 
-def test_requeued_messages_of_several_queues_go_each_to_its_own(
+def test_closing_a_channel_requeues_each_message_to_its_own_queue(
     node: MemoryNode, ch: Channel
 ) -> None:
     for queue in ("a", "b"):
@@ -133,7 +142,7 @@ def test_requeued_messages_of_several_queues_go_each_to_its_own(
     assert ch.get_bodies("b") == [b"1b", b"2b"]
 
 
-def test_an_empty_name_is_the_last_queue_of_this_channel_only(
+def test_an_empty_queue_name_means_the_last_one_declared_on_the_channel(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -143,8 +152,10 @@ def test_an_empty_name_is_the_last_queue_of_this_channel_only(
     assert ch.must_get("", no_ack=True).body == b"m"
 
 
-def test_what_is_out_goes_with_its_auto_delete_queue(node: MemoryNode, ch: Channel) -> None:
-    """It does not come back first, to find the queue full."""
+def test_unacked_messages_are_deleted_with_their_auto_delete_queue(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """They are not requeued first, which would overflow the queue and dead-letter them."""
     other = node.channel()
     other.declare_queue("dead")
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}

@@ -19,8 +19,8 @@ from tests.support.peer import Channel, Peer
 from tests.support.transports import NodeTransport
 
 
-def test_a_client_that_does_not_read_its_answers_is_not_read(node: MemoryNode, ch: Channel) -> None:
-    """It asks for more than it takes: what it sent stays in its socket, and is answered later."""
+def test_a_client_that_does_not_read_its_replies_is_paused(node: MemoryNode, ch: Channel) -> None:
+    """Its commands stay in the socket, and are answered later."""
     ch.declare_queue("q")
     ch.fill("q", b"x" * 200_000)
     client = node.core_client(ch.peer)
@@ -38,10 +38,8 @@ def test_a_client_that_does_not_read_its_answers_is_not_read(node: MemoryNode, c
     assert not client.must_pause()
 
 
-def test_a_consumer_that_does_not_read_while_it_writes_is_read(
-    node: MemoryNode, ch: Channel
-) -> None:
-    """It gets nothing more meanwhile."""
+def test_a_consumer_that_does_not_read_can_still_publish(node: MemoryNode, ch: Channel) -> None:
+    """It gets no further deliveries meanwhile."""
     large = b"x" * 600_000
     ch.declare_queue("tasks")
     ch.declare_queue("results")
@@ -59,7 +57,9 @@ def test_a_consumer_that_does_not_read_while_it_writes_is_read(
     assert [ch.expect_delivery().body == large for _ in range(3)] == [True] * 3
 
 
-def test_a_publisher_is_not_read_while_the_disk_is_behind(node: MemoryNode, ch: Channel) -> None:
+def test_a_publisher_is_paused_while_the_journal_is_backlogged(
+    node: MemoryNode, ch: Channel
+) -> None:
     consumer = node.channel()
     ch.declare_queue("q", durable=True)
     ch.confirm()
@@ -76,10 +76,9 @@ def test_a_publisher_is_not_read_while_the_disk_is_behind(node: MemoryNode, ch: 
     assert node.queue("q").line.ready.count == 6
 
 
-def test_a_client_is_not_read_while_much_waits_behind_a_reply(
+def test_a_client_is_paused_when_too_much_input_waits_behind_a_reply(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Commands behind a method that waits for the disk are kept, but not without limit."""
     client = node.core_client(ch.peer)
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
@@ -95,7 +94,9 @@ def test_a_client_is_not_read_while_much_waits_behind_a_reply(
 
 
 @pytest.mark.parametrize("end", ["channel error", "connection"])
-def test_what_waited_is_forgotten_with_its_channel(node: MemoryNode, ch: Channel, end: str) -> None:
+def test_deferred_commands_are_discarded_when_their_channel_closes(
+    node: MemoryNode, ch: Channel, end: str
+) -> None:
     client = node.core_client(ch.peer)
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
@@ -112,9 +113,7 @@ def test_what_waited_is_forgotten_with_its_channel(node: MemoryNode, ch: Channel
     assert client.deferred_bytes == 0
 
 
-def test_a_publisher_that_meets_an_alarm_is_not_read_any_more(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_a_publisher_is_blocked_after_a_disk_failure(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     reader = node.channel()
     reader.consume("q", no_ack=True)
@@ -127,7 +126,7 @@ def test_a_publisher_that_meets_an_alarm_is_not_read_any_more(
     assert [line for line in node.log_lines if "is blocked" in line] != []
 
 
-def test_a_client_that_cannot_bear_it_is_blocked_without_a_word(node: MemoryNode) -> None:
+def test_a_client_without_the_blocked_capability_is_paused_silently(node: MemoryNode) -> None:
     ch = node.connect(capabilities={}).open_channel()
     node.break_disk()
     ch.publish(b"0", key="q")
@@ -135,7 +134,7 @@ def test_a_client_that_cannot_bear_it_is_blocked_without_a_word(node: MemoryNode
     assert node.core_client(ch.peer).must_pause()
 
 
-def test_after_a_channel_error_the_channel_is_deaf_until_close_ok(
+def test_a_channel_ignores_commands_between_an_error_and_close_ok(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -165,12 +164,12 @@ def test_late_settlements_of_a_channel_that_the_broker_closed_are_dropped(
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - expected 'channel.open'")
 
 
-def test_settlements_on_a_channel_that_was_never_open_are_mistakes(ch: Channel) -> None:
+def test_an_ack_on_an_unopened_channel_is_a_connection_error(ch: Channel) -> None:
     ch.peer.send(99, Basic.Ack(1))
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - expected 'channel.open'")
 
 
-def test_closes_that_cross_are_both_answered(ch: Channel) -> None:
+def test_simultaneous_channel_closes_are_both_answered(ch: Channel) -> None:
     ch.send(Queue.Purge(queue="missing"))
     ch.send(ChannelMethods.Close(200, "", 0, 0))
     ch.expect(ChannelMethods.Close)
@@ -179,7 +178,7 @@ def test_closes_that_cross_are_both_answered(ch: Channel) -> None:
     ch.open()
 
 
-def test_a_close_that_waits_for_an_answer_is_answered_though_the_broker_closes_first(
+def test_a_deferred_channel_close_is_answered_if_the_broker_closes_first(
     node: MemoryNode,
 ) -> None:
     ch = node.connect(capabilities={}).open_channel()
@@ -197,7 +196,7 @@ def test_a_close_that_waits_for_an_answer_is_answered_though_the_broker_closes_f
     ch.open()
 
 
-def test_a_channel_that_is_closed_in_the_middle_of_a_message_forgets_it(
+def test_a_partial_message_is_discarded_when_the_connection_drops(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -209,7 +208,7 @@ def test_a_channel_that_is_closed_in_the_middle_of_a_message_forgets_it(
     assert node.channel().get_bodies("q") == [b"whole"]
 
 
-def test_the_limit_of_channels_counts_those_that_are_open(node: MemoryNode) -> None:
+def test_channel_max_counts_only_open_channels(node: MemoryNode) -> None:
     peer = node.connect()
     client = node.core_client(peer)
     client.channel_max = 2
@@ -224,8 +223,10 @@ def test_the_limit_of_channels_counts_those_that_are_open(node: MemoryNode) -> N
     )
 
 
-def test_a_connection_error_takes_all_with_it_at_once(node: MemoryNode, ch: Channel) -> None:
-    """Before close-ok: another connection finds messages requeued and exclusive queues gone."""
+def test_a_connection_error_releases_resources_before_close_ok(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Unacked messages are requeued, and exclusive queues are deleted."""
     ch.declare_queue("q")
     ch.declare_queue("own", exclusive=True)
     ch.fill("q", b"m")
@@ -238,7 +239,7 @@ def test_a_connection_error_takes_all_with_it_at_once(node: MemoryNode, ch: Chan
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - second 'channel.open' seen")
 
 
-def test_a_closing_connection_waits_so_long_for_close_ok(node: MemoryNode, ch: Channel) -> None:
+def test_the_wait_for_connection_close_ok_times_out(node: MemoryNode, ch: Channel) -> None:
     ch.send(ChannelMethods.Open())
     ch.peer.expect(Connection.Close)
     node.advance(client_module.CLOSE_OK_TIMEOUT_S - 0.1)
@@ -248,14 +249,14 @@ def test_a_closing_connection_waits_so_long_for_close_ok(node: MemoryNode, ch: C
     ch.peer.expect_dropped()
 
 
-def test_a_closing_connection_answers_a_close(ch: Channel) -> None:
+def test_a_closing_connection_answers_the_clients_connection_close(ch: Channel) -> None:
     ch.send(ChannelMethods.Open())
     ch.peer.expect(Connection.Close)
     ch.peer.send(0, Connection.Close(200, "", 0, 0))
     ch.peer.expect(Connection.CloseOk)
 
 
-def test_a_close_behind_a_mistake_is_answered_once(ch: Channel) -> None:
+def test_a_connection_close_after_a_protocol_error_is_answered_once(ch: Channel) -> None:
     close = frame.marshal(Connection.Close(200, "", 0, 0), 0)
     ch.peer.send_raw(wire.body(ch.number, b"of no message") + close)
     ch.peer.expect(Connection.Close)
@@ -267,7 +268,7 @@ def test_a_close_behind_a_mistake_is_answered_once(ch: Channel) -> None:
 @pytest.mark.parametrize(
     ("heartbeat", "patience_s"), [(0, client_module.CLOSE_OK_TIMEOUT_S), (5, 5)]
 )
-def test_a_client_that_does_not_end_its_connection_is_not_waited_for_for_ever(
+def test_a_socket_left_open_after_close_ok_is_closed_after_a_timeout(
     node: MemoryNode, heartbeat: int, patience_s: float
 ) -> None:
     peer = node.connect(heartbeat=heartbeat)
@@ -289,13 +290,13 @@ def test_a_lost_connection_leaves_no_timer(node: MemoryNode) -> None:
     assert (node.broker.open_connections, node.vhost().connections) == (0, 0)
 
 
-def test_a_peer_that_says_nothing_is_let_go(node: MemoryNode) -> None:
+def test_a_silent_peer_is_dropped_after_the_handshake_timeout(node: MemoryNode) -> None:
     transport = node.transport()
     node.advance(node.broker.config.limits.handshake_timeout_s + 0.1)
     assert transport.closed
 
 
-def test_bytes_that_come_one_by_one_are_the_same(node: MemoryNode, ch: Channel) -> None:
+def test_commands_received_one_byte_at_a_time_are_executed(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     raw = wire.publish(ch.number, "", "q") + wire.content(ch.number, b"\0\0", b"body")
     raw += frame.marshal(Basic.Get(queue="q", no_ack=True), ch.number)
@@ -305,7 +306,7 @@ def test_bytes_that_come_one_by_one_are_the_same(node: MemoryNode, ch: Channel) 
 
 
 def _refused_login(node: MemoryNode) -> None:
-    """By a client that has sent the whole handshake at once."""
+    """Fail a login from a client that pipelines the whole handshake."""
     peer = Peer(node.transport())
     peer.greet()
     with peer.one_write():
@@ -330,19 +331,19 @@ def _missed_heartbeats(node: MemoryNode) -> None:
     node.advance(31)
 
 
-def _mistake(node: MemoryNode) -> None:
+def _protocol_error(node: MemoryNode) -> None:
     ch = node.channel()
     ch.send(Basic.Publish(exchange="", routing_key="q", immediate=True))
     ch.publish(b"m", key="q", immediate=True)
     ch.peer.expect_connection_close(505)
 
 
-def _no_farewell(node: MemoryNode) -> None:
-    """As the producers of Celery end."""
+def _drop_without_close(node: MemoryNode) -> None:
+    """Disconnect without connection.close, as Celery's producers do."""
     node.channel().peer.drop()
 
 
-def _farewell(node: MemoryNode) -> None:
+def _close_with_reason(node: MemoryNode) -> None:
     peer = node.channel().peer
     peer.send(0, Connection.Close(320, "so long", 0, 0))
     peer.drop()
@@ -375,18 +376,21 @@ def _no_login(node: MemoryNode) -> None:
     ("end", "how"),
     [
         (_no_login, "refused: no connection.open within 10 s (state starting)"),
-        (_no_farewell, "closed by the client without connection.close (client unexpectedly closed"),
-        (_farewell, "closed by the client: 320 so long"),
+        (
+            _drop_without_close,
+            "closed by the client without connection.close (client unexpectedly closed",
+        ),
+        (_close_with_reason, "closed by the client: 320 so long"),
         (_broken_network, "lost: timed out"),
         (_half_a_message, "lost in the middle of a message: client unexpectedly closed TCP"),
         (_half_a_handshake, "lost during the handshake: client unexpectedly closed TCP"),
         (_refused_login, "refused: login with PLAIN refused: user 'guest' - invalid credentials"),
         (_missing_vhost, "refused: NOT_ALLOWED - vhost nowhere not found"),
         (_missed_heartbeats, "closed by the broker: missed heartbeats from client, timeout: 10s"),
-        (_mistake, "closed by the broker: UNEXPECTED_FRAME - "),
+        (_protocol_error, "closed by the broker: UNEXPECTED_FRAME - "),
     ],
 )
-def test_the_log_says_once_how_a_connection_ended(
+def test_the_end_of_a_connection_is_logged_once_with_its_cause(
     node: MemoryNode, end: Callable[[MemoryNode], None], how: str
 ) -> None:
     node.log_lines.clear()
@@ -397,14 +401,14 @@ def test_the_log_says_once_how_a_connection_ended(
     assert f" {how}" in ends[0]
 
 
-def test_a_mistake_is_an_error_in_the_log_and_a_forced_end_is_none(node: MemoryNode) -> None:
+def test_a_protocol_error_is_logged_as_error_and_a_forced_close_as_info(node: MemoryNode) -> None:
     for code, level in ((errors.CONNECTION_FORCED, log.INFO), (errors.FRAME_ERROR, log.ERROR)):
         client = node.core_client(node.channel().peer)
         client.close(errors.ConnectionException(code, "the reason"))
         assert node.broker.turn.log_lines[-1].level == level
 
 
-def test_a_connection_that_has_not_begun_can_be_ended(node: MemoryNode) -> None:
+def test_a_connection_can_be_force_closed_during_the_handshake(node: MemoryNode) -> None:
     peer = Peer(node.transport())
     peer.greet()
     node.core_client(peer).force_close("the reason")
@@ -413,7 +417,7 @@ def test_a_connection_that_has_not_begun_can_be_ended(node: MemoryNode) -> None:
     assert node.broker.clients == {}
 
 
-def test_the_log_names_the_method_that_a_channel_was_closed_for(
+def test_a_channel_error_is_logged_with_the_method_that_caused_it(
     node: MemoryNode, ch: Channel
 ) -> None:
     for mistake, code, name in (

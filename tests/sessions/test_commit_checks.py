@@ -18,7 +18,7 @@ def bench(request):
 
 
 def worker(bench, **arguments):
-    """A transactional channel, and the queues "free" and "out"."""
+    """Return a transactional channel, and declare the queues "free" and "out"."""
     ch = bench.channel()
     ch.declare_queue("free", durable=True)
     ch.declare_queue("out", durable=True, arguments=arguments)
@@ -27,7 +27,7 @@ def worker(bench, **arguments):
 
 
 def with_input(bench, *, gets=False):
-    """A worker that has the only message of "in" for a second, with the tag 1."""
+    """Return a worker that holds the only message of "in", with tag 1 and a 1 s timeout."""
     filler = bench.channel()
     filler.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
     filler.fill("in", b"input")
@@ -69,7 +69,7 @@ def test_a_commit_fails_after_its_input_timed_out(bench, answer, gets):
 
 
 @pytest.mark.parametrize("answer", [Basic.Ack(2, True), Basic.Nack(0, True, False)])
-def test_a_late_delivery_that_was_answered_before_does_not_fail_a_commit(bench, answer):
+def test_a_timed_out_delivery_that_was_already_settled_does_not_fail_a_commit(bench, answer):
     ch = bench.channel()
     ch.declare_queue("in", durable=True, arguments={"x-consumer-timeout": 1000})
     ch.fill("in", b"1", b"2")
@@ -83,7 +83,7 @@ def test_a_late_delivery_that_was_answered_before_does_not_fail_a_commit(bench, 
     assert counts(bench, "in") == [0]
 
 
-def test_a_commit_in_time_succeeds(bench):
+def test_a_commit_before_the_consumer_timeout_succeeds(bench):
     ch = with_input(bench)
     publish(ch, "a")
     ch.ack(1)
@@ -92,7 +92,7 @@ def test_a_commit_in_time_succeeds(bench):
     assert counts(bench, "in", "out") == [0, 1]
 
 
-def test_a_multiple_ack_fails_for_an_earlier_delivery_that_timed_out(bench):
+def test_a_commit_fails_if_its_multiple_ack_covers_a_timed_out_delivery(bench):
     ch = with_input(bench, gets=True)
     bench.advance(2)
     ch.ack(ch.must_get("in").tag, multiple=True)
@@ -101,7 +101,7 @@ def test_a_multiple_ack_fails_for_an_earlier_delivery_that_timed_out(bench):
     assert counts(bench, "in") == [1]
 
 
-def test_a_rollback_forgets_the_late_ack(bench):
+def test_a_rolled_back_late_ack_does_not_fail_the_next_commit(bench):
     ch = with_input(bench, gets=True)
     bench.advance(2)
     ch.ack(1)
@@ -115,7 +115,7 @@ def test_a_rollback_forgets_the_late_ack(bench):
 
 @pytest.mark.parametrize("limit", [{"x-max-length": 2}, {"x-max-length-bytes": 12}])
 @pytest.mark.parametrize("count", [2, 3])
-def test_all_messages_come_in_or_none(bench, limit, count):
+def test_a_commit_to_a_length_limited_queue_is_all_or_nothing(bench, limit, count):
     ch = worker(bench, **limit, **REJECTS)
     ch.publish(key="free")
     publish(ch, *"abc"[:count])
@@ -127,7 +127,7 @@ def test_all_messages_come_in_or_none(bench, limit, count):
     assert counts(bench, "free", "out") == ([1, 2] if count == 2 else [0, 0])
 
 
-def test_a_commit_that_is_too_large_to_be_atomic_is_checked_too(bench):
+def test_a_commit_too_large_to_be_atomic_is_still_checked_against_limits(bench):
     ch = worker(bench, **{"x-max-length": 0}, **REJECTS)
     ch.publish(key="free")
     publish(ch, "a")
@@ -138,7 +138,7 @@ def test_a_commit_that_is_too_large_to_be_atomic_is_checked_too(bench):
     assert counts(bench, "free") == [0]
 
 
-def test_duplicates_need_no_room(bench):
+def test_duplicates_in_a_commit_do_not_count_towards_the_length_limit(bench):
     ch = worker(bench, **{"x-max-length": 2}, **REJECTS, **DEDUPLICATES)
     publish(ch, "a")
     ch.call(Tx.Commit(), Tx.CommitOk)
@@ -149,7 +149,7 @@ def test_duplicates_need_no_room(bench):
     assert counts(bench, "out") == [2]
 
 
-def test_messages_without_an_id_need_room(bench):
+def test_messages_without_a_deduplication_id_count_towards_the_length_limit(bench):
     ch = worker(bench, **{"x-max-length": 1}, **REJECTS, **DEDUPLICATES)
     ch.publish(key="out")
     ch.publish(key="out")
@@ -159,7 +159,7 @@ def test_messages_without_an_id_need_room(bench):
 
 
 @pytest.mark.parametrize(("keys", "fits"), [("aaa", False), ("abc", True), ("aba", True)])
-def test_blocked_messages_need_room_although_a_consumer_waits(bench, keys, fits):
+def test_blocked_messages_count_towards_the_limit_despite_an_idle_consumer(bench, keys, fits):
     ch = worker(bench, **{"x-max-length": 1, "x-group-header": "key"}, **REJECTS)
     bench.channel().consume("out", "c")
     publish(ch, *keys)

@@ -13,8 +13,8 @@ from amqbroker.wire.outbox import Outbox
 from tests.sessions.written_confirms import written_confirms
 
 
-class Pair:
-    """Confirms, and for each publish without an answer the position that it waits for."""
+class ConfirmsModel:
+    """A `Confirms`, and a model: the journal position of each unconfirmed publish."""
 
     def __init__(self) -> None:
         self.confirms = Confirms()
@@ -25,20 +25,22 @@ class Pair:
         self.refused: set[int] = set()
 
     def publish(self, durable: bool) -> None:
-        """One more publish."""
+        """Add a publish."""
         position = self.position if durable else 0
         self.confirms.add(position)
         self.waiting.append(position)
 
     def refuse(self) -> None:
-        """One more publish, that a queue has no room for."""
+        """Add a publish that a full queue refuses."""
         self.confirms.add(REFUSED)
         self.waiting.append(0)
         self.refused.add(self.confirms.publish_seq)
 
     def flush(self, synced: int) -> None:
-        """All publishes before the first that must wait are answered, each run of them that was
-        accepted or refused by one ack or nack."""
+        """Assert that publishes are confirmed up to the first one that is not durable.
+
+        Each run of accepted or refused publishes gets a single ack or nack.
+        """
         count = 0
         while count < len(self.waiting) and self.waiting[count] <= synced:
             count += 1
@@ -60,46 +62,46 @@ STEPS = ["durable", "transient", "refused", "batch", "synced", "turn"]
 
 @given(st.lists(st.sampled_from(STEPS), max_size=60))
 def test_every_publish_is_confirmed_once_and_in_order(steps: list[str]) -> None:
-    """Never before its position is durable, and as soon as all before it may be confirmed too."""
-    pair = Pair()
+    """A publish is confirmed as soon as it and all earlier ones are durable, and no sooner."""
+    model = ConfirmsModel()
     for step in steps:
         if step == "batch":
-            pair.position += 1
+            model.position += 1
         elif step == "synced":
-            pair.flush(pair.position - 1)
+            model.flush(model.position - 1)
         elif step == "turn":
-            pair.flush(max(0, pair.position - 2))
+            model.flush(max(0, model.position - 2))
         elif step == "refused":
-            pair.refuse()
+            model.refuse()
         else:
-            pair.publish(step == "durable")
-    pair.flush(pair.position)
-    assert pair.answered == pair.confirms.publish_seq
-    assert not pair.confirms.flush(pair.out, 7, pair.position), "confirmed twice"
+            model.publish(step == "durable")
+    model.flush(model.position)
+    assert model.answered == model.confirms.publish_seq
+    assert not model.confirms.flush(model.out, 7, model.position), "confirmed twice"
 
 
 class Client:
-    """A publisher, the answers that it got, and the publishes that some queue has not taken."""
+    """A model of a publisher whose confirms may wait for other nodes."""
 
     def __init__(self) -> None:
         self.confirms = Confirms()
         self.position = 1
-        # By sequence number: the position that a publish waits for, and how many other nodes.
+        # By sequence number: the journal position, and the number of nodes that have not answered.
         self.positions: dict[int, int] = {}
         self.nodes: dict[int, int] = {}
         self.refused: set[int] = set()
         self.answers: dict[int, str] = {}
 
     def publish(self, nodes: int) -> None:
-        """Publish to queues here, and on so many nodes that are in trouble."""
+        """Publish to local queues, and to `nodes` other nodes that are slow to answer."""
         seq = len(self.positions) + 1
         for _ in range(nodes):
             self.confirms.hold(seq)
         self.confirms.add(self.position)
         self.positions[seq], self.nodes[seq] = self.position, nodes
 
-    def hear(self, synced: int) -> None:
-        """All answers that are due come, and no others."""
+    def check_confirms(self, synced: int) -> None:
+        """Assert that exactly the confirms that are due are sent."""
         due = {
             seq: "Basic.Nack" if seq in self.refused else "Basic.Ack"
             for seq, position in self.positions.items()
@@ -121,7 +123,7 @@ WAYS = ["publish", "taken", "refused", "synced"]
 
 
 @given(st.lists(st.tuples(st.sampled_from(WAYS), st.integers(0, 9)), min_size=20, max_size=60))
-def test_a_publish_that_waits_for_other_nodes_holds_up_no_others(
+def test_a_publish_that_waits_for_other_nodes_does_not_delay_later_confirms(
     steps: list[tuple[str, int]],
 ) -> None:
     client = Client()
@@ -130,7 +132,7 @@ def test_a_publish_that_waits_for_other_nodes_holds_up_no_others(
         if step == "publish":
             client.publish(number % 3)
         elif step == "synced":
-            client.hear(client.position - number % 2)
+            client.check_confirms(client.position - number % 2)
             client.position += 1
         elif waiting:
             seq = waiting[number % len(waiting)]
@@ -141,31 +143,31 @@ def test_a_publish_that_waits_for_other_nodes_holds_up_no_others(
                 client.nodes[seq] = 0
                 client.refused.add(seq)
                 client.confirms.refuse(seq)
-    client.hear(client.position)
+    client.check_confirms(client.position)
     client.confirms.nack_pending(Outbox([]), 7)
     assert not client.confirms.has_pending()
 
 
 @given(st.lists(st.booleans(), max_size=8))
-def test_a_journal_that_failed_refuses_what_waits(publishes: list[bool]) -> None:
-    pair = Pair()
-    pair.publish(True)
-    pair.flush(1)
-    pair.position = 2
+def test_a_journal_failure_nacks_all_pending_publishes(publishes: list[bool]) -> None:
+    model = ConfirmsModel()
+    model.publish(True)
+    model.flush(1)
+    model.position = 2
     for durable in publishes:
-        pair.publish(durable)
-    pair.flush(1)
-    left = len(pair.waiting)
-    pair.confirms.nack_pending(pair.out, 7)
+        model.publish(durable)
+    model.flush(1)
+    left = len(model.waiting)
+    model.confirms.nack_pending(model.out, 7)
     last = 1 + len(publishes)
-    assert written_confirms(pair.out) == ([("Basic.Nack", last, left > 1)] if left else [])
-    assert not pair.confirms.has_pending()
-    pair.confirms.nack_pending(pair.out, 7)
-    assert not pair.confirms.flush(pair.out, 7, 100)
-    assert written_confirms(pair.out) == []
+    assert written_confirms(model.out) == ([("Basic.Nack", last, left > 1)] if left else [])
+    assert not model.confirms.has_pending()
+    model.confirms.nack_pending(model.out, 7)
+    assert not model.confirms.flush(model.out, 7, 100)
+    assert written_confirms(model.out) == []
 
 
-def test_a_late_answer_does_not_follow_that_of_a_broken_disk() -> None:
+def test_a_publish_nacked_by_a_disk_failure_is_not_acked_later() -> None:
     confirms, out = Confirms(), Outbox([])
     confirms.hold(1)
     confirms.add(0)
@@ -177,7 +179,7 @@ def test_a_late_answer_does_not_follow_that_of_a_broken_disk() -> None:
     assert written_confirms(out) == []
 
 
-def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
+def test_a_refused_publish_is_nacked_without_waiting_for_other_nodes() -> None:
     confirms, out = Confirms(), Outbox([])
     confirms.hold(1)
     confirms.add(REFUSED)
@@ -191,7 +193,7 @@ def test_a_publish_that_one_queue_refuses_waits_for_no_other_node() -> None:
     assert not confirms.has_pending()
 
 
-def test_the_first_publish_that_a_failed_disk_refuses_is_known() -> None:
+def test_a_disk_failure_records_the_first_nacked_sequence_number() -> None:
     confirms = Confirms()
     confirms.add(0)
     confirms.add(5)
@@ -200,21 +202,20 @@ def test_the_first_publish_that_a_failed_disk_refuses_is_known() -> None:
     assert confirms.first_nacked_seq == 2
 
 
-def test_a_million_publishes_of_one_batch_are_one_run() -> None:
-    """What waits costs memory by batches, not by publishes."""
+def test_pending_confirms_are_stored_as_one_run_per_batch() -> None:
     confirms = Confirms()
     for number in range(3000):
         confirms.add(1 + number // 1000)
     assert len(confirms._runs) == 3
 
 
-def test_a_journal_that_failed_answers_what_was_refused_once() -> None:
-    pair = Pair()
-    pair.publish(True)
-    pair.refuse()
-    pair.confirms.nack_pending(pair.out, 7)
-    assert written_confirms(pair.out) == [("Basic.Nack", 2, True)]
-    pair.waiting = []
-    pair.answered = 2
-    pair.publish(False)
-    pair.flush(0)
+def test_a_journal_failure_nacks_a_refused_publish_only_once() -> None:
+    model = ConfirmsModel()
+    model.publish(True)
+    model.refuse()
+    model.confirms.nack_pending(model.out, 7)
+    assert written_confirms(model.out) == [("Basic.Nack", 2, True)]
+    model.waiting = []
+    model.answered = 2
+    model.publish(False)
+    model.flush(0)

@@ -18,8 +18,7 @@ def _greeted(node: MemoryNode) -> Peer:
     return peer
 
 
-def test_everything_in_one_read_waits_for_the_password(node: MemoryNode) -> None:
-    """A client may send all it has before it knows whether it may come in."""
+def test_a_pipelined_handshake_waits_for_the_password_check(node: MemoryNode) -> None:
     peer = Peer(node.transport())
     node.paused = True
     peer.send_raw(PROTOCOL_HEADER)
@@ -34,7 +33,7 @@ def test_everything_in_one_read_waits_for_the_password(node: MemoryNode) -> None
     peer.expect(Connection.OpenOk)
 
 
-def test_a_client_is_not_read_while_its_password_is_checked(node: MemoryNode) -> None:
+def test_a_client_is_paused_while_its_password_is_checked(node: MemoryNode) -> None:
     peer = _greeted(node)
     node.paused = True
     peer.log_in()
@@ -47,7 +46,7 @@ def test_a_client_is_not_read_while_its_password_is_checked(node: MemoryNode) ->
     peer.open()
 
 
-def test_what_came_behind_a_wrong_password_is_not_carried_out(node: MemoryNode) -> None:
+def test_methods_pipelined_behind_a_wrong_password_are_not_executed(node: MemoryNode) -> None:
     peer = _greeted(node)
     node.paused = True
     peer.log_in(password="wrong")
@@ -60,7 +59,7 @@ def test_what_came_behind_a_wrong_password_is_not_carried_out(node: MemoryNode) 
     peer.expect_dropped()
 
 
-def test_a_client_that_goes_while_its_password_is_checked(node: MemoryNode) -> None:
+def test_a_disconnect_during_the_password_check_leaves_no_client(node: MemoryNode) -> None:
     peer = _greeted(node)
     node.paused = True
     peer.log_in()
@@ -74,7 +73,7 @@ def test_a_client_that_goes_while_its_password_is_checked(node: MemoryNode) -> N
     assert node.broker.clients == {}
 
 
-def test_a_client_that_is_closed_while_its_password_is_checked_does_not_begin(
+def test_a_client_closed_during_the_password_check_is_not_logged_in(
     node: MemoryNode,
 ) -> None:
     peer = _greeted(node)
@@ -91,7 +90,7 @@ def test_a_client_that_is_closed_while_its_password_is_checked_does_not_begin(
     assert peer.transport.receive(0) == b""
 
 
-def test_a_password_is_checked_by_its_hash_once(node: MemoryNode) -> None:
+def test_a_repeated_login_skips_the_password_hash_check(node: MemoryNode) -> None:
     node.connect().close()
     peer = _greeted(node)
     node.paused = True
@@ -103,7 +102,7 @@ def test_a_password_is_checked_by_its_hash_once(node: MemoryNode) -> None:
     peer.open()
 
 
-def test_a_user_that_was_deleted_while_its_password_was_checked(node: MemoryNode) -> None:
+def test_a_user_deleted_during_the_password_check_is_refused(node: MemoryNode) -> None:
     peer = _greeted(node)
     node.paused = True
     peer.log_in("alice", "alice-pw")
@@ -115,7 +114,7 @@ def test_a_user_that_was_deleted_while_its_password_was_checked(node: MemoryNode
 
 
 @pytest.mark.parametrize("limit", ["node", "vhost"])
-def test_limits_count_connections_that_are_open(node: MemoryNode, limit: str) -> None:
+def test_connection_limits_count_only_open_connections(node: MemoryNode, limit: str) -> None:
     first = node.connect()
     node.vhost().max_connections = 2 if limit == "vhost" else NO_LIMIT
     second = node.connect()
@@ -135,7 +134,7 @@ def test_limits_count_connections_that_are_open(node: MemoryNode, limit: str) ->
     node.connect()
 
 
-def test_connections_to_other_vhosts_do_not_count(node: MemoryNode) -> None:
+def test_a_vhost_connection_limit_ignores_other_vhosts(node: MemoryNode) -> None:
     node.connect()
     node.vhost("other").max_connections = 1
     node.connect("stranger", "other")
@@ -152,8 +151,10 @@ def test_connections_to_other_vhosts_do_not_count(node: MemoryNode) -> None:
     ],
     ids=lambda method: str(method.name),
 )
-def test_a_step_out_of_its_place_is_refused(node: MemoryNode, method: Connection.Open) -> None:
-    """In a running connection by 504; in the handshake by silence."""
+def test_an_out_of_order_handshake_method_is_refused(
+    node: MemoryNode, method: Connection.Open
+) -> None:
+    """An open connection is closed with 504. During the handshake, the socket is just dropped."""
     running = node.connect()
     running.send(0, method)
     running.expect_connection_close(
@@ -176,14 +177,14 @@ def _with_tls(
     address: str = "127.0.0.1",
     valid_s: float = 3600.0,
 ) -> Peer:
-    """A client with a certificate that has this name, greeted by a listener with EXTERNAL."""
+    """Return a greeted peer with a certificate for `user`, on a listener that offers EXTERNAL."""
     tls = TlsPeer("TLSv1.3", "TLS_AES_256_GCM_SHA384", verified, user, 0.5, valid_s)
     peer = Peer(node.transport(address, WITH_EXTERNAL, tls))
     peer.greet()
     return peer
 
 
-def test_a_certificate_logs_its_user_in(node: MemoryNode) -> None:
+def test_external_logs_in_the_user_named_by_the_certificate(node: MemoryNode) -> None:
     peer = _with_tls(node, "alice")
     assert peer.start is not None
     assert peer.start.mechanisms == "EXTERNAL PLAIN"
@@ -218,7 +219,7 @@ def test_external_without_a_verified_certificate_is_an_unknown_mechanism(node: M
         peer.expect_dropped()
 
 
-def test_the_time_of_the_tls_handshake_is_part_of_the_limit(node: MemoryNode) -> None:
+def test_the_tls_handshake_counts_towards_the_handshake_timeout(node: MemoryNode) -> None:
     peer = _with_tls(node, "alice")
     node.advance(9.4)
     assert len(node.broker.clients) == 1
@@ -226,7 +227,7 @@ def test_the_time_of_the_tls_handshake_is_part_of_the_limit(node: MemoryNode) ->
     peer.expect_dropped()
 
 
-def test_a_connection_ends_with_the_certificate_that_logged_it_in(node: MemoryNode) -> None:
+def test_a_connection_is_closed_when_its_login_certificate_expires(node: MemoryNode) -> None:
     peer = _with_tls(node, "alice", valid_s=100.0)
     peer.start_ok("EXTERNAL", "")
     peer.tune_ok()
@@ -243,10 +244,10 @@ def test_a_connection_ends_with_the_certificate_that_logged_it_in(node: MemoryNo
 
 
 @pytest.mark.parametrize("user", ["guest", "nobody"])
-def test_who_may_not_come_from_there_learns_nothing_of_the_password(
+def test_a_remote_login_of_a_loopback_user_does_not_reveal_a_valid_password(
     node: MemoryNode, user: str
 ) -> None:
-    """The right password is checked like a wrong one, and refused like one."""
+    """The correct password is hashed and refused exactly like a wrong one."""
     node.connect().close()
     for password in ("guest", "wrong"):
         peer = Peer(node.transport("192.0.2.1"))

@@ -7,7 +7,7 @@ from amqbroker.sessions.consumer import ChannelConsumer
 from tests.support.factories import make_channel, make_entry, make_queue
 
 
-def test_the_limits_of_a_consumer_and_of_its_channel_both_apply() -> None:
+def test_consumer_and_channel_prefetch_limits_both_apply() -> None:
     channel, queue = make_channel(), make_queue()
     consumer = ChannelConsumer(channel, queue, "t", False, False, 0, 2, {})
     greedy = ChannelConsumer(channel, queue, "u", True, False, 0, 2, {})
@@ -31,7 +31,7 @@ def test_the_limits_of_a_consumer_and_of_its_channel_both_apply() -> None:
     assert (greedy.unacked, channel.unacked.count, channel.next_delivery_tag) == (0, 2, 4)
 
 
-def test_a_full_output_buffer_stops_every_consumer() -> None:
+def test_a_full_output_buffer_blocks_even_a_no_ack_consumer() -> None:
     channel, queue = make_channel(), make_queue()
     consumer = ChannelConsumer(channel, queue, "t", True, False, 0, 0, {})
     channel.client.output_size_max = 100

@@ -11,7 +11,7 @@ from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
 
 
-def test_a_refused_consume_leaves_nothing_behind(node: MemoryNode, ch: Channel) -> None:
+def test_a_refused_consume_registers_no_consumer(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", auto_delete=True)
     method = Basic.Consume(queue="q", consumer_tag="t", arguments={"x-priority": "high"})
     ch.fails(
@@ -26,13 +26,13 @@ def test_a_refused_consume_leaves_nothing_behind(node: MemoryNode, ch: Channel) 
     assert not ch.queue_exists("q")
 
 
-def test_a_wish_to_be_cancelled_by_a_failover_is_a_bool(ch: Channel) -> None:
+def test_x_cancel_on_ha_failover_must_be_a_boolean(ch: Channel) -> None:
     ch.declare_queue("q")
     close = ch.fails(Basic.Consume(queue="q", arguments={"x-cancel-on-ha-failover": "yes"}), 406)
     assert "invalid arg 'x-cancel-on-ha-failover' for queue 'q'" in close.reply_text
 
 
-def test_a_wrong_value_is_told_before_a_wrong_name(ch: Channel) -> None:
+def test_an_invalid_value_is_reported_before_an_unsupported_argument(ch: Channel) -> None:
     ch.declare_queue("q")
     arguments: FieldTable = {"x-stream-offset": "first", "x-priority": 1.0}
     close = ch.fails(Basic.Consume(queue="q", arguments=arguments), 406)
@@ -42,7 +42,7 @@ def test_a_wrong_value_is_told_before_a_wrong_name(ch: Channel) -> None:
     assert "invalid arg 'x-stream-offset'" in close.reply_text
 
 
-def test_a_tag_can_be_used_again_after_its_cancel(node: MemoryNode, ch: Channel) -> None:
+def test_a_consumer_tag_can_be_reused_after_a_cancel(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     for _ in range(3):
         ch.consume("q", "t")
@@ -51,13 +51,13 @@ def test_a_tag_can_be_used_again_after_its_cancel(node: MemoryNode, ch: Channel)
     assert node.core_channel(ch).consumers == {}
 
 
-def test_made_up_tags_differ(ch: Channel) -> None:
+def test_generated_consumer_tags_are_unique(ch: Channel) -> None:
     ch.declare_queue("q")
     assert len({ch.consume("q") for _ in range(50)}) == 50
 
 
 def consume_within(ch: Channel, limit: int, messages: int) -> None:
-    """A consumer under a limit of its channel, and messages `0`, `1`, ... for it."""
+    """Start a consumer under a global prefetch limit, and publish numbered messages."""
     ch.declare_queue("q")
     ch.qos(limit, global_=True)
     ch.consume("q")
@@ -65,7 +65,7 @@ def consume_within(ch: Channel, limit: int, messages: int) -> None:
         ch.publish(b"%d" % number, key="q")
 
 
-def test_a_channel_limit_of_nothing_is_no_limit(node: MemoryNode, ch: Channel) -> None:
+def test_a_global_prefetch_of_zero_is_unlimited(node: MemoryNode, ch: Channel) -> None:
     consume_within(ch, 1, messages=5)
     ch.expect_delivery(b"0")
     ch.expect_nothing("q")
@@ -78,7 +78,7 @@ def test_a_channel_limit_of_nothing_is_no_limit(node: MemoryNode, ch: Channel) -
     assert channel.global_prefetch_used == 0
 
 
-def test_a_limit_that_is_lowered_waits_until_enough_is_settled(ch: Channel) -> None:
+def test_a_lowered_global_prefetch_pauses_deliveries_until_enough_are_acked(ch: Channel) -> None:
     consume_within(ch, 4, messages=8)
     tags = [ch.expect_delivery().tag for _ in range(4)]
     ch.qos(2, global_=True)
@@ -90,7 +90,9 @@ def test_a_limit_that_is_lowered_waits_until_enough_is_settled(ch: Channel) -> N
     ch.expect_nothing("q")
 
 
-def test_a_limit_counts_what_get_took_before_it(node: MemoryNode, ch: Channel) -> None:
+def test_a_global_prefetch_counts_unacked_gets_made_before_it_was_set(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2", b"3")
     tag = ch.must_get("q").tag
@@ -103,7 +105,7 @@ def test_a_limit_counts_what_get_took_before_it(node: MemoryNode, ch: Channel) -
     ch.expect_nothing("q")
 
 
-def test_get_takes_the_next_message_though_a_consumer_waits_for_room(
+def test_basic_get_works_while_a_consumer_is_at_its_prefetch_limit(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -117,8 +119,8 @@ def test_get_takes_the_next_message_though_a_consumer_waits_for_room(
     ch.expect_delivery(b"2")
 
 
-def test_a_consumer_that_does_not_read_bounds_its_output(node: MemoryNode, ch: Channel) -> None:
-    """However much there is, and others get theirs meanwhile; in the end it gets all in order."""
+def test_the_output_buffer_of_a_stalled_consumer_is_bounded(node: MemoryNode, ch: Channel) -> None:
+    """Once the consumer reads again, it gets every message in order."""
     ch.declare_queue("q")
     ch.fill("q", *[b"%d" % number + b"x" * 1000 for number in range(1500)])
     client = node.core_client(ch.peer)
@@ -134,7 +136,7 @@ def test_a_consumer_that_does_not_read_bounds_its_output(node: MemoryNode, ch: C
     assert node.broker.clients_awaiting_space == 0
 
 
-def test_a_consumer_that_does_not_read_holds_up_no_other(node: MemoryNode, ch: Channel) -> None:
+def test_a_stalled_consumer_does_not_block_other_consumers(node: MemoryNode, ch: Channel) -> None:
     fast = node.channel()
     ch.declare_queue("q")
     ch.fill("q", *[b"x" * 1000] * 1500)
@@ -149,7 +151,7 @@ def test_a_consumer_that_does_not_read_holds_up_no_other(node: MemoryNode, ch: C
     assert slow_size <= node.core_client(ch.peer).output_size_max + 1200
 
 
-def test_a_deleted_queue_takes_its_consumers_off_every_channel(
+def test_deleting_a_queue_cancels_its_consumers_on_every_channel(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -167,12 +169,12 @@ def test_a_deleted_queue_takes_its_consumers_off_every_channel(
         channel.cancel("t")
 
 
-# Requeueing under a channel's limit. RabbitMQ's queue hears of what comes back and of room in the
-# limit from two processes; nearly always in the order that holds here.
+# Requeues under a global prefetch limit. In RabbitMQ, the requeue and the freed credit reach the
+# queue from two processes, nearly always in the order tested here.
 
 
 def high_and_low(node: MemoryNode, limit: int) -> tuple[Channel, Channel]:
-    """A channel under a limit whose consumer goes first, and one that takes the rest."""
+    """Return a high-priority consumer with a global prefetch, and a low-priority no-ack one."""
     ch, other = node.channel(), node.channel()
     ch.declare_queue("q")
     ch.qos(limit, global_=True)
@@ -182,8 +184,10 @@ def high_and_low(node: MemoryNode, limit: int) -> tuple[Channel, Channel]:
 
 
 @pytest.mark.parametrize("how", ["nack", "reject", "recover"])
-def test_what_comes_back_goes_to_others_first(node: MemoryNode, how: str) -> None:
-    """Only then the channel that gave it back has room again, whatever its priority."""
+def test_a_message_requeued_by_a_blocked_channel_goes_to_another_consumer(
+    node: MemoryNode, how: str
+) -> None:
+    """The channel's credit is restored only after the redelivery, whatever its priority."""
     ch, other = high_and_low(node, 1)
     ch.publish(b"1", key="q")
     ch.publish(b"2", key="q")
@@ -200,16 +204,15 @@ def test_what_comes_back_goes_to_others_first(node: MemoryNode, how: str) -> Non
     ch.expect_delivery(b"3", tag="high")
 
 
-def test_it_may_come_back_where_nobody_was_refused(node: MemoryNode) -> None:
-    """A queue that had nothing more for the channel does not know that it is full."""
+def test_a_message_requeued_by_a_channel_that_never_blocked_returns_to_it(node: MemoryNode) -> None:
+    """The queue had no further message, so it never found the channel at its limit."""
     ch, _ = high_and_low(node, 1)
     ch.publish(b"1", key="q")
     ch.nack(ch.expect_delivery(b"1", tag="high").tag)
     assert ch.expect_delivery(b"1", tag="high").redelivered
 
 
-def test_a_refusal_is_forgotten_with_the_last_consumer(node: MemoryNode) -> None:
-    """A later one of this channel is asked anew."""
+def test_cancelling_a_channels_last_consumer_clears_its_blocked_state(node: MemoryNode) -> None:
     ch, other = node.channel(), node.channel()
     ch.declare_queue("q")
     ch.qos(1, global_=True)
@@ -226,8 +229,10 @@ def test_a_refusal_is_forgotten_with_the_last_consumer(node: MemoryNode) -> None
     assert ch.expect_delivery(b"1", tag="high").redelivered
 
 
-def test_what_a_commit_gives_back_goes_to_others_first(node: MemoryNode) -> None:
-    """All of it, if it was given back one by one."""
+def test_messages_requeued_by_a_blocked_channels_commit_go_to_other_consumers(
+    node: MemoryNode,
+) -> None:
+    """This holds for all of them, even if they were nacked individually."""
     ch, other = high_and_low(node, 2)
     ch.call(Tx.Select(), Tx.SelectOk)
     for body in (b"1", b"2", b"3"):
@@ -241,12 +246,12 @@ def test_what_a_commit_gives_back_goes_to_others_first(node: MemoryNode) -> None
     other.expect_delivery(b"2")
 
 
-# Such a queue delivers at once what is in the way of another message.
+# Such a queue delivers immediately when it needs room for a new message.
 FULL: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
 
 
-def test_consume_ok_comes_first_also_for_a_consumer_of_events(ch: Channel) -> None:
-    """That it is there is an event, which comes to its own queue."""
+def test_consume_ok_precedes_deliveries_to_a_consumer_of_broker_events(ch: Channel) -> None:
+    """The consumer's own `consumer.created` event is routed to its queue."""
     ch.declare_queue("events", arguments=FULL)
     ch.bind("events", "amq.rabbitmq.event", "#")
     ch.send(Basic.Consume(queue="events"))
@@ -255,10 +260,9 @@ def test_consume_ok_comes_first_also_for_a_consumer_of_events(ch: Channel) -> No
     assert keys == ["binding.created", "consumer.created"]
 
 
-def test_a_consumer_of_events_gets_nothing_once_it_is_cancelled(
+def test_a_cancelled_consumer_does_not_get_its_own_consumer_deleted_event(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """That it is gone is an event, which comes to its own queue."""
     other = node.channel()
     ch.declare_queue("events", arguments={**FULL, "x-single-active-consumer": True})
     ch.bind("events", "amq.rabbitmq.event", "consumer.deleted")
@@ -278,8 +282,10 @@ def test_a_consumer_of_events_gets_nothing_once_it_is_cancelled(
 
 
 @pytest.mark.parametrize("how", ["deliver", "get"])
-def test_a_copy_of_a_delivery_may_go_out_on_the_same_channel(node: MemoryNode, how: str) -> None:
-    """The delivery is outstanding before the copy makes another queue deliver: tags only grow."""
+def test_a_trace_copy_on_the_same_channel_gets_a_later_delivery_tag(
+    node: MemoryNode, how: str
+) -> None:
+    """The delivery is registered as unacked before its trace copy triggers another delivery."""
     ch, other = node.channel(), node.channel()
     ch.declare_queue("copies", arguments=FULL)
     ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")
@@ -312,10 +318,10 @@ def test_a_copy_of_a_delivery_may_go_out_on_the_same_channel(node: MemoryNode, h
 
 
 @pytest.mark.parametrize("no_ack", [True, False])
-def test_a_copy_is_made_of_what_is_written_already(
+def test_delivering_a_persisted_message_produces_a_complete_trace_copy(
     node: MemoryNode, ch: Channel, no_ack: bool
 ) -> None:
-    """To settle it is to let go of it."""
+    """A no-ack delivery frees the message, so the copy must be made first."""
     for queue in ("copies", "q"):
         ch.declare_queue(queue, durable=True)
     ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")
@@ -330,9 +336,11 @@ def test_a_copy_is_made_of_what_is_written_already(
     assert node.channel().get_bodies("copies") == [b"1", b"2"]
 
 
-def test_copies_of_copies_come_to_an_end(node: MemoryNode, ch: Channel) -> None:
-    """A dead-letter exchange leads them back to the queue whose deliveries are copied. Each has the
-    headers of the one before within its own."""
+def test_a_trace_and_dead_letter_loop_terminates(node: MemoryNode, ch: Channel) -> None:
+    """Trace copies are dead-lettered back to the traced queue.
+
+    Each copy nests the headers of the previous one.
+    """
     ch.declare_queue("q")
     back: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     ch.declare_queue("copies", arguments={**back, "x-message-ttl": 0})

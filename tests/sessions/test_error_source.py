@@ -9,7 +9,7 @@ from amqbroker.wire.commands import Ack, Method
 from tests.support.factories import make_message
 
 
-def test_a_mistake_is_blamed_on_the_method_that_made_it() -> None:
+def test_an_error_records_the_class_and_method_id_of_its_cause() -> None:
     for command, ids in (
         (make_message(), (60, 40)),
         (Ack(3, 1, False), (60, 80)),

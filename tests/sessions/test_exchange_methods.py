@@ -29,7 +29,7 @@ from tests.support.peer import Channel
     ],
     ids=lambda method: str(dict(method)),
 )
-def test_a_refused_method_leaves_the_exchange_as_it_is(
+def test_a_refused_method_leaves_the_exchange_unchanged(
     node: MemoryNode, ch: Channel, method: base.Frame
 ) -> None:
     ch.declare_exchange("x", "direct")
@@ -43,7 +43,7 @@ def test_a_refused_method_leaves_the_exchange_as_it_is(
 
 
 @pytest.mark.parametrize(("write", "read"), [("", ".*"), (".*", "")])
-def test_who_may_not_read_or_write_has_no_alternate_exchange(
+def test_an_alternate_exchange_needs_read_and_write_permission(
     node: MemoryNode, write: str, read: str
 ) -> None:
     node.broker.users.users["alice"].permissions["/"] = Permissions(".*", write, read)
@@ -52,7 +52,7 @@ def test_who_may_not_read_or_write_has_no_alternate_exchange(
     ch.declare_exchange("x")
 
 
-def test_an_alternate_exchange_that_is_no_name_makes_no_exchange(ch: Channel) -> None:
+def test_a_non_string_alternate_exchange_is_refused(ch: Channel) -> None:
     ch.fails(
         Exchange.Declare(exchange="x", arguments={"alternate-exchange": 5}),
         406,
@@ -81,7 +81,7 @@ def test_an_alternate_exchange_that_is_no_name_makes_no_exchange(ch: Channel) ->
         ),
     ],
 )
-def test_a_redeclaration_hashes_the_same(
+def test_a_redeclaration_cannot_change_the_hashed_header_or_property(
     ch: Channel, arguments: FieldTable, difference: str
 ) -> None:
     ch.declare_exchange("x", "x-consistent-hash", arguments={"hash-header": "user"})
@@ -90,12 +90,14 @@ def test_a_redeclaration_hashes_the_same(
     ch.fails(declare, 406, f"PRECONDITION_FAILED - inequivalent arg {difference}")
 
 
-def test_other_types_ignore_what_the_consistent_hash_is_told(ch: Channel) -> None:
+def test_other_exchange_types_ignore_the_hash_arguments(ch: Channel) -> None:
     ch.declare_exchange("x", "direct", arguments={"hash-header": "user", "hash-property": 5})
     ch.declare_exchange("x", "direct", arguments={"hash-header": "order"})
 
 
-def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
+def test_replies_to_durable_exchange_changes_wait_for_the_disk(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_exchange("y", "fanout", durable=True)
     changes: list[tuple[base.Frame, type[base.Frame]]] = [
         (
@@ -109,9 +111,7 @@ def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
     assert_each_waits_for_the_disk(node, ch, changes)
 
 
-def test_an_unbind_that_takes_an_auto_delete_exchange_with_it_waits_for_both(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_an_auto_delete_caused_by_an_unbind_survives_a_crash(node: MemoryNode, ch: Channel) -> None:
     ch.declare_exchange("x", "fanout", durable=True, auto_delete=True)
     ch.declare_exchange("y", "fanout", durable=True)
     ch.bind_exchange("y", "x")
@@ -122,7 +122,7 @@ def test_an_unbind_that_takes_an_auto_delete_exchange_with_it_waits_for_both(
     assert ch.exchange_exists("y")
 
 
-def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Channel) -> None:
+def test_nowait_exchange_methods_take_effect_without_a_reply(node: MemoryNode, ch: Channel) -> None:
     ch.send(Exchange.Declare(exchange="x", exchange_type="fanout", nowait=True))
     ch.send(Exchange.Bind(destination="amq.fanout", source="x", nowait=True))
     ch.expect_nothing()
@@ -133,7 +133,7 @@ def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Chan
     assert not ch.exchange_exists("x")
 
 
-def test_deleting_an_exchange_takes_its_bindings_from_both_ends(
+def test_deleting_an_exchange_removes_its_source_and_destination_bindings(
     node: MemoryNode, ch: Channel
 ) -> None:
     for name in ("a", "b", "c"):
@@ -149,14 +149,14 @@ def test_deleting_an_exchange_takes_its_bindings_from_both_ends(
     assert ch.expect_return().body == b"m"
 
 
-def test_the_default_exchange_is_nobodys() -> None:
+def test_operations_on_the_default_exchange_are_refused() -> None:
     check_not_default("x")
     with pytest.raises(ChannelException) as caught:
         check_not_default("")
     assert caught.value.code == ACCESS_REFUSED
 
 
-def test_the_arguments_of_a_binding_between_exchanges_count(ch: Channel) -> None:
+def test_exchange_binding_arguments_apply_to_routing_and_unbinding(ch: Channel) -> None:
     ch.declare_queue("q")
     ch.bind("q", "amq.fanout")
     arguments: FieldTable = {"x-match": "all", "kind": "wanted"}

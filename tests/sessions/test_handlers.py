@@ -10,10 +10,16 @@ from amqbroker.wire import methods as m
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
-# What the connection itself sees to, or what does not come as a method.
-ELSEWHERE = {"Channel.Open", "Channel.Close", "Channel.CloseOk", "Basic.Publish", "Basic.Ack"}
-# What the broker says to clients only.
-SAID_BY_THE_BROKER = {"Basic.Return", "Basic.Deliver", "Basic.GetOk", "Basic.GetEmpty"}
+# Methods that the connection handles itself, or that the parser turns into other commands.
+HANDLED_ELSEWHERE = {
+    "Channel.Open",
+    "Channel.Close",
+    "Channel.CloseOk",
+    "Basic.Publish",
+    "Basic.Ack",
+}
+# Methods that only the broker sends.
+SENT_BY_THE_BROKER = {"Basic.Return", "Basic.Deliver", "Basic.GetOk", "Basic.GetEmpty"}
 
 
 def _from_clients() -> list[type[base.Frame]]:
@@ -26,12 +32,12 @@ def _from_clients() -> list[type[base.Frame]]:
         known = kind.name
         if known.startswith("Connection") or known.endswith("Ok"):
             continue
-        if known not in ELSEWHERE | SAID_BY_THE_BROKER:
+        if known not in HANDLED_ELSEWHERE | SENT_BY_THE_BROKER:
             found.append(kind)
     return found
 
 
-def test_no_method_is_forgotten() -> None:
+def test_every_client_method_has_a_handler() -> None:
     assert [kind.__name__ for kind in _from_clients() if kind not in HANDLERS] == []
 
 
@@ -46,7 +52,7 @@ def test_no_method_is_forgotten() -> None:
     ],
     ids=lambda method: str(method.name),
 )
-def test_what_only_the_broker_says_is_refused(ch: Channel, method: base.Frame) -> None:
+def test_a_server_only_method_from_a_client_is_refused(ch: Channel, method: base.Frame) -> None:
     ch.send(method)
     ch.peer.expect_connection_close(503, "COMMAND_INVALID - unimplemented method")
 
@@ -54,12 +60,14 @@ def test_what_only_the_broker_says_is_refused(ch: Channel, method: base.Frame) -
 @pytest.mark.parametrize(
     "method", [commands.Basic.CancelOk("t"), commands.Channel.CloseOk()], ids=["cancel", "close"]
 )
-def test_late_answers_are_borne(node: MemoryNode, ch: Channel, method: base.Frame) -> None:
+def test_a_stray_cancel_ok_or_close_ok_is_ignored(
+    node: MemoryNode, ch: Channel, method: base.Frame
+) -> None:
     ch.send(method)
     ch.expect_nothing()
 
 
-def test_a_channel_cannot_be_stopped_but_asked_to_go_on(ch: Channel) -> None:
+def test_channel_flow_accepts_active_true_and_refuses_active_false(ch: Channel) -> None:
     assert ch.call(commands.Channel.Flow(True), commands.Channel.FlowOk).active
     ch.send(commands.Channel.Flow(False))
     ch.peer.expect_connection_close(

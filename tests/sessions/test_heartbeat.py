@@ -11,7 +11,7 @@ from tests.support.peer import Peer
 
 
 def _silent(node: MemoryNode, interval_s: int) -> Peer:
-    """A peer that is connected and says nothing more."""
+    """Return a connected peer that sends nothing further."""
     return node.connect(heartbeat=interval_s)
 
 
@@ -20,7 +20,7 @@ def _heartbeats(peer: Peer) -> int:
     return len(peer.heartbeats)
 
 
-def test_one_goes_out_each_half_interval_of_silence(node: MemoryNode) -> None:
+def test_an_idle_broker_sends_a_heartbeat_every_half_interval(node: MemoryNode) -> None:
     peer = _silent(node, 10)
     node.advance(4.9)
     assert _heartbeats(peer) == 0
@@ -30,8 +30,7 @@ def test_one_goes_out_each_half_interval_of_silence(node: MemoryNode) -> None:
     assert _heartbeats(peer) == 3
 
 
-def test_what_the_broker_sends_counts(node: MemoryNode) -> None:
-    """While it has something else to say there is no heartbeat."""
+def test_outgoing_traffic_postpones_heartbeats(node: MemoryNode) -> None:
     peer = _silent(node, 10)
     channel = peer.open_channel()
     for _ in range(5):
@@ -43,7 +42,7 @@ def test_what_the_broker_sends_counts(node: MemoryNode) -> None:
 
 
 @pytest.mark.parametrize("offset", [0.0, 0.1, 5.0, 9.9])
-def test_a_silent_peer_is_found_after_two_to_three_intervals(
+def test_a_silent_peer_is_dropped_after_two_to_three_intervals(
     node: MemoryNode, offset: float
 ) -> None:
     peer = _silent(node, 10)
@@ -54,12 +53,12 @@ def test_a_silent_peer_is_found_after_two_to_three_intervals(
     client = node.core_client(peer)
     node.advance(10.2)
     peer.expect_dropped()
-    # The edge need not wait for somebody who does not answer.
+    # The server can close the socket without waiting for the peer.
     assert client.is_hung
     assert any("missed heartbeats from client, timeout: 10s" in line for line in node.log_lines)
 
 
-def test_any_bytes_count(node: MemoryNode) -> None:
+def test_any_incoming_bytes_count_as_a_heartbeat(node: MemoryNode) -> None:
     peer = _silent(node, 10)
     for _ in range(10):
         node.advance(15.0)
@@ -68,8 +67,8 @@ def test_any_bytes_count(node: MemoryNode) -> None:
     assert not peer.transport.closed
 
 
-def test_one_silent_interval_is_forgiven_each_time(node: MemoryNode) -> None:
-    """Two looks in vain must follow each other."""
+def test_isolated_missed_heartbeats_do_not_close_the_connection(node: MemoryNode) -> None:
+    """Only two consecutive silent intervals do."""
     peer = _silent(node, 10)
     for _ in range(6):
         node.advance(19.0)
@@ -78,15 +77,15 @@ def test_one_silent_interval_is_forgiven_each_time(node: MemoryNode) -> None:
     assert not peer.transport.closed
 
 
-def test_without_heartbeats_nobody_is_given_up(node: MemoryNode) -> None:
+def test_a_zero_interval_disables_heartbeats_and_the_timeout(node: MemoryNode) -> None:
     peer = _silent(node, 0)
     node.advance(100_000.0)
     assert _heartbeats(peer) == 0
     assert not peer.transport.closed
 
 
-def test_heartbeats_count_while_a_connection_is_not_read(node: MemoryNode) -> None:
-    """An alarm stops the reading: heartbeats that came stay in the socket."""
+def test_heartbeats_count_while_a_connection_is_blocked(node: MemoryNode) -> None:
+    """During an alarm, the broker does not read, so the heartbeats stay in the socket."""
     peer, watcher = _silent(node, 10), node.channel()
     channel = peer.open_channel()
     channel.declare_queue("q")
@@ -100,7 +99,7 @@ def test_heartbeats_count_while_a_connection_is_not_read(node: MemoryNode) -> No
         peer.send(0, Heartbeat())
     assert not peer.transport.closed
     assert _heartbeats(peer) >= 19
-    # One silent interval is forgiven each time.
+    # A single silent interval is tolerated each time.
     for _ in range(5):
         node.advance(19.0)
         peer.send(0, Heartbeat())
@@ -111,8 +110,8 @@ def test_heartbeats_count_while_a_connection_is_not_read(node: MemoryNode) -> No
     assert watcher.must_get("q").redelivered
 
 
-def test_a_closed_connection_has_no_heartbeats(node: MemoryNode) -> None:
-    """Closing: the broker waits for close-ok, at most for the interval."""
+def test_a_closing_connection_sends_no_heartbeats(node: MemoryNode) -> None:
+    """The broker waits for close-ok for at most one heartbeat interval."""
     peer = _silent(node, 4)
     channel = peer.open_channel()
     channel.send(Basic.Qos(prefetch_size=1))

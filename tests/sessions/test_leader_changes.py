@@ -20,25 +20,25 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def without_flags(seen: list[str]) -> list[str]:
-    """A new leader marks all messages: any of them may have been delivered before."""
+    """Clear the redelivered flags, which a new leader sets on every message."""
     return [line.replace("redelivered=True", "redelivered=False") for line in seen]
 
 
 def move(cluster: MemoryCluster, name: str, node: str) -> None:
-    """Another node leads the queue from now on."""
+    """Hand the queue's leadership over to `node`."""
     cluster.administered.cluster.handovers.move(queue(cluster, "a", name), node)
     cluster.advance(0.2)
     assert {queue(cluster, each, name).leader for each in "abc"} == {node}
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_clients_notice_nothing(seed: int) -> None:
+def test_a_client_sees_the_same_frames_with_and_without_handovers(seed: int) -> None:
     cluster = MemoryCluster()
     arguments = QUORUM | {"x-single-active-consumer": seed % 4 > 1}
     for name in ("stays", "moves"):
         channel(cluster, "b").declare_queue(name, durable=True, arguments=arguments)
     cluster.advance(1.0)
-    # Of several consumers a new leader does not know whose turn it is.
+    # Use one consumer, because a new leader does not know the round-robin position.
     one = RandomClient(cluster, "b", "stays", seed, consumers_max=1)
     other = RandomClient(cluster, "b", "moves", seed, consumers_max=1)
     nodes = Random(seed)
@@ -48,7 +48,7 @@ def test_clients_notice_nothing(seed: int) -> None:
         assert without_flags(other.step()) == without_flags(one.step())
 
 
-def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
+def test_a_get_that_waits_for_a_page_in_is_served_by_the_next_leader() -> None:
     cluster = MemoryCluster()
     small_memory(cluster)
     ch = declared(cluster, "b")
@@ -56,7 +56,7 @@ def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
     for number in range(300):
         ch.publish(b"%1000d" % number, key="q")
     ch.expect_confirms(300)
-    cluster.nodes["b"]._read = lambda request: None  # this disk does not answer
+    cluster.nodes["b"]._read = lambda request: None  # reads never complete
     count = 0
     while queue(cluster, "b").is_head_known():
         assert int(ch.must_get("q", no_ack=True).body) == count
@@ -72,7 +72,7 @@ def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
     cluster.advance(1.0)
     assert int(ch._message(Basic.GetOk).body) == count
     ch.expect(Basic.QosOk)
-    # Administrators ask the next leader themselves.
+    # An admin get ends empty. Its caller retries on the new leader.
     assert (administrator.is_waiting_for_page_in(), administrator.fetched_entries()) == (False, [])
     administrator.close(ack=False)
     assert queue(cluster, "a").ready_count() == 300 - count - 1
@@ -80,7 +80,7 @@ def test_a_get_that_waits_for_the_disk_goes_to_the_next_leader() -> None:
 
 @pytest.mark.parametrize(("node", "last"), ["aa", "ba", "bb", "ca"])
 @pytest.mark.parametrize("is_consumer", [False, True])
-def test_a_new_leader_takes_messages_back_that_clients_keep_for_too_long(
+def test_consumer_timeouts_still_fire_after_a_handover(
     node: str, last: str, is_consumer: bool
 ) -> None:
     cluster = MemoryCluster()
@@ -99,7 +99,7 @@ def test_a_new_leader_takes_messages_back_that_clients_keep_for_too_long(
     assert other.get_bodies("q") == [b"m"]
 
 
-def test_dead_letters_that_are_being_read_are_lost_with_no_leader() -> None:
+def test_a_handover_loses_no_dead_letter_that_is_being_paged_in() -> None:
     cluster = MemoryCluster()
     small_memory(cluster)
     declared(cluster, "a", "dead")
@@ -116,7 +116,7 @@ def test_dead_letters_that_are_being_read_are_lost_with_no_leader() -> None:
     cluster.advance(3.0)
     leader = cluster.nodes[queue(cluster, "c").leader]
     assert leader.node.broker.memory.evicted_unacked_count > 0
-    leader._read = lambda request: None  # this disk does not answer
+    leader._read = lambda request: None  # reads never complete
     ch.nack(tags[-1], multiple=True, requeue=False)
     cluster.advance(0.2)
     move(cluster, "q", "b")
@@ -128,7 +128,7 @@ def test_dead_letters_that_are_being_read_are_lost_with_no_leader() -> None:
 
 
 @pytest.mark.parametrize(("own", "node"), ["aa", "ac", "ba"])
-def test_the_limit_of_a_channel_holds_whichever_node_leads(own: str, node: str) -> None:
+def test_the_global_prefetch_is_enforced_across_a_handover(own: str, node: str) -> None:
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, own)
@@ -146,7 +146,7 @@ def test_the_limit_of_a_channel_holds_whichever_node_leads(own: str, node: str) 
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_an_auto_delete_queue_goes_with_its_consumer_whichever_node_leads(node: str) -> None:
+def test_an_auto_delete_queue_is_deleted_by_a_cancel_after_a_handover(node: str) -> None:
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     channel(cluster, "b").declare_queue("q", durable=True, auto_delete=True)
@@ -159,7 +159,7 @@ def test_an_auto_delete_queue_goes_with_its_consumer_whichever_node_leads(node: 
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_message_holds_up_the_others_of_its_key_whichever_node_leads(node: str) -> None:
+def test_an_unacked_message_keeps_blocking_its_group_after_a_handover(node: str) -> None:
     cluster = MemoryCluster()
     leading = declared(cluster, "b", **{"x-group-header": "key"})
     for body in (b"1", b"2"):
@@ -172,7 +172,7 @@ def test_a_message_holds_up_the_others_of_its_key_whichever_node_leads(node: str
     assert ch.must_get("q").body == b"2"
 
 
-def test_a_queue_expires_where_it_is_led() -> None:
+def test_x_expires_is_tracked_by_the_new_leader_after_a_handover() -> None:
     cluster = MemoryCluster()
     declared(cluster, "b", **{"x-expires": 3000})
     move(cluster, "q", "a")

@@ -14,7 +14,7 @@ QUEUES = 50
 
 
 def _fanout(node: MemoryNode, ch: Channel) -> None:
-    """A fanout to so many queues, and turns in which eight of its messages are enough."""
+    """Bind `QUEUES` queues to a fanout exchange, and limit a turn to eight publishes."""
     ch.declare_exchange("x", "fanout")
     for number in range(QUEUES):
         ch.declare_queue(f"q{number}")
@@ -22,8 +22,8 @@ def _fanout(node: MemoryNode, ch: Channel) -> None:
     node.broker.turn.work_max = 8 * QUEUES
 
 
-def test_one_read_of_much_work_is_many_turns(node: MemoryNode, ch: Channel) -> None:
-    """Meanwhile a small question is answered at once, and then all has come, in order."""
+def test_a_large_read_is_executed_over_several_turns(node: MemoryNode, ch: Channel) -> None:
+    """Another client gets its reply meanwhile, and the messages stay in order."""
     _fanout(node, ch)
     other = node.channel()
     node.paused = True
@@ -47,8 +47,7 @@ def test_one_read_of_much_work_is_many_turns(node: MemoryNode, ch: Channel) -> N
     assert ch.get_bodies("q0") == [b"%d" % number for number in range(100)]
 
 
-def test_many_who_ask_for_much_take_turns(node: MemoryNode, ch: Channel) -> None:
-    """Nobody waits until another one has had all."""
+def test_busy_publishers_are_served_round_robin(node: MemoryNode, ch: Channel) -> None:
     _fanout(node, ch)
     publishers = [node.channel() for _ in range(20)]
     node.paused = True
@@ -66,7 +65,9 @@ def test_many_who_ask_for_much_take_turns(node: MemoryNode, ch: Channel) -> None
     assert node.queue("q0").ready_count() == 400
 
 
-def test_what_cannot_be_read_comes_after_what_came_before_it(node: MemoryNode, ch: Channel) -> None:
+def test_a_frame_error_is_raised_after_the_preceding_commands_are_executed(
+    node: MemoryNode, ch: Channel
+) -> None:
     _fanout(node, ch)
     other = node.channel()
     node.paused = True
@@ -79,8 +80,9 @@ def test_what_cannot_be_read_comes_after_what_came_before_it(node: MemoryNode, c
     assert node.queue("q0").ready_count() == 20
 
 
-def test_a_turn_serves_as_many_queues_as_it_has_time_for(node: MemoryNode, ch: Channel) -> None:
-    """Those that had to wait are the first of the next one."""
+def test_queues_beyond_a_turns_work_budget_are_served_in_later_turns(
+    node: MemoryNode, ch: Channel
+) -> None:
     _fanout(node, ch)
     turn = node.broker.turn
     turn.work_max = QUEUES // 2
@@ -95,8 +97,10 @@ def test_a_turn_serves_as_many_queues_as_it_has_time_for(node: MemoryNode, ch: C
     assert not turn.scheduled_queues
 
 
-def test_who_waits_for_turns_cannot_send_heartbeats(node: MemoryNode, ch: Channel) -> None:
-    """Its socket may be full."""
+def test_a_connection_with_pending_commands_does_not_time_out(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Its socket may be full, so that its heartbeats cannot arrive."""
     _fanout(node, ch)
     publisher = node.connect(heartbeat=1).open_channel()
     node.paused = True
@@ -113,10 +117,10 @@ def test_who_waits_for_turns_cannot_send_heartbeats(node: MemoryNode, ch: Channe
     node.paused = False
 
 
-def test_publishers_wait_for_the_disk_in_the_middle_of_a_read(
+def test_disk_backpressure_pauses_a_publisher_in_the_middle_of_a_read(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """What they sent is not all taken in before anybody looks; then they go on by themselves."""
+    """The remaining publishes resume when the disk has caught up."""
     _fanout(node, ch)
     ch.declare_queue("durable", durable=True)
     ch.bind("durable", "x")

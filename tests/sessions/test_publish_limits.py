@@ -19,7 +19,7 @@ def bench(request):
 
 
 def publishers(bench, count, messages, user="guest", password="guest"):
-    """Connections that each send so many messages at once, and wait for their confirms."""
+    """Open `count` connections in confirm mode, and publish a burst on each."""
     found = []
     for _ in range(count):
         ch = bench.connect(user, password).open_channel()
@@ -35,14 +35,14 @@ def ready(bench):
     return bench.channel().declare_queue("mine-q", passive=True).message_count
 
 
-def test_connections_of_a_user_share_a_limit_and_nobody_else_waits(bench):
+def test_a_users_connections_share_a_rate_limit_that_spares_other_users(bench):
     bench.channel().declare_queue("mine-q", durable=True)
     set_user_limits(bench.administered, "guest", {"max-publish-rate": 100})
     bench.broker.run()
     limited = publishers(bench, 5, 100)
     bench.advance(2.0)
     assert ready(bench) == pytest.approx(200, rel=0.05)
-    # All of them had their turns.
+    # Every connection got a fair share.
     shares = [client_of(bench, ch).channels[1].traffic.published for ch in limited]
     assert min(shares) >= 30
     assert connection_state(client_of(bench, limited[0])) == "flow"
@@ -54,13 +54,13 @@ def test_connections_of_a_user_share_a_limit_and_nobody_else_waits(bench):
 
 
 def client_of(bench, ch):
-    """The broker's side of this connection."""
+    """Return the broker's object for a channel's connection."""
     name = ch.peer.transport._id
     return bench.node.node.broker.clients[name]
 
 
 @pytest.mark.parametrize("limits", [{"max-publish-rate": 0}, {"max-publish-byte-rate": 1}])
-def test_a_limit_that_changes_holds_at_once(bench, limits):
+def test_a_changed_rate_limit_takes_effect_immediately(bench, limits):
     bench.channel().declare_queue("mine-q", durable=True)
     set_vhost_limits(bench.administered, "/", limits)
     bench.broker.run()
@@ -72,7 +72,7 @@ def test_a_limit_that_changes_holds_at_once(bench, limits):
     ch.expect_confirms(10)
 
 
-def test_the_log_says_once_whose_limit_is_reached():
+def test_reaching_a_rate_limit_is_logged_once_per_user_or_vhost():
     node = MemoryNode()
     set_user_limits(node.broker, "guest", {"max-publish-rate": 1})
     set_vhost_limits(node.broker, "other", {"max-publish-rate": 1})
@@ -85,7 +85,7 @@ def test_the_log_says_once_whose_limit_is_reached():
     assert [line.partition(" has ")[0] for line in lines] == ["user 'guest'", "vhost 'other'"]
 
 
-def test_an_operator_who_closes_a_waiting_connection_discards_its_input(bench):
+def test_force_closing_a_throttled_connection_discards_its_input(bench):
     bench.channel().declare_queue("mine-q", durable=True)
     set_user_limits(bench.administered, "guest", {"max-publish-rate": 0})
     bench.broker.run()
@@ -98,7 +98,7 @@ def test_an_operator_who_closes_a_waiting_connection_discards_its_input(bench):
     assert ready(bench) == 0
 
 
-def test_limits_outlive_a_restart():
+def test_rate_limits_survive_a_restart():
     bench = Bench(MemoryCluster())
     limits = {"max-publish-rate": 5, "max-publish-byte-rate": 1000}
     set_user_limits(bench.administered, "guest", limits)
@@ -107,7 +107,7 @@ def test_limits_outlive_a_restart():
     assert list_user_limits(bench.administered, "guest") == [{"user": "guest", "limits": limits}]
 
 
-def test_an_older_node_would_not_know_the_limit():
+def test_a_rate_limit_is_refused_while_an_older_node_runs():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.2.0")
     with pytest.raises(ManagementError, match="max-publish-rate: node 'node-b' runs"):

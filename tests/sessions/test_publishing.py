@@ -36,14 +36,14 @@ def test_an_expiration_is_a_whole_number_of_milliseconds(text: str) -> None:
         (str(TIME_MS_MAX + 1), f"{{value_too_large,{TIME_MS_MAX + 1}}}"),
     ],
 )
-def test_another_expiration_is_refused(text: str, reason: str) -> None:
+def test_an_invalid_expiration_is_refused_with_a_reason(text: str, reason: str) -> None:
     with pytest.raises(ChannelException) as caught:
         check_expiration(text)
     assert caught.value.explanation == f"invalid expiration '{text}': {reason}"
 
 
 @given(st.text(max_size=255) | st.from_regex(r"[+-]?[0-9]{1,255}", fullmatch=True))
-def test_any_expiration_is_accepted_or_refused(text: str) -> None:
+def test_only_integers_in_range_are_accepted_as_an_expiration(text: str) -> None:
     try:
         check_expiration(text)
     except ChannelException:
@@ -59,7 +59,7 @@ def test_any_expiration_is_accepted_or_refused(text: str) -> None:
     ("value", "keys"),
     [(None, []), ([], []), (["a", 1, "b", None, ["c"], b"\xff"], ["a", "b"])],
 )
-def test_copies_are_the_texts_of_an_array(value: object, keys: list[str]) -> None:
+def test_cc_keys_are_the_strings_in_the_header_array(value: object, keys: list[str]) -> None:
     headers: Table = {} if value is None else {"CC": value}
     assert cc_keys(headers, "CC") == keys
 
@@ -67,7 +67,7 @@ def test_copies_are_the_texts_of_an_array(value: object, keys: list[str]) -> Non
 @pytest.mark.parametrize(
     ("value", "kind"), [("a", "longstr"), ({"a": 1}, "table"), (1, "signedint")]
 )
-def test_copies_in_anything_else_are_refused(value: object, kind: str) -> None:
+def test_a_bcc_header_that_is_not_an_array_is_refused(value: object, kind: str) -> None:
     with pytest.raises(ChannelException) as caught:
         cc_keys({"BCC": value}, "BCC")
     assert caught.value.code == PRECONDITION_FAILED
@@ -77,17 +77,17 @@ def test_copies_in_anything_else_are_refused(value: object, kind: str) -> None:
 
 
 @given(st.dictionaries(st.sampled_from(["CC", "BCC", "cc", "XCC", "a"]), st.just(["k"])))
-def test_no_copies_are_overlooked(headers: dict[str, list[str]]) -> None:
-    """A false alarm costs time; a miss would lose a copy, or show a BCC."""
+def test_may_have_cc_has_no_false_negatives(headers: dict[str, list[str]]) -> None:
+    """A false positive only costs time. A false negative would lose a copy or reveal a BCC."""
     header = encode_header(0, {"headers": headers})  # type: ignore[dict-item]
     if "CC" in headers or "BCC" in headers:
         assert may_have_cc(header)
 
 
-class TestRememberedRoute:
-    """A channel keeps the route of its last publish: nothing that changes may be missed."""
+class TestCachedRoute:
+    """A channel caches the route of its last publish. Every relevant change invalidates it."""
 
-    def test_a_queue_that_comes_and_goes(self, ch: Channel) -> None:
+    def test_declaring_or_deleting_a_queue_invalidates_the_route(self, ch: Channel) -> None:
         ch.publish(b"0", key="q")
         ch.declare_queue("q")
         ch.publish(b"1", key="q")
@@ -98,7 +98,9 @@ class TestRememberedRoute:
         ch.publish(b"3", key="q")
         assert ch.get_bodies("q") == [b"3"]
 
-    def test_a_binding_made_on_another_channel(self, node: MemoryNode, ch: Channel) -> None:
+    def test_a_binding_made_on_another_channel_invalidates_the_route(
+        self, node: MemoryNode, ch: Channel
+    ) -> None:
         other = node.channel()
         other.declare_queue("q")
         ch.publish(b"0", exchange="amq.direct", key="k")
@@ -108,7 +110,7 @@ class TestRememberedRoute:
         ch.publish(b"2", exchange="amq.direct", key="k")
         assert other.get_bodies("q") == [b"1"]
 
-    def test_an_exchange_that_is_another_one_now(self, ch: Channel) -> None:
+    def test_recreating_or_deleting_the_exchange_invalidates_the_route(self, ch: Channel) -> None:
         ch.declare_queue("q")
         ch.declare_exchange("x", "fanout")
         ch.bind("q", "x")
@@ -131,7 +133,7 @@ class TestRememberedRoute:
         ch.publish(b"1", exchange="amq.fanout")
         ch.expect_channel_close(403)
 
-    def test_an_exclusive_queue_that_goes_with_its_connection(
+    def test_the_deletion_of_an_exclusive_queue_invalidates_the_route(
         self, node: MemoryNode, ch: Channel
     ) -> None:
         owner = node.channel()
@@ -143,15 +145,14 @@ class TestRememberedRoute:
         assert ch.expect_return().body == b"1"
 
 
-def test_messages_of_one_route_share_their_address(node: MemoryNode, ch: Channel) -> None:
-    """One object for all of them, not one a message."""
+def test_messages_of_one_route_share_one_address_object(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
     messages = [entry.message for entry in node.queue("q").line.ready.entries()]
     assert len({id(message.address) for message in messages}) == 1
 
 
-def test_bcc_is_gone_in_every_queue(ch: Channel) -> None:
+def test_the_bcc_header_is_removed_from_every_copy(ch: Channel) -> None:
     for queue in ("to", "copy", "blind"):
         ch.declare_queue(queue)
     ch.publish(b"m", key="to", headers={"CC": ["copy"], "BCC": ["blind"], "a": 1})
@@ -159,8 +160,7 @@ def test_bcc_is_gone_in_every_queue(ch: Channel) -> None:
         assert ch.must_get(queue, no_ack=True).headers == {"CC": ["copy"], "a": 1}
 
 
-def test_a_refused_publish_counts_for_no_confirm(ch: Channel) -> None:
-    """It closes the channel; the next channel counts from 1 again."""
+def test_confirm_numbers_restart_at_1_after_a_publish_closes_the_channel(ch: Channel) -> None:
     ch.declare_queue("q")
     ch.confirm()
     ch.publish(b"0", key="q")
@@ -181,8 +181,8 @@ def test_a_return_comes_before_its_confirm(ch: Channel) -> None:
     ch.expect_confirms(1)
 
 
-def test_a_message_to_many_queues_is_one_message(node: MemoryNode, ch: Channel) -> None:
-    """Its bytes are shared, its places are not."""
+def test_a_message_routed_to_many_queues_is_stored_once(node: MemoryNode, ch: Channel) -> None:
+    """Each queue has its own entry, with its own delivery state."""
     for number in range(3):
         ch.declare_queue(f"q{number}")
         ch.bind(f"q{number}", "amq.fanout")
@@ -200,7 +200,7 @@ HIDDEN = Basic.Properties(delivery_mode=2, headers={"BCC": ["dead"], "mine": 1})
 
 
 @pytest.mark.parametrize("on_disk", [False, True])
-def test_hidden_keys_outlive_a_restart_and_stay_hidden(on_disk: bool) -> None:
+def test_bcc_keys_survive_a_restart_and_stay_hidden(on_disk: bool) -> None:
     node = PagingNode() if on_disk else MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments={"x-dead-letter-exchange": ""})
@@ -227,7 +227,7 @@ def test_returned_message_has_no_bcc(node: MemoryNode, ch: Channel) -> None:
     assert ch.expect_return().headers == {"mine": 1}
 
 
-def test_a_queue_without_hidden_keys_sends_messages_as_they_are(
+def test_a_queue_rewrites_headers_only_after_it_gets_a_bcc_message(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -237,7 +237,7 @@ def test_a_queue_without_hidden_keys_sends_messages_as_they_are(
     assert node.queue("q").rewrites_headers
 
 
-def test_the_largest_message_comes_in(node: MemoryNode, ch: Channel) -> None:
+def test_a_message_of_exactly_the_maximum_size_is_accepted(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     node.core_client(ch.peer).message_size_max = 5
     ch.publish(b"12345", key="q")

@@ -23,7 +23,7 @@ from tests.support.peer import Channel
     ],
     ids=lambda method: str(dict(method)),
 )
-def test_a_refused_method_leaves_the_queue_as_it_is(
+def test_a_refused_method_leaves_the_queue_unchanged(
     node: MemoryNode, ch: Channel, method: base.Frame
 ) -> None:
     ch.declare_queue("q", arguments={"x-max-length": 5})
@@ -52,7 +52,7 @@ def test_a_refused_method_leaves_the_queue_as_it_is(
         {"x-dead-letter-routing-key": "k"},
     ],
 )
-def test_a_refused_declaration_makes_no_queue(
+def test_a_refused_declaration_creates_no_queue(
     node: MemoryNode, ch: Channel, arguments: dict[str, object]
 ) -> None:
     before = node.broker.next_queue_id
@@ -62,7 +62,7 @@ def test_a_refused_declaration_makes_no_queue(
     assert node.broker.next_queue_id == before
 
 
-def test_declare_ok_waits_until_the_queue_outlives_a_crash(node: MemoryNode, ch: Channel) -> None:
+def test_declare_ok_waits_until_the_queue_is_durable(node: MemoryNode, ch: Channel) -> None:
     node.disk_is_slow = True
     ch.send(Queue.Declare(queue="q", durable=True))
     assert items(ch) == []
@@ -72,7 +72,7 @@ def test_declare_ok_waits_until_the_queue_outlives_a_crash(node: MemoryNode, ch:
     assert node.channel().queue_exists("q")
 
 
-def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
+def test_replies_to_durable_queue_changes_wait_for_the_disk(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     changes: list[tuple[base.Frame, type[base.Frame]]] = [
         (Queue.Bind(queue="q", exchange="amq.fanout"), Queue.BindOk),
@@ -82,7 +82,9 @@ def test_every_durable_change_waits(node: MemoryNode, ch: Channel) -> None:
     assert_each_waits_for_the_disk(node, ch, changes)
 
 
-def test_what_is_not_durable_does_not_wait(node: MemoryNode, ch: Channel) -> None:
+def test_replies_to_transient_queue_changes_do_not_wait_for_the_disk(
+    node: MemoryNode, ch: Channel
+) -> None:
     node.disk_is_slow = True
     ch.declare_queue("q")
     ch.bind("q", "amq.fanout")
@@ -91,7 +93,7 @@ def test_what_is_not_durable_does_not_wait(node: MemoryNode, ch: Channel) -> Non
     ch.delete_queue("q")
 
 
-def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Channel) -> None:
+def test_nowait_queue_methods_take_effect_without_a_reply(node: MemoryNode, ch: Channel) -> None:
     ch.send(Queue.Declare(queue="q", nowait=True))
     ch.send(Queue.Bind(queue="q", exchange="amq.fanout", nowait=True))
     ch.publish(b"m", exchange="amq.fanout")
@@ -101,19 +103,19 @@ def test_nowait_says_nothing_and_does_it_all_the_same(node: MemoryNode, ch: Chan
     ch.send(Queue.Delete(queue="q", nowait=True))
     ch.expect_nothing()
     assert not ch.queue_exists("q")
-    # Nobody waits for the disk, either.
+    # A nowait method does not wait for the disk either.
     ch.declare_queue("q", durable=True)
     node.disk_is_slow = True
     ch.send(Queue.Delete(queue="q", nowait=True))
     assert not ch.queue_exists("q")
 
 
-def test_made_up_names_differ(ch: Channel) -> None:
+def test_generated_queue_names_are_unique(ch: Channel) -> None:
     names = {ch.declare_queue("").queue for _ in range(50)}
     assert len(names) == 50
 
 
-def test_a_limit_of_queues_counts_those_that_are_there(node: MemoryNode) -> None:
+def test_the_vhost_queue_limit_counts_only_existing_queues(node: MemoryNode) -> None:
     node.vhost().max_queues = 2
     ch = node.channel()
     ch.declare_queue("a")
@@ -129,7 +131,7 @@ def test_a_limit_of_queues_counts_those_that_are_there(node: MemoryNode) -> None
     assert Config(vhosts=(Vhost("/", max_queues=2),)).vhosts[0].max_queues == 2
 
 
-def test_deleting_a_queue_takes_its_bindings_from_every_exchange(
+def test_deleting_a_queue_removes_its_bindings_from_every_exchange(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -142,7 +144,7 @@ def test_deleting_a_queue_takes_its_bindings_from_every_exchange(
     assert not any(exchange.has_bindings() for exchange in exchanges.values())
 
 
-def test_counts_are_those_of_now(ch: Channel) -> None:
+def test_declare_ok_reports_the_current_message_and_consumer_counts(ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
     ch.must_get("q")
@@ -154,10 +156,9 @@ def test_counts_are_those_of_now(ch: Channel) -> None:
     assert (ok.message_count, ok.consumer_count) == (1, 1)
 
 
-def test_a_queue_that_cannot_be_deleted_for_good_loses_its_consumers(
+def test_consumers_get_basic_cancel_even_if_a_deletion_cannot_be_journaled(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Its name is free, though the disk has failed: nobody is told less for that."""
     ch.declare_queue("q", durable=True)
     other = node.channel()
     other.consume("q", "c")
@@ -167,14 +168,14 @@ def test_a_queue_that_cannot_be_deleted_for_good_loses_its_consumers(
     assert other.expect(Basic.Cancel).consumer_tag == "c"
 
 
-def test_the_time_for_consumers_may_differ_when_a_queue_is_declared_again(ch: Channel) -> None:
-    """That of the first declaration holds."""
+def test_a_redeclaration_may_have_a_different_x_consumer_timeout(ch: Channel) -> None:
+    """The value of the first declaration stays in effect."""
     for timeout_ms in (10_000, 20_000, None):
         arguments = {} if timeout_ms is None else {"x-consumer-timeout": timeout_ms}
         ch.declare_queue("q", arguments=arguments)
 
 
-def test_a_misspelt_argument_of_an_old_queue_is_told_after_a_start(node: MemoryNode) -> None:
+def test_a_misspelt_argument_is_logged_again_after_a_restart(node: MemoryNode) -> None:
     arguments = {"x-max-lenght": 5}
     node.channel().declare_queue("q", durable=True, arguments=arguments)
     node.restart(clean=True)
@@ -183,7 +184,7 @@ def test_a_misspelt_argument_of_an_old_queue_is_told_after_a_start(node: MemoryN
     assert [line for line in node.log_lines if "x-max-lenght" in line]
 
 
-def test_a_misspelt_argument_is_told_once_for_a_queue(node: MemoryNode, ch: Channel) -> None:
+def test_a_misspelt_argument_is_logged_once_per_queue(node: MemoryNode, ch: Channel) -> None:
     node.log_lines.clear()
     for name in ("a", "a", "b"):
         ch.declare_queue(name, arguments={"x-max-lenght": 5, "x-colour": "red", "x-expires": 9999})

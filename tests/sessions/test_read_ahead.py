@@ -22,7 +22,7 @@ HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
 
 @pytest.fixture(params=[NodeBroker, MemoryCluster])
 def bench(request):
-    """In the cluster, another node than the client's leads the queues."""
+    """In the cluster, the queues are led by a node other than the client's."""
     bench = Bench(request.param())
     ch = bench.channel()
     ch.declare_queue("out", durable=True)
@@ -42,7 +42,7 @@ def configure(bench, **limits):
 
 
 def burst(ch, count, size=0):
-    """Publish to "out", each message in a write of its own; their bodies."""
+    """Publish to "out" with one write per message, and return the bodies."""
     bodies = [b"%d" % number + bytes(size) for number in range(count)]
     for body in bodies:
         ch.publish(body, key="out", properties=PERSISTENT)
@@ -54,7 +54,7 @@ def ready(bench, name):
 
 
 def working(bench):
-    """A consumer that has a second for its message, and the delivery tag."""
+    """Return a consumer with one unacked message and a 1 s timeout, and the delivery tag."""
     ch = bench.channel()
     ch.declare_queue("timed", durable=True, arguments={"x-consumer-timeout": 1000})
     ch.fill("timed", b"work")
@@ -62,7 +62,7 @@ def working(bench):
     return ch, ch.expect_delivery().tag
 
 
-def test_a_burst_is_read_at_once_and_published_at_the_rate(bench):
+def test_a_burst_is_buffered_and_published_at_the_rate_limit(bench):
     limit(bench, 10)
     ch = bench.channel()
     bodies = burst(ch, 50)
@@ -76,7 +76,7 @@ def test_a_burst_is_read_at_once_and_published_at_the_rate(bench):
     assert all(client.read_ahead is None for client in broker.clients.values())
 
 
-def test_the_buffer_has_a_limit_and_counts_as_memory(bench):
+def test_the_publish_buffer_is_bounded_and_counts_as_memory(bench):
     configure(bench, publish_buffer_bytes_max=10_000)
     limit(bench, 0)
     ch = bench.channel()
@@ -89,7 +89,7 @@ def test_the_buffer_has_a_limit_and_counts_as_memory(bench):
     assert bench.channel().get_bodies("out") == bodies
 
 
-def test_all_buffers_together_take_an_eighth_of_the_watermark(bench):
+def test_publish_buffers_are_limited_to_an_eighth_of_the_watermark_in_total(bench):
     bench.node.node.limit_memory(80_000, 40_000)
     limit(bench, 0)
     for _ in range(4):
@@ -98,7 +98,7 @@ def test_all_buffers_together_take_an_eighth_of_the_watermark(bench):
 
 
 @pytest.mark.parametrize("says_close", [False, True])
-def test_the_input_of_a_closed_connection_is_published_at_the_rate(bench, says_close):
+def test_buffered_publishes_of_a_closed_connection_stay_rate_limited(bench, says_close):
     limit(bench, 10)
     ch = bench.channel()
     bodies = burst(ch, 30)
@@ -113,7 +113,7 @@ def test_the_input_of_a_closed_connection_is_published_at_the_rate(bench, says_c
     assert bench.node.node.broker.read_ahead_bytes == 0
 
 
-def test_a_buffered_transaction_is_committed_after_the_close(bench):
+def test_a_buffered_transaction_is_committed_after_a_disconnect(bench):
     ch = bench.channel()
     ch.call(Tx.Select(), Tx.SelectOk)
     tag = ch.must_get("in").tag
@@ -128,7 +128,7 @@ def test_a_buffered_transaction_is_committed_after_the_close(bench):
 
 
 @pytest.mark.parametrize("multiple", [False, True])
-def test_a_closed_connection_keeps_only_the_deliveries_that_it_acknowledges(bench, multiple):
+def test_a_disconnect_requeues_deliveries_unless_their_ack_is_buffered(bench, multiple):
     ch = bench.channel()
     ch.consume("in", "c")
     tag = ch.expect_delivery(b"first").tag
@@ -144,7 +144,7 @@ def test_a_closed_connection_keeps_only_the_deliveries_that_it_acknowledges(benc
     assert (ready(bench, "in"), ready(bench, "out")) == (0, 1)
 
 
-def test_a_closed_connection_takes_no_messages(bench):
+def test_buffered_gets_and_consumes_are_skipped_after_a_disconnect(bench):
     limit(bench, 0)
     ch = bench.channel()
     burst(ch, 1)
@@ -156,7 +156,7 @@ def test_a_closed_connection_takes_no_messages(bench):
     assert (ready(bench, "in"), ready(bench, "out")) == (2, 1)
 
 
-def test_a_client_that_connects_again_finds_its_exclusive_queue_free(bench):
+def test_a_disconnect_frees_an_exclusive_queue_despite_buffered_input(bench):
     ch = bench.channel()
     ch.declare_queue("own", exclusive=True)
     limit(bench, 0)
@@ -170,7 +170,7 @@ def test_a_client_that_connects_again_finds_its_exclusive_queue_free(bench):
     assert ready(bench, "out") == 2
 
 
-def test_a_client_that_is_gone_still_binds_a_shared_queue(bench):
+def test_a_buffered_bind_of_a_shared_queue_is_executed_after_a_disconnect(bench):
     ch = bench.channel()
     limit(bench, 0)
     burst(ch, 1)
@@ -182,7 +182,7 @@ def test_a_client_that_is_gone_still_binds_a_shared_queue(bench):
     assert ready(bench, "in") == 3
 
 
-def test_a_client_that_closes_only_its_own_side_gets_its_answers():
+def test_a_half_closed_connection_still_gets_its_replies():
     node = MemoryNode()
     ch = node.channel()
     ch.confirm()
@@ -197,7 +197,7 @@ def test_a_client_that_closes_only_its_own_side_gets_its_answers():
 
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
-def test_an_ack_behind_throttled_publishes_is_not_late(bench, buffer_bytes):
+def test_an_ack_behind_throttled_publishes_does_not_time_out(bench, buffer_bytes):
     configure(bench, publish_buffer_bytes_max=buffer_bytes)
     ch, tag = working(bench)
     limit(bench, 10)
@@ -212,7 +212,7 @@ def test_an_ack_behind_throttled_publishes_is_not_late(bench, buffer_bytes):
     assert ready(bench, "timed") == 1
 
 
-def test_a_consumer_that_is_late_times_out_although_it_is_throttled(bench):
+def test_a_throttled_consumer_that_sends_no_ack_still_times_out(bench):
     ch, _ = working(bench)
     limit(bench, 10)
     for _ in range(30):
@@ -222,7 +222,7 @@ def test_a_consumer_that_is_late_times_out_although_it_is_throttled(bench):
 
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
-def test_heartbeats_behind_throttled_publishes_are_not_late(bench, buffer_bytes):
+def test_heartbeats_behind_throttled_publishes_keep_the_connection_alive(bench, buffer_bytes):
     configure(bench, publish_buffer_bytes_max=buffer_bytes)
     limit(bench, 0)
     ch = bench.connect(heartbeat=1).open_channel()
@@ -233,7 +233,7 @@ def test_heartbeats_behind_throttled_publishes_are_not_late(bench, buffer_bytes)
     assert not ch.peer.transport.closed
 
 
-def test_the_input_of_a_client_that_misses_its_heartbeats_is_published(bench):
+def test_buffered_publishes_are_executed_after_a_heartbeat_timeout(bench):
     limit(bench, 0)
     ch = bench.connect(heartbeat=1).open_channel()
     bodies = burst(ch, 3)
@@ -245,7 +245,7 @@ def test_the_input_of_a_client_that_misses_its_heartbeats_is_published(bench):
 
 
 @pytest.mark.parametrize("is_closed", [False, True])
-def test_a_clean_stop_publishes_the_buffers(is_closed):
+def test_a_clean_stop_executes_buffered_publishes(is_closed):
     bench = Bench(NodeBroker())
     ch = bench.channel()
     ch.declare_queue("out", durable=True)
@@ -270,7 +270,7 @@ def test_an_operator_can_discard_the_input_of_a_closed_connection():
     assert sum("still waiting, and are discarded" in line for line in node.log_lines) == 1
 
 
-def test_a_user_whose_closed_connections_fill_the_buffers_is_refused(bench):
+def test_login_is_refused_while_a_users_closed_connections_fill_the_buffers(bench):
     bench.node.node.limit_memory(80_000, 40_000)
     limit(bench, 0)
     ch = bench.channel()
@@ -285,7 +285,7 @@ def test_a_user_whose_closed_connections_fill_the_buffers_is_refused(bench):
     bench.connect()
 
 
-def test_commands_that_wait_for_their_turn_outlive_the_connection():
+def test_pending_commands_are_executed_after_a_disconnect():
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("out")
@@ -298,7 +298,7 @@ def test_commands_that_wait_for_their_turn_outlive_the_connection():
     assert node.channel().get_bodies("out") == bodies
 
 
-def test_publishes_behind_an_unanswered_command_outlive_the_connection():
+def test_publishes_behind_a_pending_reply_are_executed_after_a_disconnect():
     node = MemoryNode()
     ch = node.channel()
     node.disk_is_slow = True
@@ -310,7 +310,7 @@ def test_publishes_behind_an_unanswered_command_outlive_the_connection():
     assert node.channel().get_bodies("out") == bodies
 
 
-def test_publishes_that_an_alarm_blocked_go_with_their_connection_and_are_logged():
+def test_publishes_blocked_by_an_alarm_are_discarded_and_logged_on_disconnect():
     node = MemoryNode()
     node.channel().declare_queue("out")
     node.measured(disk_is_low=True)
@@ -322,7 +322,7 @@ def test_publishes_that_an_alarm_blocked_go_with_their_connection_and_are_logged
 
 
 @pytest.mark.parametrize("is_redeclared", [False, True])
-def test_a_closed_connection_declares_only_new_exclusive_queues(is_redeclared):
+def test_buffered_declares_do_not_clash_with_a_recreated_exclusive_queue(is_redeclared):
     bench = Bench(NodeBroker())
     ch = bench.channel()
     ch.declare_queue("out", durable=True)
@@ -342,7 +342,7 @@ def test_a_closed_connection_declares_only_new_exclusive_queues(is_redeclared):
     assert ready(bench, "out") == 2
 
 
-def test_a_long_buffer_continues_in_the_next_turn_without_a_timer():
+def test_a_long_buffer_is_drained_in_consecutive_turns_without_a_timer():
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("out")
@@ -354,7 +354,7 @@ def test_a_long_buffer_continues_in_the_next_turn_without_a_timer():
     assert node.queue("out").ready_count() == 100
 
 
-def test_input_counts_as_delayed_for_a_while_after_the_socket_is_read_again(bench):
+def test_consumer_timeouts_have_a_grace_period_after_throttling_ends(bench):
     configure(bench, publish_buffer_bytes_max=0)
     ch, tag = working(bench)
     limit(bench, 0)
@@ -415,7 +415,7 @@ def test_input_left_in_a_socket_is_executed_in_order(bench):
     assert bench.node.node.broker.read_ahead_bytes == 0
 
 
-def test_an_ack_at_the_end_of_a_long_remainder_is_honoured(bench):
+def test_an_ack_at_the_end_of_a_lost_sockets_input_is_honoured(bench):
     """The other delivery is requeued without waiting for the throttled publishes."""
     ch = bench.channel()
     first, _ = ch.must_get("in"), ch.must_get("in")

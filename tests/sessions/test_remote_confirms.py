@@ -10,7 +10,7 @@ from tests.sessions.written_confirms import written_confirms
 
 
 class Publisher:
-    """A client that knows which of its publishes were answered, and how."""
+    """A model of a publisher, which records the ack or nack of each publish."""
 
     def __init__(self):
         self.confirms, self.out = Confirms(), Outbox([])
@@ -28,7 +28,7 @@ class Publisher:
             self.refused.add(number)
 
     def answer(self, number, is_taken):
-        """One of its queues says something; the one in trouble may say so only now."""
+        """Let one of a publish's remote queues accept or refuse it."""
         if number not in self.positions or not self.waits[number]:
             return
         self.waits[number] -= 1
@@ -59,7 +59,7 @@ OPERATIONS = st.one_of(
 
 
 @given(st.lists(OPERATIONS, max_size=40))
-def test_each_publish_is_answered_once_and_as_its_queues_say(operations):
+def test_each_publish_gets_one_ack_or_nack_that_matches_its_queues_outcome(operations):
     publisher, reached = Publisher(), 0
     for name, *arguments in operations:
         if name == "flush":
@@ -79,7 +79,7 @@ def test_each_publish_is_answered_once_and_as_its_queues_say(operations):
     assert publisher.confirms.first_nacked_seq == min(nacked, default=0)
 
 
-def test_a_broken_journal_nacks_also_what_is_answered_by_itself():
+def test_a_journal_failure_also_nacks_publishes_that_wait_for_other_nodes():
     publisher = Publisher()
     publisher.publish(0, 1)
     publisher.publish(0, 0)

@@ -20,7 +20,7 @@ from tests.support.node import items
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_it_is_the_same_on_the_leader_and_elsewhere(seed: int) -> None:
+def test_a_client_sees_the_same_frames_from_local_and_remote_queues(seed: int) -> None:
     cluster = MemoryCluster()
     for name in ("near", "far"):
         channel(cluster, "b").declare_queue(name)
@@ -32,7 +32,7 @@ def test_it_is_the_same_on_the_leader_and_elsewhere(seed: int) -> None:
         assert far.counts() == near.counts()
 
 
-def test_the_limit_of_a_channel_holds_for_the_queues_of_all_nodes() -> None:
+def test_the_global_prefetch_covers_queues_on_all_nodes() -> None:
     cluster = MemoryCluster()
     ch = channel(cluster, "c")
     ch.qos(2, global_=True)
@@ -53,7 +53,7 @@ def test_the_limit_of_a_channel_holds_for_the_queues_of_all_nodes() -> None:
     assert [ch.peer.open_channel().get_bodies(node) for node in "ab"] == [[], [b"2"]]
 
 
-def test_an_answer_that_nobody_waits_for_any_more_returns_its_message() -> None:
+def test_the_message_in_a_stale_remote_get_ok_is_requeued() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     ch = channel(cluster, "a")
@@ -63,7 +63,7 @@ def test_an_answer_that_nobody_waits_for_any_more_returns_its_message() -> None:
     core = broker(cluster, "a")
     [client] = [each for each in core.clients.values() if not each.proxy_for]
     waiting = client.channels[ch.number]
-    # As if `b` had sent it back. It is retried though no definition changes.
+    # Pretend that `b` bounced the command. It is retried although no definition changes.
     waiting.remote_command.is_in_flight = False
     core.channels_awaiting_retry.append(waiting)
     cluster.advance(0.2)
@@ -75,7 +75,7 @@ def test_an_answer_that_nobody_waits_for_any_more_returns_its_message() -> None:
     assert len(found) == 1
 
 
-def test_a_node_that_has_a_command_does_not_get_it_again() -> None:
+def test_a_command_in_flight_to_another_node_is_not_resent() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
     ch = channel(cluster, "c")
@@ -84,7 +84,7 @@ def test_a_node_that_has_a_command_does_not_get_it_again() -> None:
     ch.send(Basic.Consume(queue="q", consumer_tag="t"))
     core = broker(cluster, "c")
     (client,) = core.clients.values()
-    # It waited in two lists, and was retried from one of them.
+    # The channel was in two waiting lists, and has been retried from one of them.
     core.channels_awaiting_remote.append(client.channels[ch.number])
     retry_waiting_commands(core)
     cluster.late = set()
@@ -93,7 +93,7 @@ def test_a_node_that_has_a_command_does_not_get_it_again() -> None:
     ch.expect_delivery(b"1", "t")
 
 
-def test_a_message_that_had_no_room_returns_if_its_consumer_is_cancelled() -> None:
+def test_a_remote_delivery_held_back_by_the_prefetch_is_requeued_on_cancel() -> None:
     cluster = MemoryCluster()
     ch = channel(cluster, "c")
     ch.qos(1, global_=True)
@@ -109,7 +109,7 @@ def test_a_message_that_had_no_room_returns_if_its_consumer_is_cancelled() -> No
     assert channel(cluster, "b").get_bodies("b") == [b"m"]
 
 
-def test_bindings_that_a_client_of_any_node_makes_and_removes_hold_on_all() -> None:
+def test_binding_changes_from_any_node_apply_on_all_nodes() -> None:
     cluster = MemoryCluster()
     channels = {node: channel(cluster, node) for node in "abc"}
     channels["a"].declare_queue("q")
@@ -129,7 +129,7 @@ def test_bindings_that_a_client_of_any_node_makes_and_removes_hold_on_all() -> N
         assert ch.get("q") is None
 
 
-def test_a_node_whose_disk_has_failed_says_so_to_clients_of_others() -> None:
+def test_a_node_with_a_failed_disk_answers_remote_clients_with_541() -> None:
     cluster = MemoryCluster()
     proxy = open_proxy(broker(cluster, "b"), "c", 1, "name", "host", "guest", "/")
     assert proxy is not None
@@ -141,10 +141,10 @@ def test_a_node_whose_disk_has_failed_says_so_to_clients_of_others() -> None:
     assert reply.frame.reply_code == 541
 
 
-def test_a_queue_that_its_leader_does_not_know_yet_is_not_missing() -> None:
+def test_a_get_waits_until_the_leader_learns_of_a_new_queue() -> None:
     cluster = MemoryCluster()
     declaring, ch = channel(cluster, "b"), channel(cluster, "c")
-    cluster.is_busy = True  # no node has a turn but those that get one here
+    cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     declaring.send(Queue.Declare(queue="q"))
     for _ in range(3):
         cluster.turn()
@@ -159,7 +159,7 @@ def test_a_queue_that_its_leader_does_not_know_yet_is_not_missing() -> None:
     ch.expect(Basic.GetEmpty)
 
 
-def test_a_channel_may_be_closed_behind_a_command_that_another_node_refuses() -> None:
+def test_a_close_pipelined_behind_a_remotely_refused_command_is_answered() -> None:
     cluster = MemoryCluster()
     leading, ch = channel(cluster, "b"), channel(cluster, "c")
     leading.declare_queue("q")
@@ -171,7 +171,7 @@ def test_a_channel_may_be_closed_behind_a_command_that_another_node_refuses() ->
     ch.expect(Channel.CloseOk)
 
 
-def test_a_channel_that_a_client_and_another_node_close_at_once_can_be_opened_again() -> None:
+def test_a_channel_closed_by_client_and_leader_at_once_can_be_reopened() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
     ch = channel(cluster, "c")
@@ -187,7 +187,7 @@ def test_a_channel_that_a_client_and_another_node_close_at_once_can_be_opened_ag
     assert ch.get_bodies("q") == [b"m"]
 
 
-def test_a_consumer_that_a_busy_leader_took_for_another_term_gets_messages_once() -> None:
+def test_a_consume_delayed_across_a_handover_delivers_once() -> None:
     cluster, ch, tag = consuming()
     ch.ack(tag)
     leading = channel(cluster, "b")
@@ -196,7 +196,7 @@ def test_a_consumer_that_a_busy_leader_took_for_another_term_gets_messages_once(
     ch.consume("other", "other")
     tags = [ch.expect_delivery().tag for _ in range(50)]
     broker(cluster, "b").turn.work_max = 8
-    cluster.is_busy = True  # no node has a turn but those that get one here
+    cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for tag in tags:
         ch.ack(tag)
     ch.send(Basic.Consume(queue="q", consumer_tag="q"))
@@ -215,7 +215,7 @@ def test_a_consumer_that_a_busy_leader_took_for_another_term_gets_messages_once(
     ch.expect_nothing()
 
 
-def test_commands_without_a_queue_name_or_an_answer_reach_the_leader() -> None:
+def test_nowait_commands_with_an_empty_queue_name_reach_the_leader() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     ch = channel(cluster, "c")
@@ -227,7 +227,7 @@ def test_commands_without_a_queue_name_or_an_answer_reach_the_leader() -> None:
     ch.expect_nothing()
 
 
-def test_commands_for_a_node_that_is_still_busy_with_others_wait_there() -> None:
+def test_forwarded_commands_are_queued_on_a_busy_leader() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
     ch = channel(cluster, "c")
@@ -235,7 +235,7 @@ def test_commands_for_a_node_that_is_still_busy_with_others_wait_there() -> None
     ch.consume("q")
     tags = [ch.expect_delivery().tag for _ in range(100)]
     broker(cluster, "b").turn.work_max = 8
-    cluster.is_busy = True  # no node has a turn but those that get one here
+    cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for first in (0, 50):
         for tag in tags[first : first + 50]:
             ch.ack(tag)
@@ -246,7 +246,7 @@ def test_commands_for_a_node_that_is_still_busy_with_others_wait_there() -> None
     assert queue(cluster, "b").unacked_count == 0
 
 
-def test_a_window_that_is_just_full_opens_again() -> None:
+def test_credit_reopens_an_exactly_full_flow_control_window() -> None:
     proxy = make_channel().client
     proxy.bytes_in_flight = WINDOW_BYTES
     proxy.send_bytes(b"an answer")
@@ -256,7 +256,7 @@ def test_a_window_that_is_just_full_opens_again() -> None:
     assert take_output(proxy) == b"an answer"
 
 
-def test_a_client_gets_any_number_of_bytes_from_another_node() -> None:
+def test_remote_deliveries_continue_beyond_one_flow_control_window() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
     ch = channel(cluster, "c")

@@ -15,12 +15,12 @@ def node():
     return TokenNode()
 
 
-def test_the_login_name_is_ignored(node):
+def test_a_token_login_ignores_the_sasl_user_name(node):
     log_in(node, node.issuer.token(), "192.0.2.1")
     assert [client.user.name for client in node.node.broker.clients.values()] == ["svc"]
 
 
-def test_a_connection_ends_with_its_token(node):
+def test_a_connection_is_closed_when_its_token_expires(node):
     peer = log_in(node, node.issuer.token(lifetime_s=60))
     node.advance(59)
     assert not peer.waiting()
@@ -29,7 +29,7 @@ def test_a_connection_ends_with_its_token(node):
 
 
 @pytest.mark.parametrize("lifetime_s", [10, 100])
-def test_a_renewal_replaces_the_expiry(node, lifetime_s):
+def test_a_renewal_replaces_the_token_expiry(node, lifetime_s):
     peer = log_in(node, node.issuer.token(lifetime_s=60))
     renew(peer, node.issuer.token(lifetime_s=lifetime_s))
     node.advance(lifetime_s - 1)

@@ -20,7 +20,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_only_a_channel_that_consumes_replies_has_an_address() -> None:
+def test_only_a_channel_that_consumes_replies_has_a_reply_address() -> None:
     channel = make_channel()
     with pytest.raises(ChannelException) as caught:
         own_reply_address(channel)
@@ -29,15 +29,15 @@ def test_only_a_channel_that_consumes_replies_has_an_address() -> None:
     assert own_reply_address(channel) == "amq.rabbitmq.reply-to.g-1"
 
 
-def test_its_tag_is_no_other_consumers(ch: Channel) -> None:
+def test_a_reply_consumer_cannot_reuse_a_consumer_tag(ch: Channel) -> None:
     ch.declare_queue("q")
     ch.consume("q", "t")
     ch.send(Basic.Consume(queue=REPLY_QUEUE, consumer_tag="t", no_ack=True))
     ch.peer.expect_connection_close(530, "NOT_ALLOWED - attempt to reuse consumer tag 't'")
 
 
-def test_a_requester_that_reads_nothing_gets_no_more_than_so_much() -> None:
-    """Replies are not held back, so they are dropped; the responder does not notice."""
+def test_output_for_a_requester_that_does_not_read_is_bounded() -> None:
+    """Replies have no queue to wait in, so the excess is dropped silently."""
     channel = make_channel()
     channel.client.output_size_max = 1000
     consumer = ReplyConsumer(channel, "t", "g-1", deliver_prefix("t"))
@@ -48,7 +48,9 @@ def test_a_requester_that_reads_nothing_gets_no_more_than_so_much() -> None:
 
 
 @pytest.mark.parametrize("end", ["cancel", "channel", "connection"])
-def test_a_requester_that_goes_is_forgotten(node: MemoryNode, ch: Channel, end: str) -> None:
+def test_a_reply_consumer_is_unregistered_on_cancel_or_close(
+    node: MemoryNode, ch: Channel, end: str
+) -> None:
     tag = ch.consume(REPLY_QUEUE, no_ack=True)
     assert len(node.broker.reply_consumers) == 1
     if end == "cancel":
@@ -60,8 +62,7 @@ def test_a_requester_that_goes_is_forgotten(node: MemoryNode, ch: Channel, end: 
     assert node.broker.reply_consumers == {}
 
 
-def test_each_channel_has_its_own_address(node: MemoryNode, ch: Channel) -> None:
-    """A reply goes to the channel that asked, not to the connection's other one."""
+def test_each_channel_has_its_own_reply_address(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("service")
     other = ch.peer.open_channel()
     for channel in (ch, other):
@@ -74,13 +75,13 @@ def test_each_channel_has_its_own_address(node: MemoryNode, ch: Channel) -> None
 
 
 def _address_of(ch: Channel, requester: Channel) -> str:
-    """The address of a requester's replies, as a service sees it that reads from `service`."""
+    """Send a request to the queue `service`, and return its `reply_to` address."""
     requester.consume(REPLY_QUEUE, no_ack=True)
     requester.publish(b"?", key="service", properties=Basic.Properties(reply_to=REPLY_QUEUE))
     return str(ch.must_get("service", no_ack=True).properties.reply_to)
 
 
-def test_a_requester_gets_a_reply_once_and_never_its_bcc(ch: Channel) -> None:
+def test_a_requester_gets_a_reply_once_and_without_the_bcc_header(ch: Channel) -> None:
     ch.declare_queue("service")
     requester, other = ch.peer.open_channel(), ch.peer.open_channel()
     address, second = _address_of(ch, requester), _address_of(ch, other)
@@ -95,7 +96,7 @@ def test_a_requester_gets_a_reply_once_and_never_its_bcc(ch: Channel) -> None:
     ch.expect_nothing()
 
 
-def test_other_exchanges_know_no_requesters(ch: Channel) -> None:
+def test_reply_addresses_work_only_through_the_default_exchange(ch: Channel) -> None:
     ch.declare_queue("service")
     requester = ch.peer.open_channel()
     address = _address_of(ch, requester)
@@ -105,7 +106,7 @@ def test_other_exchanges_know_no_requesters(ch: Channel) -> None:
     requester.expect_nothing()
 
 
-def test_what_was_rolled_back_had_been_answered(ch: Channel) -> None:
+def test_direct_replies_bypass_transactions(ch: Channel) -> None:
     ch.declare_queue("service")
     requester = ch.peer.open_channel()
     address = _address_of(ch, requester)

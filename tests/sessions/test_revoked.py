@@ -95,7 +95,7 @@ def test_a_late_answer_after_a_failover_does_not_release_the_group(homes, answer
 
 @both_ways
 @pytest.mark.parametrize("acks_early", [False, True])
-def test_only_the_holder_commits_after_a_timeout_and_a_failover(homes, acks_early):
+def test_only_the_current_holder_can_commit_after_a_timeout_and_a_failover(homes, acks_early):
     cluster = start(QUORUM | TIMEOUT)
     late, late_tag = take(cluster, homes[0], in_transaction=True)
     if acks_early:
@@ -126,7 +126,7 @@ def test_a_claimed_delivery_that_times_out_is_not_claimed_again(homes):
 
 
 @both_ways
-def test_a_claim_that_was_refused_is_not_made_again(homes):
+def test_a_refused_claim_is_not_repeated_after_a_failover(homes):
     cluster = start(GROUPS)
     late, late_tag = take(cluster, homes[0])
     stall(cluster, homes[0])
@@ -151,7 +151,7 @@ def test_a_commit_fails_if_its_node_led_the_queue_and_was_replaced(commits_in_st
 
 
 @pytest.mark.parametrize("version", [None, "0.3.0"])
-def test_a_commit_succeeds_after_a_stall_if_nobody_took_its_input(version):
+def test_a_commit_succeeds_after_a_stall_if_its_input_was_not_redelivered(version):
     cluster = start(QUORUM)
     ch, tag = take(cluster, "b", in_transaction=True)
     stall(cluster, "b")
@@ -163,7 +163,7 @@ def test_a_commit_succeeds_after_a_stall_if_nobody_took_its_input(version):
     assert channel(cluster, "c").get_bodies("in") == [b"second"]
 
 
-def test_a_commit_asks_nobody_while_its_session_lasts():
+def test_a_commit_on_an_unbroken_remote_session_needs_no_round_trip():
     cluster = start(QUORUM)
     ch, tag = take(cluster, "b", in_transaction=True)
     cluster.late.add(("a", "b"))
@@ -172,7 +172,7 @@ def test_a_commit_asks_nobody_while_its_session_lasts():
     ch.expect(Tx.CommitOk)
 
 
-def test_a_delivery_that_has_timed_out_no_longer_counts_in_the_limit_of_its_channel():
+def test_a_timed_out_remote_delivery_frees_its_global_prefetch_slot():
     cluster = start(QUORUM | TIMEOUT)
     channel(cluster, "c").fill("out", b"other", properties=IN_GROUP)
     ch = channel(cluster, "b")
@@ -186,7 +186,7 @@ def test_a_delivery_that_has_timed_out_no_longer_counts_in_the_limit_of_its_chan
 
 
 @pytest.mark.parametrize("method", [Basic.Get(queue="in"), Basic.Consume(queue="in")])
-def test_a_delivery_that_times_out_on_its_way_does_not_reach_the_client(method):
+def test_a_delivery_that_times_out_in_transit_does_not_reach_the_client(method):
     cluster = start(GROUPS | TIMEOUT)
     ch = channel(cluster, "b")
     assert ch.get("out") is None

@@ -23,13 +23,13 @@ def figures(traffic):
 
 
 def column(node, kind, name):
-    """What a list has of the only thing that it has anything of."""
+    """Return the only non-empty value in a column of a listing."""
     found = [row[0] for row in kind.rows(node.broker, [name]) if row[0]]
     assert len(found) == 1
     return found[0]
 
 
-def test_every_way_of_a_message_is_counted(node, ch):
+def test_traffic_counters_cover_every_kind_of_publish_and_delivery(node, ch):
     ch.declare_queue("q")
     ch.confirm()
     for number in range(6):
@@ -64,7 +64,7 @@ def test_every_way_of_a_message_is_counted(node, ch):
         **{"publish": 8, "publish_out": 6},
         **{"return_unroutable": 1, "drop_unroutable": 1},
     }
-    # What a channel did stays when it is gone, and counts once while its client has yet to hear.
+    # A closed channel's counts move to the virtual host, and are not counted twice before close-ok.
     ch.send(Basic.Ack(delivery_tag=99))
     node.run()
     assert figures(node.core_client(ch.peer).channels[ch.number].current_traffic()) == {}
@@ -73,7 +73,7 @@ def test_every_way_of_a_message_is_counted(node, ch):
     assert figures(node.vhost().traffic) == {**came_in, **went_out}
 
 
-def test_rates_are_those_between_two_moments(node, ch):
+def test_rates_are_computed_between_consecutive_samples(node, ch):
     ch.declare_queue("q")
     sample(node)
     ch.fill("q", *[b"m"] * 10)
@@ -94,7 +94,7 @@ def test_rates_are_those_between_two_moments(node, ch):
     assert column(node, QUEUES, "message_stats")["publish"] == 10
 
 
-def test_the_age_of_the_oldest_message_and_how_long_messages_waited(node, ch):
+def test_sampling_reports_message_age_and_queueing_latency(node, ch):
     ch.declare_queue("q")
     ch.fill("q", b"1")
     for _ in range(3):
@@ -113,7 +113,7 @@ def test_the_age_of_the_oldest_message_and_how_long_messages_waited(node, ch):
     assert sum(waits.counts) == 3
 
 
-def test_the_age_of_the_oldest_delivery(node, ch):
+def test_sampling_tracks_the_age_of_the_oldest_unacked_delivery(node, ch):
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     first = ch.must_get("q")
@@ -126,7 +126,7 @@ def test_the_age_of_the_oldest_delivery(node, ch):
     assert node.core_channel(ch).delivery_times is None
 
 
-def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(node, ch):
+def test_the_first_sample_of_each_minute_is_kept_in_the_minute_history(node, ch):
     ch.declare_queue("q")
     turn = node.broker.turn
     known = []
@@ -141,7 +141,7 @@ def test_the_figures_of_the_first_sample_of_a_minute_are_kept_for_long(node, ch)
     assert turn.minute == known[-1][0]
 
 
-def test_how_much_of_the_time_consumers_had_room(node, ch):
+def test_consumer_capacity_is_the_fraction_of_time_consumers_had_credit(node, ch):
     def capacity():
         ((found,),) = QUEUES.rows(node.broker, ["consumer_capacity"])
         return round(found, 3)
@@ -149,13 +149,13 @@ def test_how_much_of_the_time_consumers_had_room(node, ch):
     ch.declare_queue("q")
     ch.fill("q", *[b"m"] * 4)
     sample(node)
-    assert capacity() == 0.0  # nobody consumes
+    assert capacity() == 0.0  # there is no consumer
     node.advance(SAMPLE_INTERVAL_S * 1.0)
     consumer = node.channel()
     consumer.qos(1)
     consumer.consume("q", "c")
     sample(node)
-    assert capacity() == 0.5  # its prefetch is full since it came
+    assert capacity() == 0.5  # at its prefetch limit since it started
     sample(node)
     assert capacity() == 0.0
     for _ in range(3):
@@ -170,12 +170,12 @@ def test_how_much_of_the_time_consumers_had_room(node, ch):
     assert capacity() == 1.0
 
 
-def test_more_samples_are_kept_of_few_things():
+def test_fewer_samples_per_object_are_kept_as_objects_multiply():
     found = [samples_per_object(things) for things in (0, 69, 100, 1_000, 10_000, 1_000_000)]
     assert found == [721, 721, 500, 121, 20, 13]
 
 
-def test_many_things_are_looked_at_in_steps(node, ch):
+def test_a_sampling_pass_over_many_objects_takes_several_steps(node, ch):
     for number in range(OBJECTS_PER_STEP + 1):
         ch.declare_queue(f"q{number}")
     found = SamplingPass(node.broker)
@@ -184,8 +184,8 @@ def test_many_things_are_looked_at_in_steps(node, ch):
     assert not found.step()
 
 
-def test_virtual_hosts_and_the_node_have_the_sums_of_their_queues(node, ch):
-    """So they have what ended channels did. A delayed message is routed, and in no queue yet."""
+def test_vhost_and_node_histories_sum_their_queues_and_channels(node, ch):
+    """Closed channels are included. A delayed message counts as routed, but not as ready."""
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     for name in ("q", "other"):
         ch.declare_queue(name)

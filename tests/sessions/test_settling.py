@@ -13,7 +13,7 @@ from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
-def test_taking_by_tag() -> None:
+def test_take_deliveries_selects_by_tag_and_multiple_flag() -> None:
     channel, queue = make_channel(), make_queue()
     for tag in (1, 2, 4, 5):
         channel.unacked.add(make_entry(queue, tag, tag=tag))
@@ -25,7 +25,7 @@ def test_taking_by_tag() -> None:
 
 @pytest.mark.parametrize("tag", [0, 3, 6, -1, 2**63 - 1, -(2**63)])
 @pytest.mark.parametrize("multiple", [True, False])
-def test_a_tag_that_is_not_out_settles_nothing(tag: int, multiple: bool) -> None:
+def test_an_unknown_delivery_tag_is_refused_and_settles_nothing(tag: int, multiple: bool) -> None:
     channel, queue = make_channel(), make_queue()
     for known in (1, 2, 4):
         channel.unacked.add(make_entry(queue, known, tag=known))
@@ -39,7 +39,7 @@ def test_a_tag_that_is_not_out_settles_nothing(tag: int, multiple: bool) -> None
     assert unknown_delivery_tag(tag).reply_text == caught.value.reply_text
 
 
-def test_prefetch_comes_back_by_every_way_to_settle(node: MemoryNode, ch: Channel) -> None:
+def test_every_kind_of_settlement_restores_prefetch_credit(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     for number in range(9):
         ch.publish(b"%d" % number, key="q")
@@ -66,10 +66,10 @@ def test_prefetch_comes_back_by_every_way_to_settle(node: MemoryNode, ch: Channe
 @pytest.mark.parametrize(
     "settle", [Basic.Ack(0, multiple=True), Basic.Nack(0, multiple=True, requeue=False)]
 )
-def test_who_settles_everything_means_what_was_sent(
+def test_settling_tag_zero_covers_only_deliveries_already_sent(
     node: MemoryNode, ch: Channel, settle: base.Frame
 ) -> None:
-    """Not what a consumer is about to get for a publish just before."""
+    """A delivery caused by a publish in the same turn stays unacked."""
     ch.declare_queue("q")
     ch.consume("q")
     ch.publish(b"1", key="q")
@@ -85,9 +85,7 @@ def test_who_settles_everything_means_what_was_sent(
     assert node.queue("q").unacked_count == 0
 
 
-def test_what_a_cancelled_consumer_holds_is_settled_without_it(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_a_cancelled_consumers_deliveries_can_still_be_acked(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1")
     ch.qos(1)
@@ -99,8 +97,10 @@ def test_what_a_cancelled_consumer_holds_is_settled_without_it(
     assert node.queue("q").line.ready.count == 1
 
 
-def test_settling_after_the_queue_is_gone(node: MemoryNode, ch: Channel) -> None:
-    """Settled into nothing; a queue of the same name is not touched."""
+def test_settling_deliveries_of_a_deleted_queue_has_no_effect(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """A new queue with the same name is not affected."""
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
     tags = [ch.must_get("q").tag for _ in range(3)]

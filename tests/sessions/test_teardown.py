@@ -17,7 +17,7 @@ COUNT = 4 * SETTLE_BATCH_SIZE + 10
 
 @pytest.fixture
 def out(node: MemoryNode, ch: Channel) -> Channel:
-    """A channel with many deliveries that are not settled; one in the middle is."""
+    """A channel with `COUNT` unacked deliveries. Tag 5 is already acknowledged."""
     ch.declare_queue("q")
     ch.fill("q", *[b"%d" % number for number in range(COUNT + 1)])
     ch.consume("q", "c")
@@ -31,7 +31,7 @@ def out(node: MemoryNode, ch: Channel) -> Channel:
 
 
 def turns(node: MemoryNode, act: Callable[[], object]) -> int:
-    """How many turns of its own this takes."""
+    """Run `act`, and return the number of turns until the node is idle."""
     node.paused = True
     act()
     node.hand_over()
@@ -69,16 +69,16 @@ def test_many_deliveries_are_settled_in_several_turns(
         out.expect(Basic.RecoverOk)
 
 
-def test_a_tag_that_nobody_knows_settles_nothing(node: MemoryNode, out: Channel) -> None:
+def test_a_multiple_ack_of_an_unknown_tag_settles_nothing(node: MemoryNode, out: Channel) -> None:
     out.fails(Basic.Ack(COUNT + 2, True), 406)
     assert node.queue("q").ready_count() == COUNT
 
 
 @pytest.mark.parametrize("by", ["close", "loss"])
-def test_what_a_connection_had_goes_back_in_several_turns(
+def test_a_closed_connections_deliveries_are_requeued_over_several_turns(
     node: MemoryNode, out: Channel, by: str
 ) -> None:
-    """Meanwhile it is known to all who ask for messages that somebody holds."""
+    """Until they are requeued, the deliveries stay in `Broker.holders()`."""
     client = node.core_client(out.peer)
     node.paused = True
     if by == "close":
@@ -98,7 +98,7 @@ def test_what_a_connection_had_goes_back_in_several_turns(
     assert broker.memory.evicted_unacked_count == 0
 
 
-def test_a_clean_stop_waits_for_it(node: MemoryNode) -> None:
+def test_a_clean_stop_waits_for_a_requeue_that_takes_several_turns(node: MemoryNode) -> None:
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     properties = Basic.Properties(delivery_mode=2)
@@ -110,7 +110,7 @@ def test_a_clean_stop_waits_for_it(node: MemoryNode) -> None:
     assert ch.must_get("q").redelivered
 
 
-def test_exclusive_queues_are_gone_before_close_ok(node: MemoryNode, ch: Channel) -> None:
+def test_exclusive_queues_are_deleted_before_close_ok(node: MemoryNode, ch: Channel) -> None:
     count = 100
     for number in range(count):
         ch.send(Queue.Declare(queue=f"q{number}", exclusive=True, nowait=True))
@@ -129,7 +129,7 @@ def test_exclusive_queues_are_gone_before_close_ok(node: MemoryNode, ch: Channel
     assert not node.vhost().queues
 
 
-def _much_in_one_commit(node: MemoryNode, ch: Channel) -> None:
+def _prepare_large_commit(node: MemoryNode, ch: Channel) -> None:
     ch.declare_exchange("x", "fanout")
     for number in range(50):
         ch.declare_queue(f"q{number}")
@@ -144,15 +144,15 @@ def _much_in_one_commit(node: MemoryNode, ch: Channel) -> None:
 
 
 def test_a_large_commit_takes_several_turns(node: MemoryNode, ch: Channel) -> None:
-    _much_in_one_commit(node, ch)
+    _prepare_large_commit(node, ch)
     assert turns(node, lambda: ch.send(Tx.Commit())) > 5
     ch.expect(Tx.CommitOk)
     assert ch.get_bodies("q49") == [b"%d" % number for number in range(100)]
     assert node.queue("settled").unacked_count == 0
 
 
-def test_a_commit_that_has_begun_is_carried_out_whoever_goes(node: MemoryNode, ch: Channel) -> None:
-    _much_in_one_commit(node, ch)
+def test_a_started_commit_completes_after_a_disconnect(node: MemoryNode, ch: Channel) -> None:
+    _prepare_large_commit(node, ch)
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()
@@ -166,7 +166,9 @@ def test_a_commit_that_has_begun_is_carried_out_whoever_goes(node: MemoryNode, c
 
 
 @pytest.mark.parametrize("what", ["queue", "exchange"])
-def test_many_bindings_go_in_several_turns(node: MemoryNode, ch: Channel, what: str) -> None:
+def test_many_bindings_are_removed_over_several_turns(
+    node: MemoryNode, ch: Channel, what: str
+) -> None:
     ch.declare_exchange("x", "direct", durable=True)
     ch.declare_queue("q", durable=True)
     count = 2 * UNBINDS_PER_TURN + 10

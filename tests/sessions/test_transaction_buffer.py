@@ -12,7 +12,7 @@ from amqbroker.sessions.transaction_buffer import (
 from tests.support.factories import make_entry, make_message, make_queue
 
 
-def test_every_delivery_that_waits_is_taken_once() -> None:
+def test_settled_entries_lists_each_buffered_delivery_once_in_order() -> None:
     queue = make_queue()
     entries = [make_entry(queue, index, tag=index + 1) for index in range(4)]
     transaction = Transaction()
@@ -23,7 +23,7 @@ def test_every_delivery_that_waits_is_taken_once() -> None:
     assert transaction.settled_entries() == [*entries[2:], *entries[:2]]
 
 
-def test_a_publish_keeps_its_queues() -> None:
+def test_a_buffered_publish_stores_its_message_and_target_queues() -> None:
     queue, message = make_queue(), make_message()
     held = BufferedPublish(message, [queue])
     assert (held.message, held.queues) == (message, [queue])

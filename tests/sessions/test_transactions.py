@@ -20,8 +20,8 @@ def _commit(channel: Channel) -> None:
     channel.call(Tx.Commit(), Tx.CommitOk)
 
 
-def test_a_commit_that_waits_for_nothing_is_over_at_once(node: MemoryNode, ch: Channel) -> None:
-    """Later commands that wait for the journal are not taken for the commit."""
+def test_an_empty_commit_completes_immediately(node: MemoryNode, ch: Channel) -> None:
+    """Later commands that wait for the journal are not mistaken for a pending commit."""
     _select(ch)
     _commit(ch)
     node.disk_is_slow = True
@@ -44,7 +44,9 @@ def test_a_command_during_a_commit_is_refused(node: MemoryNode, ch: Channel) -> 
     )
 
 
-def test_commands_after_a_commit_that_waited_are_carried_out(node: MemoryNode, ch: Channel) -> None:
+def test_commands_after_a_commit_that_waited_for_the_disk_are_executed(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     _select(ch)
     ch.publish(key="q", properties=PERSISTENT)
@@ -58,8 +60,8 @@ def test_commands_after_a_commit_that_waited_are_carried_out(node: MemoryNode, c
     assert ch.expect(Queue.DeclareOk).message_count == 1
 
 
-def test_a_publish_keeps_the_route_it_had(node: MemoryNode, ch: Channel) -> None:
-    """Routed to names when it came: a queue that has one at the commit gets it, bound or not."""
+def test_a_transactional_publish_is_routed_at_publish_time(node: MemoryNode, ch: Channel) -> None:
+    """The route is a list of queue names, which are looked up again at the commit."""
     names = ("gone", "again", "kept", "late")
     for queue in names[:3]:
         ch.declare_queue(queue)
@@ -75,7 +77,7 @@ def test_a_publish_keeps_the_route_it_had(node: MemoryNode, ch: Channel) -> None
     assert [ch.get_bodies(queue) for queue in names[1:]] == [[b"m"], [b"m"], []]
 
 
-def test_the_limit_of_a_channel_counts_what_is_settled_but_not_committed(
+def test_uncommitted_acks_still_count_towards_the_global_prefetch(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -95,9 +97,7 @@ def test_the_limit_of_a_channel_counts_what_is_settled_but_not_committed(
     ch.expect_nothing("q")
 
 
-def test_a_rollback_makes_deliveries_outstanding_as_they_were(
-    node: MemoryNode, ch: Channel
-) -> None:
+def test_a_rollback_makes_settled_deliveries_unacked_again(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1", b"2")
     _select(ch)
@@ -111,8 +111,7 @@ def test_a_rollback_makes_deliveries_outstanding_as_they_were(
     assert ch.get("q") is None
 
 
-def test_a_channel_that_goes_forgets_its_transaction(node: MemoryNode, ch: Channel) -> None:
-    """Settled but not committed is not settled; published but not committed is nothing."""
+def test_closing_a_channel_rolls_back_its_transaction(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"0", b"1")
     other = ch.peer.open_channel()
@@ -125,7 +124,7 @@ def test_a_channel_that_goes_forgets_its_transaction(node: MemoryNode, ch: Chann
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_messages_that_are_requeued_at_the_commit_stand_before_those_published(
+def test_messages_requeued_by_a_commit_precede_those_it_publishes(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -138,7 +137,7 @@ def test_messages_that_are_requeued_at_the_commit_stand_before_those_published(
     assert ch.get_bodies("q") == [b"0", b"1"]
 
 
-def test_a_queue_that_was_made_again_hides_bcc_keys_as_the_one_before(
+def test_bcc_stays_hidden_if_the_queue_is_recreated_before_the_commit(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q")
@@ -151,7 +150,7 @@ def test_a_queue_that_was_made_again_hides_bcc_keys_as_the_one_before(
 
 
 def _begin_long_commit(node: MemoryNode, ch: Channel, *, size: int = 1, queue: str = "q") -> None:
-    """Twenty publishes, of which a turn carries out eight."""
+    """Start a commit of twenty publishes, of which each turn executes eight."""
     _select(ch)
     for number in range(20):
         ch.publish(b"%02d" % number + bytes(size), key=queue, properties=PERSISTENT)
@@ -161,7 +160,7 @@ def _begin_long_commit(node: MemoryNode, ch: Channel, *, size: int = 1, queue: s
     node.hand_over()
 
 
-def test_no_batch_is_taken_during_a_commit(node: MemoryNode, ch: Channel) -> None:
+def test_no_journal_batch_is_taken_during_a_commit(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     _begin_long_commit(node, ch)
     journal = node.broker.journal
@@ -175,8 +174,10 @@ def test_no_batch_is_taken_during_a_commit(node: MemoryNode, ch: Channel) -> Non
     assert len(ch.get_bodies("q")) == 20
 
 
-def test_a_commit_that_is_too_much_for_the_disk_goes_on(node: MemoryNode, ch: Channel) -> None:
-    """Publishers wait while so much waits for the disk, which waits for the end of the commit."""
+def test_a_commit_larger_than_the_backpressure_limit_does_not_deadlock(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Backpressure waits for the journal, and the journal waits for the end of the commit."""
     ch.declare_queue("q", durable=True)
     _begin_long_commit(node, ch, size=PENDING_BYTES_MAX // 4)
     assert node.broker.must_publishers_wait()
@@ -185,7 +186,9 @@ def test_a_commit_that_is_too_much_for_the_disk_goes_on(node: MemoryNode, ch: Ch
     ch.expect(Tx.CommitOk)
 
 
-def test_a_commit_that_had_room_has_it_to_the_end(node: MemoryNode, ch: Channel) -> None:
+def test_a_started_commit_completes_even_if_its_queue_fills_up(
+    node: MemoryNode, ch: Channel
+) -> None:
     full = {"x-max-length": 20, "x-overflow": "reject-publish"}
     ch.declare_queue("q", durable=True, arguments=full)
     other = node.channel()
@@ -197,7 +200,7 @@ def test_a_commit_that_had_room_has_it_to_the_end(node: MemoryNode, ch: Channel)
     assert len(ch.get_bodies("q")) == 21
 
 
-def test_a_client_that_goes_during_its_commit_leaves_all_of_it(
+def test_a_disconnect_during_a_commit_still_publishes_all_its_messages(
     node: MemoryNode, ch: Channel
 ) -> None:
     ch.declare_queue("q", durable=True)
@@ -210,7 +213,7 @@ def test_a_client_that_goes_during_its_commit_leaves_all_of_it(
 
 
 @pytest.mark.parametrize(("count", "size"), [(65_537, 1), (5, 14 * 1024 * 1024)])
-def test_a_very_large_commit_is_not_atomic_and_the_log_says_so(
+def test_a_very_large_commit_logs_that_it_is_not_atomic(
     node: MemoryNode, ch: Channel, count: int, size: int
 ) -> None:
     ch.declare_queue("q")
@@ -225,8 +228,10 @@ def test_a_very_large_commit_is_not_atomic_and_the_log_says_so(
     assert node.queue("q").ready_count() == count
 
 
-def test_a_commit_comes_in_if_a_consumer_makes_room_first(node: MemoryNode, ch: Channel) -> None:
-    """A client gets its own messages at the end of the turn."""
+def test_a_commit_to_a_full_queue_succeeds_if_a_consumer_can_make_room(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """The first message is still queued, because deliveries to its own publisher are deferred."""
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     ch.consume("q", no_ack=True)
     other = ch.peer.open_channel()

@@ -8,7 +8,7 @@ from amqbroker.wire.outbox import Outbox
 
 
 def written_confirms(out: Outbox) -> list[tuple[str, int, bool]]:
-    """What was written: method, tag and multiple of each."""
+    """Return the method name, tag and `multiple` flag of each frame written."""
     data = b"".join(out.take())
     found = []
     while data:

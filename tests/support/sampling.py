@@ -7,7 +7,7 @@ from amqbroker.traffic import SAMPLE_INTERVAL_S
 
 
 def sample(node):
-    """All figures of this moment."""
+    """Advance the clock by one interval, and run a complete sampling pass."""
     node.advance(float(SAMPLE_INTERVAL_S))
     found = SamplingPass(node.broker)
     while found.step():
