@@ -16,7 +16,7 @@ short time slices, so that a long list does not stall AMQP clients:
 
 `arguments` and `id` are optional; `id` may be any value and is echoed in the response. Error codes
 are stable and meant for programs, while `text` is meant for people. If `text` imitates RabbitMQ,
-`plain_text` has our own wording. A malformed request gets an error response, and the connection is
+`plain` has our own wording. A malformed request gets an error response, and the connection is
 then closed. A command runs to completion even if its client disconnects, but is cancelled if the
 broker stops.
 
@@ -40,7 +40,8 @@ import anyio
 import anyio.lowlevel
 
 from amqbroker.admin.address import CONTROL_VERSION, socket_address
-from amqbroker.admin.registry import REFUSED, CommandError, Commands, Result, Rows, next_rows
+from amqbroker.admin.registry import Commands, Result, Rows, next_rows
+from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.store.disk import SOCKET_NAME
 
 # Large enough to import the definitions of 100,000 queues in one request.
@@ -71,25 +72,25 @@ class Request:
 
 
 def read_request(line: bytes) -> Request:
-    """Parse a request line. Raises CommandError if it is malformed."""
+    """Parse a request line. Raises ManagementError if it is malformed."""
     try:
         request = json.loads(line)
         if _POSSIBLE_SURROGATE.search(line):
             json.dumps(request, ensure_ascii=False).encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise CommandError(BAD_REQUEST, "a request must not contain lone surrogates") from None
+        raise ManagementError(BAD_REQUEST, "a request must not contain lone surrogates") from None
     except (ValueError, RecursionError):
-        raise CommandError(BAD_REQUEST, "a request must be a JSON object on one line") from None
+        raise ManagementError(BAD_REQUEST, "a request must be a JSON object on one line") from None
     if not isinstance(request, dict):
-        raise CommandError(BAD_REQUEST, "a request must be a JSON object on one line")
+        raise ManagementError(BAD_REQUEST, "a request must be a JSON object on one line")
     version = request.get("version")
     if version != CONTROL_VERSION or isinstance(version, bool):
         text = f"unknown control protocol version {version!r}: expected {CONTROL_VERSION}"
-        raise CommandError(UNKNOWN_VERSION, text)
+        raise ManagementError(UNKNOWN_VERSION, text)
     command, arguments = request.get("command"), request.get("arguments", {})
     if not isinstance(command, str) or not isinstance(arguments, dict):
         text = "'command' must be a string, and 'arguments' must be an object if present"
-        raise CommandError(BAD_REQUEST, text)
+        raise ManagementError(BAD_REQUEST, text)
     node = request.get("node")
     return Request(request.get("id"), command, arguments, node if isinstance(node, str) else "")
 
@@ -99,7 +100,7 @@ def encode_response(request_id: object, **fields: object) -> bytes:
     return json.dumps({"version": CONTROL_VERSION, "id": request_id, **fields}).encode() + b"\n"
 
 
-def encode_error_response(request_id: object, error: CommandError) -> bytes:
+def encode_error_response(request_id: object, error: ManagementError) -> bytes:
     """Encode an error response line."""
     plain = {} if error.plain_text == error.text else {"plain": error.plain_text}
     return encode_response(request_id, error={"code": error.code, "text": error.text, **plain})
@@ -182,7 +183,7 @@ class ControlServer:
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         if len(self._clients) > CLIENTS_MAX:
-            error = CommandError(REFUSED, f"{CLIENTS_MAX} clients are already connected")
+            error = ManagementError(REFUSED, f"{CLIENTS_MAX} clients are already connected")
             await _send(writer, encode_error_response(None, error))
             return
         while True:
@@ -192,16 +193,16 @@ class ControlServer:
                 return
             except asyncio.LimitOverrunError:
                 text = f"a request must not exceed {REQUEST_BYTES_MAX} bytes"
-                await _send(writer, encode_error_response(None, CommandError(BAD_REQUEST, text)))
+                await _send(writer, encode_error_response(None, ManagementError(BAD_REQUEST, text)))
                 return
-            except CommandError as error:
+            except ManagementError as error:
                 await _send(writer, encode_error_response(None, error))
                 return
             try:
                 result = await self._commands.run(request.command, request.arguments, request.node)
                 if isinstance(result, Rows):
                     result = await _send_rows(writer, request.id, result)
-            except CommandError as error:
+            except ManagementError as error:
                 await _send(writer, encode_error_response(request.id, error))
             else:
                 await _send(writer, encode_response(request.id, result=result))

@@ -15,17 +15,14 @@ import asyncio
 import json
 from collections.abc import Iterator
 from itertools import chain
-from typing import Final, final
+from typing import Any, Final, final
 
 from amqbroker.admin.call_arguments import essential_parameters_in_use, split_by_release
 from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
     FAILED,
-    REFUSED,
     Arguments,
     Command,
-    CommandError,
     Commands,
     On,
     Result,
@@ -36,7 +33,13 @@ from amqbroker.cluster.gateway import ClusterGateway, ControlMessage
 from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
-from amqbroker.management.errors import TRY_AGAIN_SUFFIX
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    REFUSED,
+    TRY_AGAIN_SUFFIX,
+    ManagementError,
+    retryable_refusal,
+)
 from amqbroker.management.listing import QUEUES
 from amqbroker.releases import release_of
 from amqbroker.server.runner import Runner
@@ -56,14 +59,6 @@ MORE_FOLLOWS: Final = 1
 # Sending rows pauses while more than this many bytes are in flight to the calling node. This is
 # well below the level at which publishers on the same connection are paused.
 IN_FLIGHT_BYTES_MAX: Final = 128 * 1024
-
-
-@final
-class NodeUnreachableError(CommandError):
-    """The node that must execute a command is unreachable. A retry may succeed after failover."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(FAILED, text)
 
 
 @final
@@ -107,7 +102,7 @@ class CommandDispatcher:
         if command.since and command.on is not On.LEADER:
             refusal = gateway.why_unsupported(command.since)
             if refusal:
-                raise CommandError(REFUSED, f"{command.name}: {refusal}")
+                raise ManagementError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:
             queues = QueueListMerger(self._runner.node.broker, arguments)
             response = await self._call_all(command, queues.arguments)
@@ -129,9 +124,7 @@ class CommandDispatcher:
                 return ""
             controller = gateway.controller()
             if not controller:
-                raise CommandError(
-                    REFUSED, f"the cluster has no controller at the moment{TRY_AGAIN_SUFFIX}"
-                )
+                raise retryable_refusal("the cluster has no controller at the moment")
             return controller
         if command.on is On.LEADER:
             leader = self._leader_id(arguments["vhost"], arguments["name"])
@@ -144,11 +137,11 @@ class CommandDispatcher:
             return ""
         if command.on is On.LOCAL_NODE:
             text = f"node '{node}' is not the local node: run {command.name} on that node's machine"
-            raise CommandError(REFUSED, text)
+            raise ManagementError(REFUSED, text)
         return named
 
     def _check_leader_version(self, leader: str, command: Command, arguments: Arguments) -> None:
-        """Raise CommandError if the leader is too old for the command or an essential argument."""
+        """Refuse a command if the leader is too old for it or for an essential argument."""
         features = [(command.name, command.since)] + [
             (f"{command.name} with '{spec.name}'", spec.since.release)
             for spec in essential_parameters_in_use(command, arguments)
@@ -162,17 +155,17 @@ class CommandDispatcher:
                     f"{feature}: the queue's leader, node '{found.member.name}', "
                     f"runs the older version {found.version}. Upgrade that node first"
                 )
-                raise CommandError(REFUSED, text)
+                raise ManagementError(REFUSED, text)
 
     def _resolve_node(self, name: str) -> str:
         """Return the id of the named node, or of this node if the name is empty.
 
-        Raises CommandError unless the node is running.
+        Raises ManagementError unless the node is running.
         """
         gateway = self._gateway
         found = self._member_id(name) if name else gateway.node_id
         if not found or not gateway.is_up(found):
-            raise CommandError(BAD_ARGUMENT, f"node '{name}' is not running in this cluster")
+            raise ManagementError(BAD_ARGUMENT, f"node '{name}' is not running in this cluster")
         return found
 
     def _member_id(self, name: str) -> str:
@@ -191,11 +184,11 @@ class CommandDispatcher:
         """Execute a command on all connected nodes and merge the successful responses."""
         nodes = self._gateway.connected_nodes()
         responses: list[Result | Rows] = []
-        errors: list[CommandError] = []
+        errors: list[ManagementError] = []
         calls = [self._call(node, command, arguments) for node in nodes]
         own = self._commands.run_locally(command.name, arguments)
         for response in await asyncio.gather(own, *calls, return_exceptions=True):
-            if isinstance(response, CommandError):
+            if isinstance(response, ManagementError):
                 errors.append(response)
             elif isinstance(response, BaseException):
                 raise response
@@ -239,7 +232,8 @@ class CommandDispatcher:
             packer.blob(json.dumps(added).encode())
         try:
             if not self._gateway.send_control(node, protocol.CONTROL_REQUEST, packer.take()):
-                raise NodeUnreachableError(f"node {self._gateway.name_of(node)} is unreachable")
+                text = f"node {self._gateway.name_of(node)} is unreachable"
+                raise ManagementError(FAILED, text, retryable=True)
             self._runner.end_turn()
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 return await future
@@ -247,7 +241,7 @@ class CommandDispatcher:
             text = (
                 f"node {self._gateway.name_of(node)} did not respond within {CALL_TIMEOUT_S:.0f} s"
             )
-            raise CommandError(FAILED, text) from None
+            raise ManagementError(FAILED, text) from None
         finally:
             del self._pending_calls[call_id]
 
@@ -277,8 +271,8 @@ class CommandDispatcher:
                 payload = f'{{"columns": {json.dumps(response.columns)}, "rows": [{rest}]}}'
             else:
                 payload = json.dumps({"result": response})
-        except CommandError as error:
-            payload = json.dumps({"error": [error.code, error.text], "plain": error.plain_text})
+        except ManagementError as error:
+            payload = json.dumps(_error_payload(error))
         self._send_response(call.node, call_id, payload)
 
     async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:
@@ -318,9 +312,7 @@ class CommandDispatcher:
             return
         payload = json.loads(part)
         if "error" in payload:
-            code, text = payload["error"]
-            # 0.2 nodes do not send "plain".
-            found.response.set_exception(CommandError(code, text, payload.get("plain", "")))
+            found.response.set_exception(_parse_error(payload))
         elif "rows" in payload:
             rows = chain(_parse_row_parts(found.parts), payload["rows"])
             found.response.set_result(Rows(payload["columns"], rows))
@@ -332,7 +324,22 @@ class CommandDispatcher:
         for call in list(self._pending_calls.values()):
             if call.node == node and not call.response.done():
                 text = f"node {self._gateway.name_of(node)} disconnected before it responded"
-                call.response.set_exception(NodeUnreachableError(text))
+                call.response.set_exception(ManagementError(FAILED, text, retryable=True))
+
+
+def _error_payload(error: ManagementError) -> dict[str, object]:
+    return {
+        "error": [error.code, error.text],
+        "plain": error.plain_text,
+        "retryable": error.retryable,
+    }
+
+
+def _parse_error(payload: dict[str, Any]) -> ManagementError:
+    """Parse an error response. Nodes before 0.5 omit "retryable", and 0.2 nodes also "plain"."""
+    code, text = payload["error"]
+    retryable = payload.get("retryable", code == REFUSED and text.endswith(TRY_AGAIN_SUFFIX))
+    return ManagementError(code, text, payload.get("plain", ""), retryable=retryable)
 
 
 def _parse_row_parts(parts: list[bytes]) -> Iterator[list[object]]:

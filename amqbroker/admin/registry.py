@@ -23,7 +23,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
 
 from amqbroker.errors import ChangeAbandonedError, DiskError
-from amqbroker.management.errors import ManagementError
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 
 if TYPE_CHECKING:
     from amqbroker.management.listing import ListingSpec
@@ -31,10 +31,9 @@ if TYPE_CHECKING:
 # The longest time for which a command may block the event loop.
 SLICE_S: Final = 0.001
 
+# Error codes, in addition to those of management/errors.py.
 UNKNOWN_COMMAND: Final = "unknown-command"
-BAD_ARGUMENT: Final = "bad-argument"
 BAD_DATA: Final = "bad-data"
-REFUSED: Final = "refused"
 FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
 STOPPED: Final = "stopped"
@@ -42,19 +41,6 @@ STOPPED: Final = "stopped"
 Result = dict[str, object]
 # Arguments that were checked against a command's signature, with the defaults filled in.
 Arguments = dict[str, Any]
-
-
-class CommandError(Exception):
-    """The error response to a command.
-
-    `text` may imitate RabbitMQ's wording. `plain` states the same error in clearer words.
-    """
-
-    def __init__(self, code: str, text: str, plain: str = "") -> None:
-        super().__init__(code, text)
-        self.code = code
-        self.text = text
-        self.plain_text = plain or text
 
 
 @final
@@ -171,10 +157,10 @@ class Command:
         return {name: ArgumentSpec(each) for name, each in signature.parameters.items()}
 
     def check(self, given: Mapping[str, object]) -> Arguments:
-        """Validate a request's arguments and add the defaults. Raises CommandError."""
+        """Validate a request's arguments and add the defaults. Raises ManagementError."""
         for name in given:
             if name not in self.parameters:
-                raise CommandError(BAD_ARGUMENT, f"{self.name} takes no argument '{name}'")
+                raise ManagementError(BAD_ARGUMENT, f"{self.name} takes no argument '{name}'")
         arguments: Arguments = {}
         for name, spec in self.parameters.items():
             if name not in given and not spec.is_required:
@@ -183,7 +169,7 @@ class Command:
                 arguments[name] = given[name]
             else:
                 text = f"{self.name} takes {spec.type.description} as '{name}'"
-                raise CommandError(BAD_ARGUMENT, text)
+                raise ManagementError(BAD_ARGUMENT, text)
         return arguments
 
 
@@ -199,7 +185,7 @@ class Commands:
     If `refusal` is given, it is raised for an unregistered command instead of the usual error.
     """
 
-    def __init__(self, refusal: CommandError | None = None) -> None:
+    def __init__(self, refusal: ManagementError | None = None) -> None:
         self._unknown_command_error = refusal
         self._commands: dict[str, Command] = {}
         # Forwards commands to other nodes of the cluster. None on a standalone broker.
@@ -232,7 +218,7 @@ class Commands:
         return sorted(self._commands)
 
     async def run(self, name: str, given: Mapping[str, object], node: str = "") -> Result | Rows:
-        """Execute a command, forwarding it to other nodes if necessary. Raises CommandError.
+        """Execute a command, forwarding it to other nodes if necessary. Raises ManagementError.
 
         `node` selects the node for a command that is declared with On.NAMED_NODE.
         """
@@ -245,28 +231,28 @@ class Commands:
         return await self.run_locally(name, given)
 
     async def run_locally(self, name: str, given: Mapping[str, object]) -> Result | Rows:
-        """Execute a command on this node. Raises CommandError."""
+        """Execute a command on this node. Raises ManagementError."""
         command = self._commands.get(name)
         if command is None and self._unknown_command_error is not None:
             raise self._unknown_command_error
         if command is None:
             known = ", ".join(self.names())
-            raise CommandError(
+            raise ManagementError(
                 UNKNOWN_COMMAND, f"unknown command '{name}': the commands are {known}"
             )
         arguments = command.check(given)
-        with _as_command_errors():
+        with _as_management_errors():
             return await command.handler(**arguments)
 
 
 def next_rows(listing: Rows) -> list[list[object]]:
     """Return the rows that can be produced within SLICE_S, or [] if the listing is exhausted.
 
-    Raises CommandError.
+    Raises ManagementError.
     """
     rows: list[list[object]] = []
     end = time.monotonic() + SLICE_S
-    with _as_command_errors():
+    with _as_management_errors():
         for row in listing.rows:
             rows.append(row)
             if time.monotonic() >= end:
@@ -275,13 +261,11 @@ def next_rows(listing: Rows) -> list[list[object]]:
 
 
 @contextmanager
-def _as_command_errors() -> Iterator[None]:
-    """Convert the errors that a handler is expected to raise into CommandError."""
+def _as_management_errors() -> Iterator[None]:
+    """Convert the other errors that a handler is expected to raise into ManagementError."""
     try:
         yield
-    except ManagementError as error:
-        raise CommandError(error.code, error.text, error.plain_text) from None
     except (DiskError, ChangeAbandonedError) as error:
-        raise CommandError(FAILED, str(error)) from None
+        raise ManagementError(FAILED, str(error)) from None
     except RecursionError:
-        raise CommandError(BAD_ARGUMENT, "the arguments are nested too deeply") from None
+        raise ManagementError(BAD_ARGUMENT, "the arguments are nested too deeply") from None

@@ -11,13 +11,17 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.admin.dispatch import NodeUnreachableError
-from amqbroker.admin.registry import FAILED, CommandError, Commands, Result, Rows
+from amqbroker.admin.registry import FAILED, Commands, Result, Rows
 from amqbroker.api.access import may_view_contents
 from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
 from amqbroker.api.pacing import Pacer
 from amqbroker.core.broker import Broker
-from amqbroker.management.errors import ACCESS_REFUSED, NO_SUCH_USER, NOT_FOUND, is_temporary
+from amqbroker.management.errors import (
+    ACCESS_REFUSED,
+    NO_SUCH_USER,
+    NOT_FOUND,
+    ManagementError,
+)
 from amqbroker.server.runner import Runner
 
 # The command error codes that map to 404.
@@ -46,16 +50,16 @@ class Api:
         """Run a command that returns a single object. Raises ApiError."""
         try:
             result = await self._commands.run(command, arguments)
-        except CommandError as error:
+        except ManagementError as error:
             raise to_api_error(error) from None
         assert not isinstance(result, Rows), command
         return result
 
     def run_in_background(self, command: str, **arguments: object) -> None:
-        """Run a command in the background, ignoring its result and any CommandError."""
+        """Run a command in the background, ignoring its result and any ManagementError."""
 
         async def run() -> None:
-            with suppress(CommandError):
+            with suppress(ManagementError):
                 await self._commands.run(command, arguments)
 
         task = self.runner.loop.create_task(run())
@@ -80,7 +84,7 @@ class Api:
     async def _iter_rows(self, run: Run, command: str, arguments: Item) -> Iterator[Item]:
         try:
             result = await run(command, arguments)
-        except CommandError as error:
+        except ManagementError as error:
             raise to_api_error(error) from None
         assert isinstance(result, Rows), command
         return _rows_as_dicts(result)
@@ -105,17 +109,17 @@ def _rows_as_dicts(result: Rows) -> Iterator[Item]:
     try:
         for row in result.rows:
             yield dict(zip(result.columns, row, strict=True))
-    except CommandError as error:
+    except ManagementError as error:
         raise to_api_error(error) from None
 
 
-def to_api_error(error: CommandError) -> ApiError:
+def to_api_error(error: ManagementError) -> ApiError:
     """Convert a command error into an HTTP error."""
     if error.code in NOT_FOUND_CODES:
         return not_found(plain=error.plain_text)
     if error.code == ACCESS_REFUSED:
         return not_authorised(error.text)
-    if isinstance(error, NodeUnreachableError) or is_temporary(error.code, error.text):
+    if error.retryable:
         return ApiError(HTTP_UNAVAILABLE, "unavailable", error.text, Retry_After="1")
     if error.code == FAILED:
         return ApiError(500, "internal_error", error.text)

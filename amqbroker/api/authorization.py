@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from amqbroker.admin.registry import CommandError
 from amqbroker.api.api import Api, to_api_error
 from amqbroker.api.http import Request
 from amqbroker.auth.decisions import AuthorizationPending
@@ -33,7 +32,7 @@ async def run_authorized(api: Api, request: Request, step: Callable[[], Awaitabl
     try:
         return await repeat_until_authorized(attempt)
     except ManagementError as error:
-        raise to_api_error(CommandError(error.code, error.text)) from None
+        raise to_api_error(error) from None
 
 
 def _check_all_vhosts(api: Api, request: Request) -> None:

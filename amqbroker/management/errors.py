@@ -1,4 +1,4 @@
-"""Errors and error codes for refused administrative requests."""
+"""The error of an administrative request, and its codes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BAD_ARGUMENT: Final = "bad-argument"
 REFUSED: Final = "refused"
 # The user on whose behalf the request was made lacks permission.
 ACCESS_REFUSED: Final = "access-refused"
-# The suffix of a REFUSED error's text that marks the error as temporary, as during a failover.
+# Ends the text of a retryable refusal. Older nodes send no other sign that it is retryable.
 TRY_AGAIN_SUFFIX: Final = ": try again"
 
 
@@ -28,27 +28,29 @@ class Reason(NamedTuple):
 
 
 class ManagementError(Exception):
-    """A request was refused and had no effect.
+    """An administrative request was refused or has failed.
 
     `code` is a stable identifier for programs. `text` uses RabbitMQ's wording where there is one,
-    and `plain` is a clearer version of it.
+    and `plain` is a clearer version of it. `retryable` means that the same request may succeed
+    shortly, for example after a failover.
     """
 
-    def __init__(self, code: str, text: str, plain: str = "") -> None:
+    def __init__(self, code: str, text: str, plain: str = "", *, retryable: bool = False) -> None:
         super().__init__(code, text)
         self.code = code
         self.text = text
         self.plain_text = plain or text
+        self.retryable = retryable
 
 
-def leader_changed_text(queue: str) -> str:
-    """Return the error text for a request during which the queue's leader changed."""
-    return f"queue '{queue}' has moved to another node{TRY_AGAIN_SUFFIX}"
+def retryable_refusal(reason: str) -> ManagementError:
+    """Return a REFUSED error for a condition that will pass."""
+    return ManagementError(REFUSED, reason + TRY_AGAIN_SUFFIX, retryable=True)
 
 
-def is_temporary(code: str, text: str) -> bool:
-    """Return whether the request may succeed if it is retried after a failover."""
-    return code == REFUSED and text.endswith(TRY_AGAIN_SUFFIX)
+def leader_changed_error(queue: str) -> ManagementError:
+    """Return the error for a request during which the queue's leader changed."""
+    return retryable_refusal(f"queue '{queue}' has moved to another node")
 
 
 def invalid_request_error(error: AmqpError) -> ManagementError:

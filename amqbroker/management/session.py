@@ -22,7 +22,7 @@ from amqbroker.management.errors import (
     REFUSED,
     ManagementError,
     invalid_request_error,
-    leader_changed_text,
+    leader_changed_error,
     refused_error,
 )
 from amqbroker.message import Message
@@ -150,7 +150,7 @@ class Session:
         try:
             consuming.get(self._channel, m.BasicGet(0, queue, False))
         except Redirect:
-            raise ManagementError(REFUSED, leader_changed_text(queue)) from None
+            raise leader_changed_error(queue) from None
         except AmqpError as error:
             raise refused_error(error) from None
 

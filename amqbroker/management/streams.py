@@ -16,7 +16,7 @@ from amqbroker.management.errors import (
     NOT_FOUND,
     REFUSED,
     ManagementError,
-    leader_changed_text,
+    leader_changed_error,
 )
 from amqbroker.management.listing import ListingSpec
 from amqbroker.management.lookup import check_name
@@ -33,7 +33,7 @@ def find_stream(broker: Broker, vhost: str, name: str) -> Stream:
         text = f"{queue_resource(name, vhost)} is not a stream, so it has no offsets"
         raise ManagementError(BAD_ARGUMENT, text)
     if queue.role == REMOTE_LEADER:
-        raise ManagementError(REFUSED, leader_changed_text(name))
+        raise leader_changed_error(name)
     return queue.stream
 
 

@@ -19,11 +19,15 @@ from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.passwords import verify
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import INTERNAL, User
-from amqbroker.management.errors import REFUSED, TRY_AGAIN_SUFFIX, ManagementError
+from amqbroker.management.errors import (
+    REFUSED,
+    ManagementError,
+    retryable_refusal,
+)
 
 # Bounds the requests that one command or HTTP request can send to the authorization service.
 DECISIONS_PER_OPERATION_MAX: Final = 10_000
-SERVICE_FAILED: Final = f"the authorization service failed{TRY_AGAIN_SUFFIX}"
+SERVICE_FAILED: Final = "the authorization service failed"
 
 T = TypeVar("T")
 
@@ -90,5 +94,5 @@ async def repeat_until_authorized(operation: Callable[[], Awaitable[T]]) -> T:
             decision = pending.decision
         await wait_for_decision(decision)
         if decision.has_failed:
-            raise ManagementError(REFUSED, SERVICE_FAILED)
+            raise retryable_refusal(SERVICE_FAILED)
     raise ManagementError(REFUSED, "the request needs too many permission checks")

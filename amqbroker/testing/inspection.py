@@ -8,10 +8,10 @@ from typing import Any, Final, final
 
 from amqbroker.admin.commands.diagnostics import BLOCKED_GROUP_COLUMNS
 from amqbroker.admin.commands.queues import MESSAGES_MAX
-from amqbroker.admin.dispatch import NodeUnreachableError
 from amqbroker.admin.registry import Rows
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.state_columns import (
     AGE_COLUMN_BY_STATE,
     BYTES_COLUMN_BY_STATE,
@@ -121,7 +121,9 @@ class Inspection:
     def _query(self, command: str, vhost: str, **arguments: object) -> list[dict[str, Any]]:
         try:
             return self._query_once(command, vhost, arguments)
-        except NodeUnreachableError:
+        except ManagementError as error:
+            if not error.retryable:
+                raise
             # The query went to a queue leader that is paused or cut off. Retry once, now that the
             # other nodes have noticed.
             return self._query_once(command, vhost, arguments)

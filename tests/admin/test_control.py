@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from amqbroker.admin import control
 from amqbroker.admin.control import CLIENTS_MAX, ControlServer, read_request, socket_address
-from amqbroker.admin.registry import CommandError, Commands, On, Result, Rows
+from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.management.errors import ManagementError
 from amqbroker.store.disk import SOCKET_NAME
 
@@ -37,7 +37,7 @@ async def typed(
 
 async def refuse() -> Result:
     """Never works."""
-    raise CommandError("refused", "not now")
+    raise ManagementError("refused", "not now")
 
 
 async def fail() -> Result:
@@ -147,7 +147,7 @@ def test_what_is_no_request_ends_the_connection(
     got = answers(tmp_path, request_line + line("refuse"))
     assert len(got) == 1
     assert error_of(got[0])[0] == code
-    with pytest.raises(CommandError, match=text):
+    with pytest.raises(ManagementError, match=text):
         read_request(request_line)
 
 
@@ -260,7 +260,7 @@ def test_wrong_commands_are_answered_and_the_connection_goes_on(
 
 @given(st.binary(max_size=60) | st.text(max_size=30).map(str.encode))
 def test_any_line_is_a_request_or_an_error(data: bytes) -> None:
-    with suppress(CommandError):
+    with suppress(ManagementError):
         assert isinstance(read_request(data + b"\n").command, str)
 
 

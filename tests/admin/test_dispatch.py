@@ -9,23 +9,16 @@ from typing import Annotated
 
 import pytest
 
+from amqbroker.admin import dispatch
 from amqbroker.admin.dispatch import (
     ACCEPTS_PARTS,
     IN_FLIGHT_BYTES_MAX,
     CommandDispatcher,
 )
-from amqbroker.admin.registry import (
-    RESOLVE_NODE,
-    SHARED_LIMIT,
-    SLICE_S,
-    CommandError,
-    Commands,
-    On,
-    Rows,
-    Since,
-)
+from amqbroker.admin.registry import RESOLVE_NODE, SHARED_LIMIT, SLICE_S, Commands, On, Rows, Since
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.listing import CONSUMERS
 
 
@@ -137,7 +130,9 @@ def pair():
 
         async def add_user(name: str):
             if name == "bad":
-                raise CommandError("refused", "no")
+                raise ManagementError("refused", "no")
+            if name == "later":
+                raise ManagementError("failed", "not now", retryable=True)
             done.append((home, name))
             return {}
 
@@ -156,7 +151,7 @@ def pair():
         async def list_channels():
             def rows():
                 yield from slow_rows(9, [])
-                raise CommandError("failed", "the rest cannot be had")
+                raise ManagementError("failed", "the rest cannot be had")
 
             return Rows(["number", "text"], rows())
 
@@ -182,15 +177,40 @@ def pair():
     return own, done, first, runner
 
 
+async def error_of_add_user(name):
+    commands, _, _, _ = pair()
+    with pytest.raises(ManagementError) as caught:
+        await commands.run("add_user", {"name": name})
+    return caught.value
+
+
 def test_what_changes_definitions_goes_to_the_controller():
     async def test():
         commands, done, _, _ = pair()
         assert await commands.run("add_user", {"name": "ann"}) == {}
         assert done == [("b", "ann")]
-        with pytest.raises(CommandError, match="no"):
+        with pytest.raises(ManagementError, match="no"):
             await commands.run("add_user", {"name": "bad"})
 
     asyncio.run(test())
+
+
+@pytest.mark.parametrize(("name", "retryable"), [("bad", False), ("later", True)])
+def test_a_forwarded_error_stays_retryable_or_final(name, retryable):
+    assert asyncio.run(error_of_add_user(name)).retryable == retryable
+
+
+@pytest.mark.parametrize(
+    ("error", "retryable"),
+    [
+        (["refused", "queue 'q' has moved to another node: try again"], True),
+        (["refused", "queue 'q' was deleted"], False),
+        (["bad-argument", "unknown state: try again"], False),
+    ],
+)
+def test_an_older_node_marks_a_retryable_error_by_its_text(error, retryable, monkeypatch):
+    monkeypatch.setattr(dispatch, "_error_payload", lambda _: {"error": error})
+    assert asyncio.run(error_of_add_user("bad")).retryable == retryable
 
 
 def test_what_each_node_has_is_put_together():
@@ -211,7 +231,7 @@ def test_what_is_about_one_node_goes_to_the_one_that_is_named():
             assert await commands.run("status", {}, name) == {"node": there}
         assert await commands.run("add_user", {"name": "ann"}, "node-a") == {}
         assert done == [("b", "ann")]
-        with pytest.raises(CommandError, match="run stop_app on that node's machine"):
+        with pytest.raises(ManagementError, match="run stop_app on that node's machine"):
             await commands.run("stop_app", {}, "node-b")
 
     asyncio.run(test())
@@ -226,11 +246,13 @@ def test_who_asked_a_node_that_goes_away_hears_so():
         await asyncio.sleep(0)
         others._calls.append(Call("b", protocol.CONNECTION_LOST, b""))
         runner.end_turn()
-        with pytest.raises(CommandError, match="node node-b disconnected"):
+        with pytest.raises(ManagementError, match="node node-b disconnected") as caught:
             await asked
+        assert caught.value.retryable
         others.is_there = False
-        with pytest.raises(CommandError, match="node node-b is unreachable"):
+        with pytest.raises(ManagementError, match="node node-b is unreachable") as caught:
             await commands.run("add_user", {"name": "ann"})
+        assert caught.value.retryable
 
     asyncio.run(test())
 
@@ -320,7 +342,9 @@ def test_a_queue_is_declared_on_the_node_that_was_asked_or_on_the_one_that_is_na
         await commands.run("declare_queue", {"name": "q", "node": "rabbit@node-b"})
         assert [(by, given["node"]) for by, given in done] == [("b", "a"), ("b", "b"), ("a", "b")]
         for name in ("node-c", "node-d"):
-            with pytest.raises(CommandError, match=f"node '{name}' is not running in this cluster"):
+            with pytest.raises(
+                ManagementError, match=f"node '{name}' is not running in this cluster"
+            ):
                 await commands.run("declare_queue", {"name": "q", "node": name})
 
     asyncio.run(test())
@@ -331,7 +355,7 @@ def test_an_earlier_version_is_not_asked_for_what_it_refuses():
         commands, _, others, _ = pair()
         calls = []
         others.send_control = lambda _node, _kind, body: calls.append(Unpacker(body))
-        with pytest.raises(CommandError):
+        with pytest.raises(ManagementError):
             await commands.run("declare_queue", {"name": "q"})
         (call,) = calls
         call.number()
@@ -395,7 +419,7 @@ def test_a_0_4_node_receives_a_later_argument_only_if_it_is_essential():
 
     assert asyncio.run(call("0.5.0", add_user_0_5, note="n")) == ["ann", "n", False]
     assert asyncio.run(call("0.4.0", add_user_0_4, note="n")) == ["ann"]
-    with pytest.raises(CommandError, match="add_user takes no argument"):
+    with pytest.raises(ManagementError, match="add_user takes no argument"):
         asyncio.run(call("0.4.0", add_user_0_4, dry_run=True))
 
 

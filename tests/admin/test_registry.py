@@ -7,7 +7,8 @@ from typing import Annotated
 
 import pytest
 
-from amqbroker.admin.registry import CommandError, Commands, On, Result, Since
+from amqbroker.admin.registry import Commands, On, Result, Since
+from amqbroker.management.errors import ManagementError
 
 
 async def sample(
@@ -46,6 +47,6 @@ def test_defaults_are_filled_in_and_pass_the_check_on_the_executing_node() -> No
     ],
 )
 def test_a_bad_argument_is_named(given: dict[str, object], text: str) -> None:
-    with pytest.raises(CommandError) as caught:
+    with pytest.raises(ManagementError) as caught:
         check(**given)
     assert (caught.value.code, caught.value.text) == ("bad-argument", f"sample takes {text}")

@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from amqbroker.admin.control import encode_error_response
-from amqbroker.admin.registry import CommandError, Commands, On, Result
+from amqbroker.admin.registry import Commands, On, Result
 from amqbroker.errors import precondition_failed
 from amqbroker.management.errors import NOT_FOUND, ManagementError, refused_error
 
@@ -21,14 +21,13 @@ def test_a_refusal_is_the_answer_to_the_command() -> None:
 
     commands = Commands()
     commands.add(On.CONTROLLER, refuse, name="delete-user")
-    with pytest.raises(CommandError) as caught:
+    with pytest.raises(ManagementError) as caught:
         anyio.run(commands.run, "delete-user", {})
     assert (caught.value.code, caught.value.text) == (NOT_FOUND, "there is no user 'ann'")
 
 
 def test_plain_words_go_with_those_of_rabbitmq() -> None:
-    told = refused_error(precondition_failed("{max_value_exceeded,300}", "300 is too large"))
-    error = CommandError(told.code, told.text, told.plain_text)
+    error = refused_error(precondition_failed("{max_value_exceeded,300}", "300 is too large"))
     assert json.loads(encode_error_response(1, error))["error"] == {
         "code": "refused",
         "text": "{max_value_exceeded,300}",

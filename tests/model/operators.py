@@ -3,7 +3,7 @@
 from dataclasses import replace
 from functools import partial
 
-from amqbroker.admin.registry import CommandError
+from amqbroker.management.errors import ManagementError
 from tests.model import rules
 from tests.model.node import Node
 from tests.model.queue import DELAYED, UNACKNOWLEDGED, WAITING
@@ -258,7 +258,7 @@ def _run_move(run, queue, moving, **arguments):
     run.node.between_turns = check
     try:
         return run.ctl("move_messages", name=queue.name, **arguments)
-    except CommandError as error:
+    except ManagementError as error:
         return {"refused": "full" in error.text, "text": error.text}
     finally:
         run.node.between_turns = lambda: None

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 
 from pamqp.commands import Basic, Channel, Queue, Tx
 
-from amqbroker.admin.registry import CommandError
+from amqbroker.management.errors import ManagementError
 from amqbroker.queues.streams.progress import Progress
 from tests.model.driver import Driver
 from tests.model.node import Node
@@ -328,7 +328,7 @@ def change_name(run):
         else:
             run.ctl("set_stream_offset", name=STREAM, consumer_name=name, offset=offset)
             stream.move_name(name, offset)
-    except CommandError as error:
+    except ManagementError as error:
         refusal = error.text
     else:
         refusal = ""

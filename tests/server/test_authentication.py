@@ -6,11 +6,11 @@ import anyio
 import pika
 import pytest
 
-from amqbroker.admin.control import CommandError
 from amqbroker.auth import passwords
 from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import UserStore
+from amqbroker.management.errors import ManagementError
 from amqbroker.server.authentication import authenticate
 from amqbroker.testing import broker
 from tests.support.admin.api import Api
@@ -48,7 +48,7 @@ def by_command(running, name, password):
     arguments = {"name": name, "password": password}
     try:
         thread.run(lambda: thread.environment.commands.run("authenticate_user", arguments))
-    except CommandError:
+    except ManagementError:
         return False
     return True
 

@@ -14,7 +14,8 @@ from pamqp.commands import Basic
 
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
-from amqbroker.admin.registry import CommandError, Commands
+from amqbroker.admin.registry import Commands
+from amqbroker.management.errors import ManagementError
 from amqbroker.server.runner import wait_until_durable
 from tests.sim.parts import Part, log_in
 from tests.support.peer import Message, Peer
@@ -122,7 +123,7 @@ class Administrator:
             if self.body and end.value["confirmed"]:
                 self.part.confirm(self.body)
             self.running = None
-        except CommandError:
+        except ManagementError:
             if self.body:
                 self.part.refuse(self.body)
             self.running = None

@@ -6,7 +6,7 @@ The usual guarantees for messages still apply.
 
 from contextlib import suppress
 
-from amqbroker.admin.registry import CommandError
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.queue_settings import change_queue
 from tests.sim import messages
 from tests.sim.administrators import GoneError, commands_of
@@ -67,7 +67,7 @@ class ChangedQueues(Part):
         except StopIteration:
             self.told[self.queue] = self.wanted
             self.running = None
-        except (CommandError, GoneError):
+        except (ManagementError, GoneError):
             # It may come true, or come to nothing.
             self.running = None
 

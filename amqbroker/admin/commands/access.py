@@ -15,21 +15,13 @@ from typing import Annotated, Any, final
 import anyio.to_thread
 
 from amqbroker.admin.commands.lists import add_list_command
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    BAD_DATA,
-    CommandError,
-    Commands,
-    On,
-    Result,
-    Rows,
-    Since,
-)
+from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows, Since
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
 from amqbroker.management.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.server.authentication import authenticate
 from amqbroker.server.runner import Runner
 
@@ -156,7 +148,7 @@ class AccessCommands:
         """Return the hash to store: `stored` if it is given, otherwise a new hash of `password`."""
         if bool(password) == bool(stored):
             text = "either a non-empty password or a password hash is required"
-            raise CommandError(BAD_ARGUMENT, text)
+            raise ManagementError(BAD_ARGUMENT, text)
         if stored:
             return stored
         return await anyio.to_thread.run_sync(
@@ -164,15 +156,17 @@ class AccessCommands:
         )
 
     async def authenticate_user(self, name: str, password: str) -> Result:
-        """Check a user's password. Raises CommandError if it is wrong."""
+        """Check a user's password. Raises ManagementError if it is wrong."""
         secret = password.encode("utf-8", "surrogateescape")
         authenticators = self._runner.node.broker.authenticators
         user = await authenticate(authenticators, Credentials(name, secret))
         if user is None:
-            raise CommandError(BAD_DATA, f"user '{name}' - invalid credentials")
+            raise ManagementError(BAD_DATA, f"user '{name}' - invalid credentials")
         # A login with a token ignores the name, but this command must not vouch for it.
         if name and user.name != name:
-            raise CommandError(BAD_DATA, f"user '{name}' - the token belongs to user '{user.name}'")
+            raise ManagementError(
+                BAD_DATA, f"user '{name}' - the token belongs to user '{user.name}'"
+            )
         return {}
 
     async def set_parameter(

@@ -9,16 +9,11 @@ from __future__ import annotations
 import logging
 from typing import final
 
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    CommandError,
-    Commands,
-    On,
-    Result,
-)
+from amqbroker.admin.registry import Commands, On, Result
 from amqbroker.config import ConfigError
 from amqbroker.config.changes import with_alarm_limit
 from amqbroker.core import alarms
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.server.monitor import apply_limits, check_alarms
 from amqbroker.server.runner import Runner
 
@@ -46,7 +41,9 @@ class AlarmCommands:
     async def set_alarm(self, resource: str, on: bool) -> Result:
         """Force the memory or disk alarm on, or undo that. A real shortage keeps the alarm on."""
         if resource not in (alarms.MEMORY, alarms.DISK):
-            raise CommandError(BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk")
+            raise ManagementError(
+                BAD_ARGUMENT, f"unknown resource '{resource}': use memory or disk"
+            )
         state = self._runner.node.broker.alarms
         state.forced_alarms = [each for each in state.forced_alarms if each != resource]
         if on:
@@ -60,7 +57,7 @@ class AlarmCommands:
         try:
             broker.config = with_alarm_limit(broker.config, section, key, given)
         except ConfigError as error:
-            raise CommandError(BAD_ARGUMENT, error.problems[0].text) from None
+            raise ManagementError(BAD_ARGUMENT, error.problems[0].text) from None
         apply_limits(self._runner, broker.config)
         logger.info(
             "%s.%s set to %s by command, until the next start or reload", section, key, given

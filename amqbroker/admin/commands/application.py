@@ -6,9 +6,10 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.admin.commands.node import server_info
-from amqbroker.admin.registry import BAD_DATA, STOPPED, CommandError, Commands, On, Result
+from amqbroker.admin.registry import BAD_DATA, STOPPED, Commands, On, Result
 from amqbroker.config import ConfigError
 from amqbroker.config.display import redacted_settings
+from amqbroker.management.errors import ManagementError
 
 if TYPE_CHECKING:
     from amqbroker.server.application import Application
@@ -37,7 +38,7 @@ def commands_while_stopped(application: Application) -> Commands:
     """
     error = application.disk_error
     text = f"the node is restarting after a disk error: {error}" if error else STOPPED_TEXT
-    commands = Commands(CommandError(STOPPED, text))
+    commands = Commands(ManagementError(STOPPED, text))
 
     async def stop_app() -> Result:
         if error:
@@ -55,7 +56,7 @@ def commands_while_stopped(application: Application) -> Commands:
         try:
             application.resume()
         except ConfigError as error:
-            raise CommandError(BAD_DATA, "\n".join(map(str, error.problems))) from None
+            raise ManagementError(BAD_DATA, "\n".join(map(str, error.problems))) from None
         return {}
 
     async def shutdown() -> Result:

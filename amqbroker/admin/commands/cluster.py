@@ -7,15 +7,7 @@ from typing import Final, final
 
 import anyio
 
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    FAILED,
-    REFUSED,
-    CommandError,
-    Commands,
-    On,
-    Result,
-)
+from amqbroker.admin.registry import FAILED, Commands, On, Result
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
@@ -26,6 +18,7 @@ from amqbroker.cluster.replication.critical_queues import (
 )
 from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
+from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
@@ -162,7 +155,7 @@ class ClusterCommands:
         """Make a node the leader of the replicated queues that have no running in-sync replica."""
         member = self._gateway.nodes.member_named(node, is_running=True)
         if member == "" or not self._gateway.is_up(member):
-            raise CommandError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
+            raise ManagementError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
             placements = self._gateway.placements
@@ -174,7 +167,7 @@ class ClusterCommands:
                     "Those messages are lost if it becomes the leader. If the other nodes cannot "
                     "return, use --force"
                 )
-                raise CommandError(REFUSED, text)
+                raise ManagementError(REFUSED, text)
             for queue in waiting:
                 placements.force_leader(queue, member)
             return len(waiting), int(_broker.journal.barrier_position())
@@ -187,9 +180,9 @@ class ClusterCommands:
         """Remove a permanently lost node, and delete the queues that had no other replica."""
         member = self._gateway.nodes.member_named(node, is_running=False)
         if member == "":
-            raise CommandError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
+            raise ManagementError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
         if self._gateway.is_up(member):
-            raise CommandError(REFUSED, f"node '{node}' is running: stop it first")
+            raise ManagementError(REFUSED, f"node '{node}' is running: stop it first")
 
         def forget(broker: Broker) -> tuple[int, int]:
             lost = self._gateway.placements.queues_only_in_sync_on(member)
@@ -199,7 +192,7 @@ class ClusterCommands:
                     f"their messages: {_format_queue_names(lost)}. If that is what you want, use "
                     "--force"
                 )
-                raise CommandError(REFUSED, text)
+                raise ManagementError(REFUSED, text)
             position = 0
             for queue in lost:
                 assert queue.vhost is not None
@@ -216,7 +209,7 @@ class ClusterCommands:
         """Rewrite the cluster's membership after the coordinator has lost its data."""
         await self._require_durable_definitions()
         if not self._coordination.renew():
-            raise CommandError(
+            raise ManagementError(
                 "refused",
                 "there is nothing to renew: this node considers the coordinator's data valid",
             )
@@ -224,7 +217,7 @@ class ClusterCommands:
         return {}
 
     async def _require_durable_definitions(self) -> None:
-        """Wait until this node has the cluster's definitions on disk. Raises CommandError.
+        """Wait until this node has the cluster's definitions on disk. Raises ManagementError.
 
         The node's definitions are about to become authoritative, so they must survive a crash.
         """
@@ -232,12 +225,12 @@ class ClusterCommands:
             NONE
         ):
             text = "this node never received the cluster's definitions and would delete all queues"
-            raise CommandError(REFUSED, f"{text}: use another node")
+            raise ManagementError(REFUSED, f"{text}: use another node")
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             while not self._cluster.commits.has_stored_all_definitions():
                 await self._runner.wait_turn()
             return
-        raise CommandError(
+        raise ManagementError(
             FAILED, "this node could not write the latest definitions to disk: see the log"
         )
 
@@ -249,11 +242,13 @@ class ClusterCommands:
         gateway, election = self._gateway, self._cluster.election
         register = election.register
         if register is None:
-            raise CommandError(REFUSED, "ZooKeeper is unreachable, but a takeover must write to it")
+            raise ManagementError(
+                REFUSED, "ZooKeeper is unreachable, but a takeover must write to it"
+            )
         is_running = gateway.nodes.incarnation_of(register.controller) == register.incarnation
         if is_running and not gateway.is_controller():
             text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
-            raise CommandError(REFUSED, f"{text}: use let_lead")
+            raise ManagementError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
         others = [
             node for node in [*register.members, *register.last_left] if node != gateway.node_id
@@ -267,7 +262,7 @@ class ClusterCommands:
                 "a copy that those nodes set aside if they return. If they cannot return, use "
                 "--force"
             )
-            raise CommandError(REFUSED, f"{text}. {warning}" if warning else text)
+            raise ManagementError(REFUSED, f"{text}. {warning}" if warning else text)
 
         def take_over(broker: Broker) -> int:
             election.take_over(self._runner.now)
@@ -280,7 +275,7 @@ class ClusterCommands:
             while not (gateway.is_controller() and gateway.replica_states.has_reported()):
                 await self._runner.wait_turn()
         if not gateway.is_controller():
-            raise CommandError(FAILED, "this node could not write the member list to ZooKeeper")
+            raise ManagementError(FAILED, "this node could not write the member list to ZooKeeper")
 
         def lead(_broker: Broker) -> None:
             # Take over the queues whose local replica is known to be in sync, so that the operator

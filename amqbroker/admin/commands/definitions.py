@@ -15,19 +15,10 @@ from typing import Annotated, Final, final
 import anyio.lowlevel
 
 from amqbroker import __version__
-from amqbroker.admin.registry import (
-    BAD_DATA,
-    FAILED,
-    SLICE_S,
-    CommandError,
-    Commands,
-    On,
-    Result,
-    Rows,
-    Since,
-)
+from amqbroker.admin.registry import BAD_DATA, FAILED, SLICE_S, Commands, On, Result, Rows, Since
 from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
+from amqbroker.management.errors import ManagementError
 from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.runner import Runner
 
@@ -75,9 +66,9 @@ class DefinitionsCommands:
         while _run_slice(checks):
             await anyio.lowlevel.checkpoint()
         if importer.problems:
-            raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
+            raise ManagementError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
         if importer.losses and strict:
-            raise CommandError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
+            raise ManagementError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
         if dry_run:
             return {"imported": {}, "notes": importer.notes, "losses": importer.losses}
         steps = _ImportSteps(importer.apply())
@@ -86,7 +77,7 @@ class DefinitionsCommands:
         self._runner.administer(lambda broker: log_import(broker, importer))
         await self._runner.wait_durable(steps.position)
         if importer.failures:
-            raise CommandError(FAILED, "\n".join(truncate_lines(importer.failures)))
+            raise ManagementError(FAILED, "\n".join(truncate_lines(importer.failures)))
         return {"imported": importer.counts, "notes": importer.notes, "losses": importer.losses}
 
 

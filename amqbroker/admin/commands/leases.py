@@ -14,21 +14,18 @@ from typing import Annotated, Final, final
 import anyio
 
 from amqbroker.admin.commands.queues import DEFAULT_BODY_BYTES_MAX, DISK_TIMEOUT_S
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    FAILED,
-    CommandError,
-    Commands,
-    On,
-    Result,
-    Rows,
-    Since,
-)
+from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.core.requesters import Requester
 from amqbroker.errors import AmqpError
 from amqbroker.management import actions
-from amqbroker.management.errors import ACCESS_REFUSED, REFUSED, ManagementError, refused_error
+from amqbroker.management.errors import (
+    ACCESS_REFUSED,
+    BAD_ARGUMENT,
+    REFUSED,
+    ManagementError,
+    refused_error,
+)
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.users import find_user
 from amqbroker.queues.queue import Queue
@@ -84,7 +81,7 @@ class LeaseCommands:
                 f"a lease needs an unused name of at most {NAME_LENGTH_MAX} characters, without "
                 "dots"
             )
-            raise CommandError(BAD_ARGUMENT, text)
+            raise ManagementError(BAD_ARGUMENT, text)
         self._check_limits(wait_s)
         arrived = anyio.Event()
         broker = self._runner.node.broker
@@ -102,7 +99,7 @@ class LeaseCommands:
             messages = self._runner.administer(lambda _: _start_lease(opened, return_after_s))
             is_started = True
         except TimeoutError:
-            raise CommandError(FAILED, "timed out reading the messages from disk") from None
+            raise ManagementError(FAILED, "timed out reading the messages from disk") from None
         finally:
             if not is_started:
                 self._runner.administer(lambda _: opened.end(REQUEUE))
@@ -112,12 +109,12 @@ class LeaseCommands:
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting_count >= WAITING_REQUESTS_MAX:
-            raise CommandError(
+            raise ManagementError(
                 REFUSED, f"{WAITING_REQUESTS_MAX:,} requests are already waiting for messages"
             )
         if self._leases.leased_count >= LEASED_MESSAGES_MAX:
             text = f"{LEASED_MESSAGES_MAX:,} leased messages are not settled yet: settle some first"
-            raise CommandError(REFUSED, text)
+            raise ManagementError(REFUSED, text)
 
     def _open_lease(
         self,
@@ -144,9 +141,11 @@ class LeaseCommands:
     ) -> Result:
         """Acknowledge, requeue or reject messages by their tokens."""
         if outcome not in OUTCOMES:
-            raise CommandError(BAD_ARGUMENT, f"outcome must be one of {', '.join(OUTCOMES)}")
+            raise ManagementError(BAD_ARGUMENT, f"outcome must be one of {', '.join(OUTCOMES)}")
         if not 1 <= len(tokens) <= COUNT_MAX:
-            raise CommandError(BAD_ARGUMENT, f"tokens must be a list of 1 to {COUNT_MAX:,} strings")
+            raise ManagementError(
+                BAD_ARGUMENT, f"tokens must be a list of 1 to {COUNT_MAX:,} strings"
+            )
 
         def settle(broker: Broker) -> list[str]:
             queue = actions.find_queue(broker, vhost, name)
@@ -176,7 +175,7 @@ def _start_lease(lease: Lease, seconds: int) -> list[LeasedMessage]:
 
 def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
     if not smallest <= number <= largest:
-        raise CommandError(
+        raise ManagementError(
             BAD_ARGUMENT, f"{name} must be a number from {smallest} to {largest:,}, not {number}"
         )
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, final
 
-from amqbroker.admin.registry import BAD_ARGUMENT, CommandError, Commands, On, Result, Rows
+from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.ledgers import node_totals, queue_ledger
 from amqbroker.management.lookup import find_vhost
 from amqbroker.queues import reasons
@@ -68,7 +69,7 @@ def _select(known: Sequence[str], wanted: Sequence[str], rows: Iterable[list[obj
     """Return the wanted columns of the rows, or all columns if none are named."""
     for name in wanted:
         if name not in known:
-            raise CommandError(BAD_ARGUMENT, f"unknown column '{name}'")
+            raise ManagementError(BAD_ARGUMENT, f"unknown column '{name}'")
     positions = [known.index(name) for name in wanted or known]
     return Rows(list(wanted or known), ([row[at] for at in positions] for row in rows))
 

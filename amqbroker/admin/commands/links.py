@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import final
 
-from amqbroker.admin.registry import BAD_ARGUMENT, CommandError, Commands, On, Result, Rows
+from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.core.parameters import LINKS_RELEASE
 from amqbroker.management import links, parameters
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import count_in
@@ -48,7 +49,7 @@ class LinkCommands:
         """List the links that this node reports."""
         for column in columns:
             if column not in links.COLUMNS:
-                raise CommandError(BAD_ARGUMENT, f"links have no column '{column}'")
+                raise ManagementError(BAD_ARGUMENT, f"links have no column '{column}'")
         # `list_links` asks for all columns, and the metrics select some.
         rows = links.local_rows(self._broker, self._relay, vhost, is_merged=not columns)
         return _table(rows, columns or links.COLUMNS)

@@ -13,15 +13,11 @@ from typing import Final, final
 import anyio
 
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.registry import (
-    FAILED,
-    CommandError,
-    On,
-    Result,
-)
+from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management import actions
+from amqbroker.management.errors import ManagementError
 from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.read_ahead import flush_all
@@ -70,7 +66,7 @@ class MaintenanceCommands:
             try:
                 await self._listeners.resume()
             except StartError as error:
-                raise CommandError(FAILED, str(error)) from None
+                raise ManagementError(FAILED, str(error)) from None
             logger.info("clients can connect again")
         return {}
 
@@ -80,7 +76,7 @@ class MaintenanceCommands:
         set_draining(self._runner, self._admin, is_draining=True)
         await self._wait_for_replicas()
         if not self._admin.under_maintenance:
-            raise CommandError(FAILED, "the drain was cancelled by revive")
+            raise ManagementError(FAILED, "the drain was cancelled by revive")
         await self._hand_over_leadership()
         self._runner.administer(flush_all)
         closed = self._runner.administer(

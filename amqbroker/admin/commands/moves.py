@@ -23,8 +23,9 @@ from amqbroker.management.errors import (
     NOT_FOUND,
     REFUSED,
     ManagementError,
-    leader_changed_text,
+    leader_changed_error,
     refused_error,
+    retryable_refusal,
 )
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import queue_down_reason, queue_full_text
@@ -193,7 +194,7 @@ class MoveCommands:
             text = f"messages cannot be moved out of stream '{name}': copy them with a shovel"
             raise ManagementError(REFUSED, text)
         if queue.role == REMOTE_LEADER:
-            raise ManagementError(REFUSED, leader_changed_text(name))
+            raise leader_changed_error(name)
         queue.catch_up()
         move = Move(broker, vhost, queue, target, selection, user)
         requester = user and Requester(
@@ -261,7 +262,7 @@ class MoveCommands:
                 begin = max(progress.next_batch_at, runner.now - 1 / BATCHES_PER_SECOND)
                 progress.next_batch_at = begin + (move.moved_count - moved) / progress.rate
             if move.is_aborted():
-                raise ManagementError(REFUSED, _abort_reason(move))
+                raise _abort_error(move)
             if refused:
                 reason = _refusal_reason(runner.node.broker, move, refused[0])
                 is_deleted = move.target is not None and move.target.deleted
@@ -312,15 +313,16 @@ def _parse_selection(where: dict[str, object]) -> Selection:
         raise ManagementError(BAD_ARGUMENT, error.explanation) from None
 
 
-def _abort_reason(move: Move) -> str:
-    """Return the reason why a move ended early."""
+def _abort_error(move: Move) -> ManagementError:
+    """Return the error for a move that ended early."""
     if move.lost_leadership:
-        return leader_changed_text(move.queue.name)
+        return leader_changed_error(move.queue.name)
     if move.has_check_failed():
-        return SERVICE_FAILED
+        return retryable_refusal(SERVICE_FAILED)
     if move.queue.deleted:
-        return f"queue '{move.queue.name}' was deleted"
-    return f"{SKIPPED_MAX:,} messages were skipped, which is the limit: move or consume some first"
+        return ManagementError(REFUSED, f"queue '{move.queue.name}' was deleted")
+    text = f"{SKIPPED_MAX:,} messages were skipped, which is the limit: move or consume some first"
+    return ManagementError(REFUSED, text)
 
 
 def _refusal_reason(broker: Broker, move: Move, sent: InFlightMessage) -> str:

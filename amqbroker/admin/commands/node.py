@@ -17,20 +17,12 @@ import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.address import CONTROL_VERSION
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    CANCELLED,
-    FAILED,
-    REFUSED,
-    CommandError,
-    Commands,
-    On,
-    Result,
-)
+from amqbroker.admin.registry import CANCELLED, FAILED, Commands, On, Result
 from amqbroker.config.display import redacted_settings
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.errors import DiskError
 from amqbroker.management.disk_health import DiskHealth
+from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.statistics import totals_of
 from amqbroker.node import Node
 from amqbroker.server.key_rotation import keys_in_memory
@@ -108,7 +100,7 @@ class NodeCommands:
         try:
             sizes = await self._directory.bytes_by_key()
         except DiskError as error:
-            raise CommandError(FAILED, str(error)) from error
+            raise ManagementError(FAILED, str(error)) from error
         return [
             {"id": key, "bytes": sizes.get(key, 0), "in_use": key in in_use or key in sizes}
             for key in keyring.key_ids
@@ -166,15 +158,15 @@ class NodeCommands:
         """Write a consistent copy of the data directory to a new directory."""
         failure = self._node.journal_failure()
         if failure:
-            raise CommandError(
+            raise ManagementError(
                 REFUSED, f"the journal has failed, so a backup would be incomplete: {failure}"
             )
         if self._backup_scope is not None:
-            raise CommandError(REFUSED, "another backup is in progress")
+            raise ManagementError(REFUSED, "another backup is in progress")
         started_at = time.monotonic()
         path = Path(destination)
         if not path.name or "\0" in str(path):
-            raise CommandError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
+            raise ManagementError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
         # Damage that is repaired during the backup may already have been copied.
         damage = DiskHealth(self._node.broker).describe_unrepaired()
         with anyio.CancelScope() as scope:
@@ -182,7 +174,7 @@ class NodeCommands:
             try:
                 backup = await self._directory.backup(path, self._growing_files)
             except DiskError as error:
-                raise CommandError(FAILED, str(error)) from error
+                raise ManagementError(FAILED, str(error)) from error
             finally:
                 self._backup_scope = None
             damage += DiskHealth(self._node.broker).describe_unrepaired()
@@ -194,7 +186,7 @@ class NodeCommands:
                 "seconds": round(time.monotonic() - started_at, 3),
                 "damage": sorted(set(damage)),
             }
-        raise CommandError(CANCELLED, "the backup was cancelled and its files were removed")
+        raise ManagementError(CANCELLED, "the backup was cancelled and its files were removed")
 
     async def cancel_backup(self) -> Result:
         """Cancel the running backup, if any."""

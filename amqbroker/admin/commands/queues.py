@@ -15,21 +15,11 @@ import anyio
 
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
-from amqbroker.admin.registry import (
-    BAD_ARGUMENT,
-    FAILED,
-    REFUSED,
-    SHARED_LIMIT,
-    CommandError,
-    Commands,
-    On,
-    Result,
-    Rows,
-    Since,
-)
+from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.errors import DiskError
 from amqbroker.management import actions, listing
+from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.peeking import Peek, PeekedMessage
 from amqbroker.management.queue_settings import change_queue, pause_queue
@@ -201,7 +191,7 @@ class QueueCommands:
         try:
             body = b64decode(body_base64, validate=True)
         except ValueError:
-            raise CommandError(BAD_ARGUMENT, "body_base64 is not valid base64") from None
+            raise ManagementError(BAD_ARGUMENT, "body_base64 is not valid base64") from None
         message = actions.make_message(
             exchange,
             routing_key,
@@ -213,7 +203,7 @@ class QueueCommands:
         try:
             routed = self._runner.administer(lambda _: session.publish(message))[0]
             if confirm and await wait_for_confirms(self._runner, session) == 0:
-                raise CommandError(REFUSED, session.down_queue_text() or NACK_ERROR_TEXT)
+                raise ManagementError(REFUSED, session.down_queue_text() or NACK_ERROR_TEXT)
         finally:
             self._runner.administer(lambda _: session.close(ack=True))
         return {"routed": routed, "confirmed": routed and confirm}
@@ -268,7 +258,7 @@ class QueueCommands:
         """
         if state and state not in STATES:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
-            raise CommandError(BAD_ARGUMENT, text)
+            raise ManagementError(BAD_ARGUMENT, text)
         broker = self._runner.node.broker
         if offset is not None or actions.find_queue(broker, vhost, name).stream is not None:
             found = await self._peek_stream(vhost, name, offset or 0, checked_count(count))
@@ -284,15 +274,17 @@ class QueueCommands:
                 # The segment may have been consumed and deleted in the meantime.
                 continue
             if peek.problems():
-                raise CommandError(FAILED, "; ".join(peek.problems()))
+                raise ManagementError(FAILED, "; ".join(peek.problems()))
             return _message_rows(peek.messages(), body_bytes_max)
-        raise CommandError(FAILED, "the messages on disk cannot be read; see the log for details")
+        raise ManagementError(
+            FAILED, "the messages on disk cannot be read; see the log for details"
+        )
 
     async def _peek_stream(
         self, vhost: str, name: str, offset: int, count: int
     ) -> list[PeekedMessage]:
         if offset < 0:
-            raise CommandError(BAD_ARGUMENT, f"the offset must be 0 or more, not {offset}")
+            raise ManagementError(BAD_ARGUMENT, f"the offset must be 0 or more, not {offset}")
         broker = self._runner.node.broker
         stream = find_stream(broker, vhost, name)
         results: list[list[Message]] = []
@@ -319,18 +311,18 @@ class QueueCommands:
 
 @contextmanager
 def _disk_timeout() -> Iterator[None]:
-    """Raise CommandError if the block takes longer than DISK_TIMEOUT_S."""
+    """Raise ManagementError if the block takes longer than DISK_TIMEOUT_S."""
     try:
         with anyio.fail_after(DISK_TIMEOUT_S):
             yield
     except TimeoutError:
-        raise CommandError(FAILED, "timed out reading the messages from disk") from None
+        raise ManagementError(FAILED, "timed out reading the messages from disk") from None
 
 
 def checked_count(count: int) -> int:
-    """Return `count` unchanged, or raise CommandError if it is out of range."""
+    """Return `count` unchanged, or raise ManagementError if it is out of range."""
     if not 1 <= count <= MESSAGES_MAX:
-        raise CommandError(BAD_ARGUMENT, f"count must be a number from 1 to {MESSAGES_MAX:,}")
+        raise ManagementError(BAD_ARGUMENT, f"count must be a number from 1 to {MESSAGES_MAX:,}")
     return count
 
 

@@ -12,8 +12,9 @@ from typing import Final, final
 
 import anyio
 
-from amqbroker.admin.registry import CommandError, Commands
+from amqbroker.admin.registry import Commands
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.management.errors import ManagementError
 
 POLL_S: Final = 1.0
 # A peer that takes longer is asked again in the next round, so that it cannot delay the others.
@@ -57,7 +58,7 @@ class EncryptionWatch:
     async def _ask(self, node: str, incarnation: int) -> None:
         try:
             status = await self._commands.run("status", {}, self._nodes.name_of(node))
-        except CommandError:
+        except ManagementError:
             return  # the peer is unreachable, and is asked again
         assert isinstance(status, dict), status
         # Releases before 0.4 have neither encryption nor this field.

@@ -15,9 +15,10 @@ from pamqp import commands as amqp
 
 from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.admin.registry import CommandError, Result
+from amqbroker.admin.registry import Result
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config
+from amqbroker.management.errors import ManagementError
 from amqbroker.node import Node
 from amqbroker.store.backup import Backup
 from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
@@ -112,7 +113,7 @@ def test_a_stop_is_begun(node: ControlledNode) -> None:
 
 def error_of(node: ControlledNode, name: str, **arguments: object) -> tuple[str, str]:
     """The error that must be the answer."""
-    with pytest.raises(CommandError) as caught:
+    with pytest.raises(ManagementError) as caught:
         node.ask(name, **arguments)
     return caught.value.code, caught.value.text
 
@@ -141,12 +142,12 @@ def test_a_backup_can_be_cancelled(
         return go_on.wait(10)
 
     monkeypatch.setattr(Backup, "copy_step", copy_some)
-    errors: list[CommandError] = []
+    errors: list[ManagementError] = []
 
     async def back_up() -> None:
         try:
             await node.run("backup", destination=str(tmp_path / "copy"))
-        except CommandError as error:
+        except ManagementError as error:
             errors.append(error)
 
     async def run() -> None:
@@ -154,7 +155,7 @@ def test_a_backup_can_be_cancelled(
             tasks.start_soon(back_up)
             while not (await node.run("status"))["backup_running"]:
                 await anyio.lowlevel.checkpoint()
-            with pytest.raises(CommandError, match="another backup is in progress"):
+            with pytest.raises(ManagementError, match="another backup is in progress"):
                 await node.run("backup", destination=str(tmp_path / "other"))
             assert await node.run("cancel-backup") == {"cancelled": True}
             go_on.set()

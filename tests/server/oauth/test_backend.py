@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pika
 import pytest
 
-from amqbroker.admin.control import CommandError
+from amqbroker.management.errors import ManagementError
 from amqbroker.testing import cluster
 from tests.support.admin.api import Api
 from tests.support.auth.provider import API_ONLY, EVERYTHING
@@ -55,7 +55,7 @@ def test_a_token_is_not_the_password_of_another_user(running, trusted):
         return thread.run(lambda: thread.environment.commands.run("authenticate_user", arguments))
 
     assert authenticate("svc") == authenticate("") == {}
-    with pytest.raises(CommandError, match="the token belongs to user 'svc'"):
+    with pytest.raises(ManagementError, match="the token belongs to user 'svc'"):
         authenticate("guest")
 
 

@@ -5,7 +5,8 @@ from contextlib import suppress
 from pamqp.commands import Queue
 
 from amqbroker.admin.commands.access import AccessCommands
-from amqbroker.admin.registry import CommandError, Commands
+from amqbroker.admin.registry import Commands
+from amqbroker.management.errors import ManagementError
 from tests.sim.administrators import GoneError, Hand
 from tests.sim.transactions import Caller
 
@@ -105,7 +106,7 @@ class Definitions:
         except StopIteration:
             self.users.acknowledged(*self._change)
             self._command = None
-        except CommandError:
+        except ManagementError:
             self._command = None
 
     def _abandon(self):

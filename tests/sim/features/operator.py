@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from amqbroker.admin.registry import CommandError
+from amqbroker.management.errors import ManagementError
 from tests.sim.administrators import GoneError, commands_of
 from tests.sim.features.queues import DEAD, GROUP, MOVED
 
@@ -39,7 +39,7 @@ class Operator:
     def go_on(self):
         try:
             self.running.send(None)
-        except (StopIteration, CommandError):
+        except (StopIteration, ManagementError):
             self.running = None
 
     def close(self):

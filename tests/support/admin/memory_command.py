@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amqbroker.admin.registry import CommandError
+from amqbroker.management.errors import ManagementError
 from tests.sim.administrators import commands_of
 
 
@@ -20,7 +20,7 @@ class Command:
             self.running.send(None)
         except StopIteration as end:
             self.result = end.value
-        except CommandError as error:
+        except ManagementError as error:
             self.error = error.text
 
     def end(self, seconds=20.0):
