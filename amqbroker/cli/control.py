@@ -14,18 +14,16 @@ from amqbroker.cli.client import (
     EXIT_DATA,
     BrokerCommand,
     Response,
-    broker_options,
     request,
     request_long_running,
 )
 from amqbroker.cli.common import fail, format_count, format_size
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.health import request_healthy
-from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
+from amqbroker.cli.output import print_info, print_rows, wants_json
 
 
-@click.command(cls=BrokerCommand)
-@broker_options
-@output_options
+@ctl_command(cls=BrokerCommand)
 def status() -> None:
     """Show connection, queue, message and memory totals."""
     cluster = request("cluster_status")
@@ -41,9 +39,7 @@ def status() -> None:
         click.echo(f"{label:<14} {text}")
 
 
-@click.command(cls=BrokerCommand)
-@broker_options
-@output_options
+@ctl_command(cls=BrokerCommand)
 @click.argument("destination")
 def backup(destination: str) -> None:
     """Back up the running broker to a new directory.
@@ -70,9 +66,7 @@ def backup(destination: str) -> None:
         fail(EXIT_DATA, warning, *damage)
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 def ping() -> None:
     """Check that the broker responds.
 
@@ -82,9 +76,7 @@ def ping() -> None:
     print_info(f"amqbroker {result.get('version')} is responding")
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 def environment() -> None:
     """Show the configuration, without passwords."""
     result = request("environment")
@@ -94,9 +86,7 @@ def environment() -> None:
     print_rows(["setting", "value"], settings_rows(result))
 
 
-@click.command("reload")
-@broker_options
-@output_options
+@ctl_command("reload")
 def reload_() -> None:
     """Reload the configuration, certificates and encryption keys.
 
@@ -114,9 +104,7 @@ def reload_() -> None:
         click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
 
 
-@click.command("set_log_level")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("level")
 def set_log_level(level: str) -> None:
     """Set the log level until restart or reload.

@@ -12,10 +12,11 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import broker_options, complete_from_list, request, request_rows
+from amqbroker.cli.client import complete_from_list, request, request_rows
 from amqbroker.cli.common import standard_input
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost, vhost_option
-from amqbroker.cli.output import output_options, print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows
 
 # A click.option() or click.argument() decorator.
 Parameter = Callable[[Any], Any]
@@ -23,17 +24,15 @@ Parameter = Callable[[Any], Any]
 
 def _command(
     name: str, help_text: str, callback: Callable[..., None], *parameters: Parameter
-) -> click.Command:
-    """Build a command from `parameters` and the common options."""
-    for parameter in reversed((broker_options, output_options, *parameters)):
+) -> None:
+    """Declare a command from `parameters` and the common options."""
+    for parameter in reversed(parameters):
         callback = parameter(callback)
-    return click.command(name, help=help_text)(callback)
+    ctl_command(name, help=help_text)(callback)
 
 
-def _change_command(
-    name: str, help_text: str, success: str, *parameters: Parameter
-) -> click.Command:
-    """Build a command that forwards its parameters to the broker.
+def _change_command(name: str, help_text: str, success: str, *parameters: Parameter) -> None:
+    """Declare a command that forwards its parameters to the broker.
 
     `success` is the message to print afterwards. It is a format string whose fields are the
     command's parameters.
@@ -45,7 +44,7 @@ def _change_command(
         if note:
             click.echo(f"amqbroker: {note}", err=True)
 
-    return _command(name, help_text, callback, *parameters)
+    _command(name, help_text, callback, *parameters)
 
 
 def _parse_json(_context: click.Context, option: click.Parameter, text: str) -> object:
@@ -129,8 +128,8 @@ PASSWORD_HASH_OPTION: Final = click.option(
 )
 
 
-def _password_command(name: str, help_text: str, success: str) -> click.Command:
-    """Build a command that sets a user's password or password hash."""
+def _password_command(name: str, help_text: str, success: str) -> None:
+    """Declare a command that sets a user's password or password hash."""
 
     def callback(password: str | None, password_hash: str | None, **given: str) -> None:
         if password is not None and password_hash is not None:
@@ -143,7 +142,7 @@ def _password_command(name: str, help_text: str, success: str) -> click.Command:
         if note:
             click.echo(f"amqbroker: {note}", err=True)
 
-    return _command(name, help_text, callback, PASSWORD_HASH_OPTION, USER, PASSWORD)
+    _command(name, help_text, callback, PASSWORD_HASH_OPTION, USER, PASSWORD)
 
 
 def _authenticate(name: str, password: str | None) -> None:
@@ -163,105 +162,101 @@ def _hash_password(password: str | None) -> None:
     click.echo(hash_password(encoded, os.urandom(SALT_SIZE)))
 
 
-PASSWORD_COMMANDS: Final = (
-    _password_command(
-        "add_user",
-        "Add a user. The user has no permissions until you run set_permissions. If PASSWORD is "
-        "omitted, it is read from standard input or prompted for.",
-        "user '{name}' added; grant access with set_permissions",
-    ),
-    _password_command(
-        "change_password",
-        "Change a user's password. If PASSWORD is omitted, it is read from standard input or "
-        "prompted for.",
-        "password of user '{name}' changed",
-    ),
-    _command(
-        "authenticate_user",
-        "Check a user's password. Exits with 65 if it is wrong.",
-        _authenticate,
-        USER,
-        PASSWORD,
-    ),
-    _command(
-        "hash_password",
-        "Print the hash of a password. Use it for --pre-hashed-password, the password_hash "
-        "setting or a definitions file. Does not require a running broker.",
-        _hash_password,
-        PASSWORD,
-    ),
+_password_command(
+    "add_user",
+    "Add a user. The user has no permissions until you run set_permissions. If PASSWORD is "
+    "omitted, it is read from standard input or prompted for.",
+    "user '{name}' added; grant access with set_permissions",
+)
+_password_command(
+    "change_password",
+    "Change a user's password. If PASSWORD is omitted, it is read from standard input or "
+    "prompted for.",
+    "password of user '{name}' changed",
+)
+_command(
+    "authenticate_user",
+    "Check a user's password. Exits with 65 if it is wrong.",
+    _authenticate,
+    USER,
+    PASSWORD,
+)
+_command(
+    "hash_password",
+    "Print the hash of a password. Use it for --pre-hashed-password, the password_hash "
+    "setting or a definitions file. Does not require a running broker.",
+    _hash_password,
+    PASSWORD,
 )
 
-USER_COMMANDS: Final = (
-    _change_command(
-        "clear_password",
-        "Disable password login for a user.",
-        "password of user '{name}' cleared",
-        USER,
-    ),
-    _change_command(
-        "delete_user",
-        "Delete a user and close their connections.",
-        "user '{name}' deleted",
-        USER,
-    ),
-    _change_command(
-        "set_user_tags",
-        "Replace a user's tags.",
-        "tags of user '{name}' set to {tags}",
-        USER,
-        TAGS,
-    ),
-    _change_command(
-        "set_user_limits",
-        "Set a user's connection and channel limits. LIMITS is a JSON object, such as "
-        '\'{"max-connections": 10, "max-channels": 100}\'.',
-        "limits of user '{name}' set",
-        USER,
-        LIMITS,
-    ),
-    _change_command(
-        "clear_user_limits",
-        "Remove one or all of a user's limits.",
-        "limits of user '{name}' cleared: {limit}",
-        USER,
-        click.argument("limit", default="all"),
-    ),
-    _change_command(
-        "set_permissions",
-        "Set a user's permissions in a virtual host. CONFIGURE, WRITE and READ are regular "
-        "expressions that match queue and exchange names.",
-        "permissions of user '{name}' set in vhost '{vhost}'",
-        vhost_option,
-        USER,
-        *PATTERNS,
-    ),
-    _change_command(
-        "clear_permissions",
-        "Revoke a user's access to a virtual host.",
-        "permissions of user '{name}' cleared in vhost '{vhost}'",
-        vhost_option,
-        USER,
-    ),
-    _change_command(
-        "set_topic_permissions",
-        "Set a user's topic permissions on an exchange. WRITE and READ are regular expressions "
-        "that match routing keys.",
-        "topic permissions of user '{name}' set on exchange '{exchange}' in vhost '{vhost}'",
-        vhost_option,
-        USER,
-        EXCHANGE,
-        *PATTERNS[1:],
-    ),
-    _change_command(
-        "clear_topic_permissions",
-        "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges in "
-        "the virtual host.",
-        "topic permissions of user '{name}' cleared",
-        vhost_option,
-        USER,
-        click.argument("exchange", required=False),
-    ),
+_change_command(
+    "clear_password",
+    "Disable password login for a user.",
+    "password of user '{name}' cleared",
+    USER,
+)
+_change_command(
+    "delete_user",
+    "Delete a user and close their connections.",
+    "user '{name}' deleted",
+    USER,
+)
+_change_command(
+    "set_user_tags",
+    "Replace a user's tags.",
+    "tags of user '{name}' set to {tags}",
+    USER,
+    TAGS,
+)
+_change_command(
+    "set_user_limits",
+    "Set a user's connection and channel limits. LIMITS is a JSON object, such as "
+    '\'{"max-connections": 10, "max-channels": 100}\'.',
+    "limits of user '{name}' set",
+    USER,
+    LIMITS,
+)
+_change_command(
+    "clear_user_limits",
+    "Remove one or all of a user's limits.",
+    "limits of user '{name}' cleared: {limit}",
+    USER,
+    click.argument("limit", default="all"),
+)
+_change_command(
+    "set_permissions",
+    "Set a user's permissions in a virtual host. CONFIGURE, WRITE and READ are regular "
+    "expressions that match queue and exchange names.",
+    "permissions of user '{name}' set in vhost '{vhost}'",
+    vhost_option,
+    USER,
+    *PATTERNS,
+)
+_change_command(
+    "clear_permissions",
+    "Revoke a user's access to a virtual host.",
+    "permissions of user '{name}' cleared in vhost '{vhost}'",
+    vhost_option,
+    USER,
+)
+_change_command(
+    "set_topic_permissions",
+    "Set a user's topic permissions on an exchange. WRITE and READ are regular expressions "
+    "that match routing keys.",
+    "topic permissions of user '{name}' set on exchange '{exchange}' in vhost '{vhost}'",
+    vhost_option,
+    USER,
+    EXCHANGE,
+    *PATTERNS[1:],
+)
+_change_command(
+    "clear_topic_permissions",
+    "Remove a user's topic permissions. Without EXCHANGE, this applies to all exchanges in "
+    "the virtual host.",
+    "topic permissions of user '{name}' cleared",
+    vhost_option,
+    USER,
+    click.argument("exchange", required=False),
 )
 
 
@@ -273,148 +268,136 @@ METADATA: Final = (
     click.option("--default-queue-type", help="classic, quorum or stream."),
 )
 
-VHOST_COMMANDS: Final = (
-    _change_command(
-        "add_vhost",
-        "Add a virtual host. No user has access until you run set_permissions.",
-        "vhost '{name}' added",
-        *METADATA,
-        VHOST,
-    ),
-    _change_command(
-        "update_vhost_metadata",
-        "Change a virtual host's metadata. The metadata is its description, tags and default "
-        "queue type.",
-        "vhost '{name}' changed",
-        *METADATA,
-        VHOST,
-    ),
-    _change_command(
-        "set_vhost_tags",
-        "Replace a virtual host's tags.",
-        "tags of vhost '{name}' set to {tags}",
-        VHOST,
-        TAGS,
-    ),
-    _change_command(
-        "delete_vhost",
-        "Delete a virtual host and everything in it. Its connections are closed.",
-        "vhost '{name}' deleted",
-        VHOST,
-    ),
-    _change_command(
-        "set_vhost_limits",
-        "Set a virtual host's limits. LIMITS is a JSON object, such as "
-        '\'{"max-connections": 100, "max-queues": 1000}\'.',
-        "limits of vhost '{name}' set",
-        VHOST_AS_NAME_OPTION,
-        LIMITS,
-    ),
-    _change_command(
-        "clear_vhost_limits",
-        "Remove a virtual host's limits.",
-        "limits of vhost '{name}' cleared",
-        VHOST_AS_NAME_OPTION,
-    ),
+_change_command(
+    "add_vhost",
+    "Add a virtual host. No user has access until you run set_permissions.",
+    "vhost '{name}' added",
+    *METADATA,
+    VHOST,
+)
+_change_command(
+    "update_vhost_metadata",
+    "Change a virtual host's metadata. The metadata is its description, tags and default "
+    "queue type.",
+    "vhost '{name}' changed",
+    *METADATA,
+    VHOST,
+)
+_change_command(
+    "set_vhost_tags",
+    "Replace a virtual host's tags.",
+    "tags of vhost '{name}' set to {tags}",
+    VHOST,
+    TAGS,
+)
+_change_command(
+    "delete_vhost",
+    "Delete a virtual host and everything in it. Its connections are closed.",
+    "vhost '{name}' deleted",
+    VHOST,
+)
+_change_command(
+    "set_vhost_limits",
+    "Set a virtual host's limits. LIMITS is a JSON object, such as "
+    '\'{"max-connections": 100, "max-queues": 1000}\'.',
+    "limits of vhost '{name}' set",
+    VHOST_AS_NAME_OPTION,
+    LIMITS,
+)
+_change_command(
+    "clear_vhost_limits",
+    "Remove a virtual host's limits.",
+    "limits of vhost '{name}' cleared",
+    VHOST_AS_NAME_OPTION,
 )
 
 
 # Policies and parameters.
 
 
-def _policy_commands(kind: str, noun: str, note: str = "") -> tuple[click.Command, click.Command]:
-    return (
-        _change_command(
-            f"set_{kind}",
-            f"Set {noun}. PATTERN is a regular expression, and DEFINITION is a JSON object.{note}",
-            "policy '{name}' set in vhost '{vhost}'",
-            vhost_option,
-            click.option(
-                "--priority",
-                default=0,
-                show_default=True,
-                help="If several policies match, the highest priority wins.",
-            ),
-            click.option(
-                "--apply-to",
-                default="all",
-                show_default=True,
-                help="queues, classic_queues, quorum_queues, streams, exchanges or all.",
-            ),
-            NAME,
-            click.argument("pattern"),
-            click.argument("definition", callback=parse_json_object),
+def _policy_commands(kind: str, noun: str, note: str = "") -> None:
+    _change_command(
+        f"set_{kind}",
+        f"Set {noun}. PATTERN is a regular expression, and DEFINITION is a JSON object.{note}",
+        "policy '{name}' set in vhost '{vhost}'",
+        vhost_option,
+        click.option(
+            "--priority",
+            default=0,
+            show_default=True,
+            help="If several policies match, the highest priority wins.",
         ),
-        _change_command(
-            f"clear_{kind}",
-            f"Remove {noun}.",
-            "policy '{name}' removed from vhost '{vhost}'",
-            vhost_option,
-            NAME,
+        click.option(
+            "--apply-to",
+            default="all",
+            show_default=True,
+            help="queues, classic_queues, quorum_queues, streams, exchanges or all.",
         ),
+        NAME,
+        click.argument("pattern"),
+        click.argument("definition", callback=parse_json_object),
+    )
+    _change_command(
+        f"clear_{kind}",
+        f"Remove {noun}.",
+        "policy '{name}' removed from vhost '{vhost}'",
+        vhost_option,
+        NAME,
     )
 
 
 COMPONENT: Final = click.argument("component")
 
-PARAMETER_COMMANDS: Final = (
-    _change_command(
-        "set_parameter",
-        "Set a virtual host's runtime parameter. VALUE is JSON.",
-        "parameter '{name}' of {component} set in vhost '{vhost}'",
-        vhost_option,
-        COMPONENT,
-        NAME,
-        VALUE,
-    ),
-    _change_command(
-        "clear_parameter",
-        "Remove a virtual host's runtime parameter.",
-        "parameter '{name}' of {component} removed from vhost '{vhost}'",
-        vhost_option,
-        COMPONENT,
-        NAME,
-    ),
-    _change_command(
-        "set_global_parameter",
-        "Set a global runtime parameter. VALUE is JSON.",
-        "global parameter '{name}' set",
-        NAME,
-        VALUE,
-    ),
-    _change_command(
-        "clear_global_parameter",
-        "Remove a global runtime parameter.",
-        "global parameter '{name}' removed",
-        NAME,
-    ),
+_change_command(
+    "set_parameter",
+    "Set a virtual host's runtime parameter. VALUE is JSON.",
+    "parameter '{name}' of {component} set in vhost '{vhost}'",
+    vhost_option,
+    COMPONENT,
+    NAME,
+    VALUE,
+)
+_change_command(
+    "clear_parameter",
+    "Remove a virtual host's runtime parameter.",
+    "parameter '{name}' of {component} removed from vhost '{vhost}'",
+    vhost_option,
+    COMPONENT,
+    NAME,
+)
+_change_command(
+    "set_global_parameter",
+    "Set a global runtime parameter. VALUE is JSON.",
+    "global parameter '{name}' set",
+    NAME,
+    VALUE,
+)
+_change_command(
+    "clear_global_parameter",
+    "Remove a global runtime parameter.",
+    "global parameter '{name}' removed",
+    NAME,
 )
 
 
 # Per-user lists.
 
 
-def _user_list_command(command: str, noun: str) -> click.Command:
+def _user_list_command(command: str, noun: str) -> None:
     def callback(name: str) -> None:
         print_rows(*request_rows(command, name=name))
 
-    return _command(command, f"List a user's {noun}.", callback, USER)
+    _command(command, f"List a user's {noun}.", callback, USER)
 
 
-ACCESS_COMMANDS: Final = (
-    _change_command(
-        "enable_feature_flag",
-        "Enable a RabbitMQ feature flag. NAME can be `all`. This exists for compatibility: "
-        "supported flags are always enabled.",
-        "feature flag '{name}' is enabled",
-        NAME,
-    ),
-    *PASSWORD_COMMANDS,
-    *USER_COMMANDS,
-    *VHOST_COMMANDS,
-    *_policy_commands("policy", "a policy"),
-    *_policy_commands("operator_policy", "an operator policy", " It can only set limits."),
-    *PARAMETER_COMMANDS,
-    _user_list_command("list_user_permissions", "permissions in all virtual hosts"),
-    _user_list_command("list_user_topic_permissions", "topic permissions"),
+_change_command(
+    "enable_feature_flag",
+    "Enable a RabbitMQ feature flag. NAME can be `all`. This exists for compatibility: "
+    "supported flags are always enabled.",
+    "feature flag '{name}' is enabled",
+    NAME,
 )
+_policy_commands("policy", "a policy")
+_policy_commands("operator_policy", "an operator policy", " It can only set limits.")
+_user_list_command("list_user_permissions", "permissions in all virtual hosts")
+_user_list_command("list_user_topic_permissions", "topic permissions")

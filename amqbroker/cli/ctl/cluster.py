@@ -6,19 +6,18 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, broker_options, request
+from amqbroker.cli.client import EXIT_UNAVAILABLE, request
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.critical_queues import CLASSIC, QUORUM, find_critical_queues, is_only_node
-from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
+from amqbroker.cli.ctl.command import ctl_command
+from amqbroker.cli.output import print_info, print_rows, wants_json
 
 MEMBER_COLUMNS: Final = (
     *("name", "address", "running", "controller", "draining", "leads", "lacking", "alarms"),
 )
 
 
-@click.command("cluster_status")
-@broker_options
-@output_options
+@ctl_command()
 def cluster_status() -> None:
     """Show the state of each cluster node.
 
@@ -49,9 +48,7 @@ def cluster_status() -> None:
     print_rows(list(MEMBER_COLUMNS), rows)
 
 
-@click.command("forget_cluster_node")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("member", metavar="NODE")
 @click.option("--force", is_flag=True, help="Delete queues whose only replica is on that node.")
 def forget_cluster_node(member: str, force: bool) -> None:
@@ -63,26 +60,20 @@ def forget_cluster_node(member: str, force: bool) -> None:
     print_info(f"node '{member}' removed; {format_count(int(str(queues)), 'queue')} deleted")
 
 
-@click.command("renew_cluster")
-@broker_options
-@output_options
+@ctl_command()
 def renew_cluster() -> None:
     """Restore the member list after ZooKeeper lost it."""
     request("renew_cluster")
     print_info("this node is now the controller; the other nodes will follow it")
 
 
-@click.command("rebalance")
-@broker_options
-@output_options
+@ctl_command()
 def rebalance() -> None:
     """Spread queue leaders evenly across the nodes."""
     print_info(f"queue leaders to be moved: {request('rebalance')['moved']}")
 
 
-@click.command("let_lead")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("member", metavar="NODE")
 @click.option(
     "--force", is_flag=True, help="Accept the loss of messages that only unavailable nodes have."
@@ -97,9 +88,7 @@ def let_lead(member: str, force: bool) -> None:
     print_info(f"node '{member}' now leads {format_count(int(str(queues)), 'more queue')}")
 
 
-@click.command("take_over")
-@broker_options
-@output_options
+@ctl_command()
 @click.option(
     "--force", is_flag=True, help="Accept the loss of data that only unavailable nodes have."
 )
@@ -119,9 +108,7 @@ def take_over(force: bool) -> None:
         print_info(str(result["warning"]))
 
 
-@click.command("check_if_node_is_quorum_critical")
-@broker_options
-@output_options
+@ctl_command()
 def check_if_node_is_quorum_critical() -> None:
     """Check that no quorum queue or stream depends on this node.
 
@@ -130,9 +117,7 @@ def check_if_node_is_quorum_critical() -> None:
     _check_no_critical_queues(QUORUM)
 
 
-@click.command("check_if_node_is_mirror_sync_critical")
-@broker_options
-@output_options
+@ctl_command()
 def check_if_node_is_mirror_sync_critical() -> None:
     """Check that no classic queue depends on this node.
 
@@ -157,15 +142,3 @@ def _check_no_critical_queues(kind: str) -> None:
         ]
         fail(EXIT_UNAVAILABLE, f"{len(lines)} {kind} queues need this node: {reason}", *lines)
     print_info(f"no {kind} queue depends on this node")
-
-
-CLUSTER_COMMANDS: Final = (
-    check_if_node_is_mirror_sync_critical,
-    check_if_node_is_quorum_critical,
-    cluster_status,
-    forget_cluster_node,
-    let_lead,
-    rebalance,
-    renew_cluster,
-    take_over,
-)

@@ -14,13 +14,13 @@ from amqbroker.cli.client import (
     EXIT_DATA,
     EXIT_USAGE,
     Response,
-    broker_options,
     request_long_running,
     request_rows,
 )
 from amqbroker.cli.common import fail, standard_input
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost
-from amqbroker.cli.output import output_options, print_info, printable, wants_json
+from amqbroker.cli.output import print_info, printable, wants_json
 
 if TYPE_CHECKING:
     from amqbroker.management.definitions.rollback import Version
@@ -54,9 +54,7 @@ def _parse_version(
     return version
 
 
-@click.command("export_definitions")
-@broker_options
-@output_options
+@ctl_command()
 @click.option(
     "--for-rabbitmq",
     "version",
@@ -132,9 +130,7 @@ def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
     return rollback.document
 
 
-@click.command("import_definitions")
-@broker_options
-@output_options
+@ctl_command()
 @click.option(
     "-p",
     "--vhost",
@@ -197,6 +193,3 @@ def _read_definitions(file: str) -> dict[str, object]:
         fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
     except ValueError as error:
         fail(EXIT_DATA, f"{file}: {error}")
-
-
-DEFINITION_COMMANDS: Final = (export_definitions, import_definitions)

@@ -10,29 +10,25 @@ from typing import Final
 
 import click
 
+from amqbroker.cli import control  # noqa: F401 - the import declares its commands
 from amqbroker.cli.client import BrokerCommand, broker_options
-from amqbroker.cli.control import (
-    backup,
-    environment,
-    ping,
-    reload_,
-    set_log_level,
-    status,
+from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their commands
+    access,
+    cluster,
+    definitions,
+    health,
+    ledgers,
+    links,
+    lists,
+    messages,
+    migrate,
+    moves,
+    node,
+    queues,
+    streams,
 )
-from amqbroker.cli.ctl.access import ACCESS_COMMANDS
-from amqbroker.cli.ctl.cluster import CLUSTER_COMMANDS
-from amqbroker.cli.ctl.definitions import DEFINITION_COMMANDS
-from amqbroker.cli.ctl.health import HEALTH_COMMANDS
-from amqbroker.cli.ctl.ledgers import LEDGER_COMMANDS
-from amqbroker.cli.ctl.links import LINK_COMMANDS
-from amqbroker.cli.ctl.lists import LIST_COMMANDS, list_feature_flags
-from amqbroker.cli.ctl.messages import MESSAGE_COMMANDS
-from amqbroker.cli.ctl.migrate import migrate
-from amqbroker.cli.ctl.moves import MOVE_COMMANDS
-from amqbroker.cli.ctl.node import NODE_COMMANDS
-from amqbroker.cli.ctl.queues import QUEUE_COMMANDS
+from amqbroker.cli.ctl.command import COMMANDS, ctl_command
 from amqbroker.cli.ctl.sections import SECTIONS
-from amqbroker.cli.ctl.streams import STREAM_COMMANDS
 from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.output import output_options
 from amqbroker.cli.replacements import unsupported_message
@@ -100,9 +96,7 @@ def _complete_command_name(
     return [name for name in ctl.list_commands(context) if name.startswith(incomplete)]
 
 
-@click.command("help")
-@broker_options
-@output_options
+@ctl_command("help")
 @click.argument("command", required=False, shell_complete=_complete_command_name)
 @click.pass_context
 def help_(context: click.Context, command: str | None) -> None:
@@ -124,27 +118,5 @@ def show_help(context: click.Context, command: str | None) -> None:
     click.echo(found.get_help(click.Context(found, parent, name)))
 
 
-for _command in (
-    help_,
-    status,
-    backup,
-    ping,
-    environment,
-    reload_,
-    set_log_level,
-    *HEALTH_COMMANDS,
-    *LIST_COMMANDS,
-    list_feature_flags,
-    *QUEUE_COMMANDS,
-    *MESSAGE_COMMANDS,
-    *MOVE_COMMANDS,
-    *ACCESS_COMMANDS,
-    *LEDGER_COMMANDS,
-    *STREAM_COMMANDS,
-    *LINK_COMMANDS,
-    *DEFINITION_COMMANDS,
-    migrate,
-    *CLUSTER_COMMANDS,
-    *NODE_COMMANDS,
-):
+for _command in COMMANDS:
     ctl.add_command(_command)

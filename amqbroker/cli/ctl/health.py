@@ -17,7 +17,6 @@ from amqbroker.cli.client import (
     EXIT_USAGE,
     BrokerError,
     Response,
-    broker_options,
     data_dir,
     request,
     request_rows,
@@ -26,10 +25,11 @@ from amqbroker.cli.client import (
 )
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.control import settings_rows, status_rows
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import LIST_COMMANDS
 from amqbroker.cli.failed_start import FailedStartDetector
 from amqbroker.cli.health import is_reachable, request_healthy
-from amqbroker.cli.output import Row, output_options, print_info, print_rows, wants_json
+from amqbroker.cli.output import Row, print_info, print_rows, wants_json
 from amqbroker.redaction import without_secrets
 
 # The default timeout when waiting for startup or shutdown.
@@ -37,9 +37,7 @@ WAIT_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.05
 
 
-@click.command("await_startup")
-@broker_options
-@output_options
+@ctl_command()
 def await_startup() -> None:
     """Wait until the broker has started.
 
@@ -66,9 +64,7 @@ def wait_for_startup() -> None:
         time.sleep(POLL_INTERVAL_S)
 
 
-@click.command("check_running")
-@broker_options
-@output_options
+@ctl_command()
 def check_running() -> None:
     """Check that the broker is serving clients.
 
@@ -81,9 +77,7 @@ def check_running() -> None:
     print_info("the broker is running")
 
 
-@click.command("check_ready")
-@broker_options
-@output_options
+@ctl_command()
 def check_ready() -> None:
     """Check that the node is ready for traffic.
 
@@ -96,9 +90,7 @@ def check_ready() -> None:
     print_info("the node is ready")
 
 
-@click.command("check_local_alarms")
-@broker_options
-@output_options
+@ctl_command()
 def check_local_alarms() -> None:
     """Check that no memory or disk alarm is active.
 
@@ -107,9 +99,7 @@ def check_local_alarms() -> None:
     _check_alarms()
 
 
-@click.command("check_alarms")
-@broker_options
-@output_options
+@ctl_command()
 def check_alarms() -> None:
     """Alias of check_local_alarms."""
     _check_alarms()
@@ -122,9 +112,7 @@ def _check_alarms() -> None:
     print_info("no alarm")
 
 
-@click.command("check_virtual_hosts")
-@broker_options
-@output_options
+@ctl_command()
 def check_virtual_hosts() -> None:
     """Check that all virtual hosts are running.
 
@@ -135,9 +123,7 @@ def check_virtual_hosts() -> None:
     print_info(f"{format_count(count if isinstance(count, int) else 0, 'virtual host')} running")
 
 
-@click.command("check_port_connectivity")
-@broker_options
-@output_options
+@ctl_command()
 def check_port_connectivity() -> None:
     """Check that every listener accepts connections.
 
@@ -151,17 +137,13 @@ def check_port_connectivity() -> None:
     print_info("clients can connect")
 
 
-@click.command("listeners")
-@broker_options
-@output_options
+@ctl_command()
 def listeners() -> None:
     """List the addresses that the broker listens on."""
     print_rows(["interface", "port", "protocol"], _listener_rows())
 
 
-@click.command("check_port_listener")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("port", type=click.IntRange(1, 65535))
 def check_port_listener(port: int) -> None:
     """Check that the broker listens on a port.
@@ -181,42 +163,32 @@ def _listener_rows() -> list[list[Any]]:
     return [[each["host"], each["port"], each["protocol"]] for each in found]
 
 
-def _maintenance_command(name: str, help_text: str, success: str) -> click.Command:
-    """Build a command that sends the control socket command of the same name."""
+def _maintenance_command(name: str, help_text: str, success: str) -> None:
+    """Declare a command that sends the control socket command of the same name."""
 
-    @click.command(name, help=help_text)
-    @broker_options
-    @output_options
+    @ctl_command(name, help=help_text)
     def command() -> None:
         request(name)
         print_info(success)
 
-    return command
 
-
-MAINTENANCE_COMMANDS: Final = (
-    _maintenance_command(
-        "suspend_listeners",
-        "Stop accepting new connections. Existing connections stay open. Lasts until "
-        "resume_listeners or a restart.",
-        "listeners suspended",
-    ),
-    _maintenance_command(
-        "resume_listeners", "Accept new connections again.", "clients can connect"
-    ),
-    _maintenance_command(
-        "drain",
-        "Put the node into maintenance mode. Transfers leadership of its replicated queues, "
-        "closes all client connections and refuses new ones, until revive or a restart.",
-        "node drained: all connections are closed, and new ones are refused",
-    ),
-    _maintenance_command("revive", "Take the node out of maintenance mode.", "clients can connect"),
+_maintenance_command(
+    "suspend_listeners",
+    "Stop accepting new connections. Existing connections stay open. Lasts until "
+    "resume_listeners or a restart.",
+    "listeners suspended",
 )
+_maintenance_command("resume_listeners", "Accept new connections again.", "clients can connect")
+_maintenance_command(
+    "drain",
+    "Put the node into maintenance mode. Transfers leadership of its replicated queues, "
+    "closes all client connections and refuses new ones, until revive or a restart.",
+    "node drained: all connections are closed, and new ones are refused",
+)
+_maintenance_command("revive", "Take the node out of maintenance mode.", "clients can connect")
 
 
-@click.command("report")
-@broker_options
-@output_options
+@ctl_command()
 def report() -> None:
     """Print diagnostics to attach to a bug report.
 
@@ -249,9 +221,7 @@ def _redacted_rows(command: str) -> tuple[list[str], list[Row]]:
     return columns, [[without_secrets(value) for value in row] for row in rows]
 
 
-@click.command("shutdown")
-@broker_options
-@output_options
+@ctl_command()
 @click.option("--wait/--no-wait", "wait", default=True, help="Wait for the process to exit.")
 def shutdown(wait: bool) -> None:
     """Stop the broker and wait for it to exit.
@@ -282,19 +252,3 @@ def _is_locked(directory: Path) -> bool:
     except OSError as error:
         fail(EXIT_USAGE, f"{directory / LOCK_NAME}: {error.strerror}")
     return False
-
-
-HEALTH_COMMANDS: Final = (
-    await_startup,
-    check_running,
-    check_ready,
-    check_local_alarms,
-    check_alarms,
-    check_virtual_hosts,
-    check_port_connectivity,
-    check_port_listener,
-    listeners,
-    report,
-    shutdown,
-    *MAINTENANCE_COMMANDS,
-)

@@ -8,17 +8,16 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import broker_options, request, request_rows
+from amqbroker.cli.client import request, request_rows
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
-from amqbroker.cli.output import output_options, print_info, print_rows, wants_json, wants_table
+from amqbroker.cli.output import print_info, print_rows, wants_json, wants_table
 from amqbroker.queues import reasons
 
 MEANINGS: Final = {each.name: each.meaning for each in reasons.ALL}
 
 
-@click.command("ledger")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("queue", required=False, default="", shell_complete=complete_queue)
 def ledger(vhost: str, queue: str) -> None:
@@ -49,9 +48,7 @@ def ledger(vhost: str, queue: str) -> None:
     print_rows(["side", "entry", "messages", "meaning"], entries)
 
 
-@click.command("list_unroutable")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 def list_unroutable(vhost: str) -> None:
     """List the exchanges that have received unroutable messages.
@@ -60,6 +57,3 @@ def list_unroutable(vhost: str) -> None:
     (returned) since it started.
     """
     print_rows(*request_rows("list_unroutable", vhost=vhost))
-
-
-LEDGER_COMMANDS: Final = (ledger, list_unroutable)

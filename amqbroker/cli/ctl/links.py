@@ -6,9 +6,10 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import broker_options, request, request_rows
+from amqbroker.cli.client import request, request_rows
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import vhost_option
-from amqbroker.cli.output import output_options, print_info, print_rows, wants_json
+from amqbroker.cli.output import print_info, print_rows, wants_json
 from amqbroker.management.link_fields import (
     FEDERATION,
     SHOVEL,
@@ -41,9 +42,7 @@ def _print_links(links: list[dict[str, Any]], *columns: str) -> None:
     print_rows(names, [[link.get(name) for name in names] for link in links])
 
 
-@click.command("shovel_status")
-@broker_options
-@output_options
+@ctl_command()
 @_any_vhost_option
 def shovel_status(vhost: str) -> None:
     """List the shovels of the cluster with their state.
@@ -54,9 +53,7 @@ def shovel_status(vhost: str) -> None:
     _print_links(shovels, "vhost", "name", "state", *_PROGRESS_COLUMNS)
 
 
-@click.command("federation_status")
-@broker_options
-@output_options
+@ctl_command()
 @_any_vhost_option
 @click.option("--only-down", is_flag=True, help="Only failed, blocked and paused links.")
 def federation_status(vhost: str, only_down: bool) -> None:
@@ -69,9 +66,7 @@ def federation_status(vhost: str, only_down: bool) -> None:
     _print_links(links, "id", "vhost", "type", "name", "upstream", "status", *_PROGRESS_COLUMNS)
 
 
-@click.command("restart_shovel")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name")
 def restart_shovel(vhost: str, name: str) -> None:
@@ -79,9 +74,7 @@ def restart_shovel(vhost: str, name: str) -> None:
     _print_restart(request("restart_shovel", vhost=vhost, name=name), f"shovel '{name}'")
 
 
-@click.command("restart_federation_link")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("link_id", metavar="ID")
 def restart_federation_link(link_id: str) -> None:
     """Reconnect a federation link, by the id that federation_status shows."""
@@ -92,9 +85,7 @@ def _print_restart(result: dict[str, Any], link: str) -> None:
     print_info(f"{link} restarted" if result["restarted"] else f"no node is running {link} now")
 
 
-@click.command("delete_shovel")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name")
 def delete_shovel(vhost: str, name: str) -> None:
@@ -103,9 +94,7 @@ def delete_shovel(vhost: str, name: str) -> None:
     print_info(f"shovel '{name}' deleted")
 
 
-@click.command("pause_link")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @_component_argument
 @click.argument("name")
@@ -119,9 +108,7 @@ def pause_link(vhost: str, component: str, name: str) -> None:
     print_info(f"{component} '{name}' paused")
 
 
-@click.command("resume_link")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @_component_argument
 @click.argument("name")
@@ -132,9 +119,3 @@ def resume_link(vhost: str, component: str, name: str) -> None:
     """
     request("resume_link", vhost=vhost, component=component, name=name)
     print_info(f"{component} '{name}' resumed")
-
-
-LINK_COMMANDS: Final = (
-    *(shovel_status, restart_shovel, delete_shovel),
-    *(federation_status, restart_federation_link, pause_link, resume_link),
-)

@@ -6,8 +6,9 @@ from typing import Final
 
 import click
 
-from amqbroker.cli.client import broker_options, complete_from_list, request_rows
-from amqbroker.cli.output import output_options, print_rows
+from amqbroker.cli.client import complete_from_list, request_rows
+from amqbroker.cli.ctl.command import ctl_command
+from amqbroker.cli.output import print_rows
 from amqbroker.management.down_queues import DOWN, LEADER_ONLY_COLUMNS, down_queues_notice
 
 Row = list[object]
@@ -49,9 +50,7 @@ columns_argument = click.argument(
 def _vhost_list_command(name: str, noun: str) -> click.Command:
     """Build a list command that defaults to the virtual host `/`."""
 
-    @click.command(name, help=f"List {noun}.")
-    @broker_options
-    @output_options
+    @ctl_command(name, help=f"List {noun}.")
     @vhost_option
     @click.option("--all-vhosts", is_flag=True, help="Include all virtual hosts.")
     @columns_argument
@@ -86,9 +85,7 @@ def fetch_queues(columns: list[str], vhost: str) -> tuple[list[str], list[Row]]:
     return wanted, rows
 
 
-@click.command("list_queues")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--all-vhosts", is_flag=True, help="Include all virtual hosts.")
 @click.option("--online", is_flag=True, help="For compatibility: lists all queues.")
@@ -106,9 +103,7 @@ def list_queues(
 def _global_list_command(name: str, noun: str) -> click.Command:
     """Build a list command that defaults to all virtual hosts."""
 
-    @click.command(name, help=f"List {noun}.")
-    @broker_options
-    @output_options
+    @ctl_command(name, help=f"List {noun}.")
     @click.option(
         "-p",
         "--vhost",
@@ -124,9 +119,7 @@ def _global_list_command(name: str, noun: str) -> click.Command:
     return command
 
 
-@click.command("list_user_limits")
-@broker_options
-@output_options
+@ctl_command()
 @click.option("--user", default="", help="Limit the list to this user.")
 @click.option("--global", "everywhere", is_flag=True, help="List all (the default).")
 def list_user_limits(user: str, everywhere: bool) -> None:
@@ -135,10 +128,7 @@ def list_user_limits(user: str, everywhere: bool) -> None:
     print_rows(columns, rows)
 
 
-# `report` prints every list in LIST_COMMANDS. This list is left out, because the feature flags
-# depend only on the broker's version.
-list_feature_flags = _global_list_command("list_feature_flags", "RabbitMQ's feature flags")
-
+# The lists that `report` prints.
 LIST_COMMANDS: Final = (
     list_queues,
     _vhost_list_command("list_exchanges", "exchanges"),
@@ -157,3 +147,5 @@ LIST_COMMANDS: Final = (
     _vhost_list_command("list_parameters", "runtime parameters"),
     _global_list_command("list_global_parameters", "global runtime parameters"),
 )
+# `report` omits the feature flags, which depend only on the broker's version.
+_global_list_command("list_feature_flags", "RabbitMQ's feature flags")

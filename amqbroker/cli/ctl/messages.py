@@ -13,14 +13,14 @@ import click
 from amqbroker.cli.client import (
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
-    broker_options,
     request,
     request_rows,
 )
 from amqbroker.cli.common import fail, standard_input
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.message_view import print_messages
-from amqbroker.cli.output import output_options, print_info, wants_json
+from amqbroker.cli.output import print_info, wants_json
 from amqbroker.queues.state_names import STATES
 
 # The number of body bytes shown per message, unless the output is JSON.
@@ -50,9 +50,7 @@ def _check_pairs(
     return list(given)
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--exchange", default="", help="Target exchange (default: the default exchange).")
 @click.option(
@@ -151,9 +149,7 @@ def _read_body(body: str | None, file: str | None) -> bytes:
         fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--count", default=1, show_default=True, help="Maximum number of messages.")
 @click.option(
@@ -174,9 +170,7 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     )
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--count", default=10, show_default=True, help="Maximum number of messages.")
 @click.option(
@@ -204,6 +198,3 @@ def peek(vhost: str, count: int, state: str | None, offset: int | None, name: st
 
 def _body_limit() -> int:
     return JSON_BODY_BYTES if wants_json() else PREVIEW_BODY_BYTES
-
-
-MESSAGE_COMMANDS: Final = (publish, get, peek)

@@ -9,16 +9,13 @@ from urllib.parse import SplitResult, unquote
 
 import click
 
-from amqbroker.cli.client import broker_options
 from amqbroker.cli.common import standard_input
-from amqbroker.cli.output import output_options
+from amqbroker.cli.ctl.command import ctl_command
 
 PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
 
 
-@click.command()
-@broker_options
-@output_options
+@ctl_command()
 @click.option("-p", "--vhost", default="", help="Migrate only this virtual host and its users.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and its warnings; change nothing.")
 @click.option("--follow", is_flag=True, help="Keep moving new messages until Ctrl-C.")

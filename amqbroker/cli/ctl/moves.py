@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 
 from amqbroker.cli.client import (
     Response,
-    broker_options,
     request,
     request_long_running,
     request_rows,
 )
 from amqbroker.cli.common import format_count
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.messages import pairs_option, parse_headers
-from amqbroker.cli.output import output_options, print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows
 
 
-@click.command("move_messages")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--back", is_flag=True, help="Return dead letters to their source queues.")
 @click.option("--count", default=0, help="Maximum number of messages (0: all).")
@@ -94,9 +90,7 @@ def _print_move_result(result: Response) -> None:
         click.echo(f"warning: {result['warning']}", err=True)
 
 
-@click.command("list_moves")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--all-vhosts", is_flag=True, help="Include all virtual hosts.")
 def list_moves(vhost: str, all_vhosts: bool) -> None:
@@ -104,9 +98,7 @@ def list_moves(vhost: str, all_vhosts: bool) -> None:
     print_rows(*request_rows("list_moves", vhost="" if all_vhosts else vhost))
 
 
-@click.command("cancel_move")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def cancel_move(vhost: str, name: str) -> None:
@@ -115,6 +107,3 @@ def cancel_move(vhost: str, name: str) -> None:
     Messages that were already moved stay in their new queue.
     """
     _print_move_result(request("cancel_move", vhost=vhost, name=name))
-
-
-MOVE_COMMANDS: Final = (move_messages, list_moves, cancel_move)

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final
 
 import click
 
 from amqbroker.cli.client import (
     EXIT_TIMEOUT,
     BrokerError,
-    broker_options,
     data_dir,
     request,
     timeout_or,
     try_ping,
 )
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.health import POLL_INTERVAL_S, WAIT_TIMEOUT_S, wait_for_startup
-from amqbroker.cli.output import output_options, print_info
+from amqbroker.cli.output import print_info
 
 Words = tuple[str, ...]
 
@@ -71,61 +70,47 @@ def start_app() -> None:
     wait_for_startup()
 
 
-def _limit_command(
-    name: str, help_text: str, metavar: str, parse: Callable[[Words], str]
-) -> click.Command:
-    @click.command(name, help=help_text)
-    @broker_options
-    @output_options
+def _limit_command(name: str, help_text: str, metavar: str, parse: Callable[[Words], str]) -> None:
+    @ctl_command(name, help=help_text)
     @click.argument("words", metavar=metavar, nargs=-1, required=True)
     def command(words: Words) -> None:
         limit = parse(words)
         request(name, limit=limit)
         print_info(f"limit set to {limit} until the next restart or reload")
 
-    return command
 
-
-def _lifecycle_command(
-    name: str, help_text: str, action: Callable[[], None], success: str
-) -> click.Command:
-    @click.command(name, help=help_text)
-    @broker_options
-    @output_options
+def _lifecycle_command(name: str, help_text: str, action: Callable[[], None], success: str) -> None:
+    @ctl_command(name, help=help_text)
     def command() -> None:
         action()
         print_info(success)
 
-    return command
 
-
-NODE_COMMANDS: Final = (
-    _limit_command(
-        "set_vm_memory_high_watermark",
-        "Set the memory alarm threshold. LIMIT is a fraction of the machine's memory, or "
-        "`absolute` and a size. Publishers are blocked above it. Lasts until the next restart or "
-        "reload.",
-        "LIMIT",
-        memory_limit,
-    ),
-    _limit_command(
-        "set_disk_free_limit",
-        "Set the disk alarm threshold. LIMIT is a size, or `mem_relative` and a multiple of the "
-        "machine's memory. Publishers are blocked while less disk space is free. Lasts until the "
-        "next restart or reload.",
-        "LIMIT",
-        disk_limit,
-    ),
-    _lifecycle_command(
-        "stop_app",
-        "Stop the broker but keep its process running. Use start_app to start it again.",
-        stop_app,
-        "the broker has stopped; start it with start_app",
-    ),
-    _lifecycle_command(
-        "start_app",
-        "Start the broker after stop_app. The configuration file is read again.",
-        start_app,
-        "the broker is running",
-    ),
+_limit_command(
+    "set_vm_memory_high_watermark",
+    "Set the memory alarm threshold. LIMIT is a fraction of the machine's memory, or "
+    "`absolute` and a size. Publishers are blocked above it. Lasts until the next restart or "
+    "reload.",
+    "LIMIT",
+    memory_limit,
+)
+_limit_command(
+    "set_disk_free_limit",
+    "Set the disk alarm threshold. LIMIT is a size, or `mem_relative` and a multiple of the "
+    "machine's memory. Publishers are blocked while less disk space is free. Lasts until the "
+    "next restart or reload.",
+    "LIMIT",
+    disk_limit,
+)
+_lifecycle_command(
+    "stop_app",
+    "Stop the broker but keep its process running. Use start_app to start it again.",
+    stop_app,
+    "the broker has stopped; start it with start_app",
+)
+_lifecycle_command(
+    "start_app",
+    "Start the broker after stop_app. The configuration file is read again.",
+    start_app,
+    "the broker is running",
 )

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 
 from amqbroker.cli.client import (
-    broker_options,
     request,
     request_rows,
 )
 from amqbroker.cli.common import format_count
 from amqbroker.cli.ctl.access import parse_json_object
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, complete_vhost, vhost_option
-from amqbroker.cli.output import output_options, print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows
 
 
-@click.command("purge_queue")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def purge_queue(vhost: str, name: str) -> None:
@@ -32,9 +28,7 @@ def purge_queue(vhost: str, name: str) -> None:
     print_info(f"{_format_message_count(result.get('messages'))} dropped")
 
 
-@click.command("retry_now")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def retry_now(vhost: str, name: str) -> None:
@@ -43,9 +37,7 @@ def retry_now(vhost: str, name: str) -> None:
     print_info(f"{_format_message_count(result.get('messages'))} released for a retry")
 
 
-@click.command("list_blocked_groups")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("--count", default=100, show_default=True, help="Maximum number of groups.")
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
@@ -57,9 +49,7 @@ def list_blocked_groups(vhost: str, count: int, name: str) -> None:
     print_rows(*request_rows("list_blocked_groups", vhost=vhost, name=name, count=count))
 
 
-@click.command("change_queue")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 @click.argument("arguments", callback=parse_json_object)
@@ -73,9 +63,7 @@ def change_queue(vhost: str, name: str, arguments: dict[str, object]) -> None:
     print_info("queue changed")
 
 
-@click.command("pause_queue")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def pause_queue(vhost: str, name: str) -> None:
@@ -87,9 +75,7 @@ def pause_queue(vhost: str, name: str) -> None:
     print_info("queue paused")
 
 
-@click.command("resume_queue")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def resume_queue(vhost: str, name: str) -> None:
@@ -98,9 +84,7 @@ def resume_queue(vhost: str, name: str) -> None:
     print_info("queue resumed")
 
 
-@click.command("delete_queue")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.option("-e", "--if-empty", is_flag=True, help="Fail if the queue has waiting messages.")
 @click.option("-u", "--if-unused", is_flag=True, help="Fail if the queue has consumers.")
@@ -115,9 +99,7 @@ def _format_message_count(count: object) -> str:
     return format_count(count if isinstance(count, int) else 0, "message")
 
 
-@click.command("trace_on")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 def trace_on(vhost: str) -> None:
     """Start tracing a virtual host's messages.
@@ -128,9 +110,7 @@ def trace_on(vhost: str) -> None:
     print_info(f"tracing virtual host '{vhost}' to amq.rabbitmq.trace")
 
 
-@click.command("trace_off")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 def trace_off(vhost: str) -> None:
     """Stop tracing a virtual host's messages."""
@@ -138,9 +118,7 @@ def trace_off(vhost: str) -> None:
     print_info(f"stopped tracing virtual host '{vhost}'")
 
 
-@click.command("close_connection")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("connection")
 @click.argument("reason")
 def close_connection(connection: str, reason: str) -> None:
@@ -152,9 +130,7 @@ def close_connection(connection: str, reason: str) -> None:
     print_info("connection closed")
 
 
-@click.command("close_all_connections")
-@broker_options
-@output_options
+@ctl_command()
 @click.option(
     "-p",
     "--vhost",
@@ -178,9 +154,7 @@ def close_all_connections(vhost: str, user: str, everywhere: bool, limit: int, r
     _close_all(reason, vhost, user, limit)
 
 
-@click.command("close_all_user_connections")
-@broker_options
-@output_options
+@ctl_command()
 @click.argument("user")
 @click.argument("reason")
 def close_all_user_connections(user: str, reason: str) -> None:
@@ -195,19 +169,3 @@ def _close_all(reason: str, vhost: str, user: str, limit: int) -> None:
     result = request("close_all_connections", reason=reason, vhost=vhost, user=user, limit=limit)
     count = result.get("connections")
     print_info(f"{format_count(count if isinstance(count, int) else 0, 'connection')} closed")
-
-
-QUEUE_COMMANDS: Final = (
-    purge_queue,
-    retry_now,
-    list_blocked_groups,
-    change_queue,
-    pause_queue,
-    resume_queue,
-    trace_on,
-    trace_off,
-    delete_queue,
-    close_connection,
-    close_all_connections,
-    close_all_user_connections,
-)

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 import click
 
-from amqbroker.cli.client import broker_options, request, request_rows
+from amqbroker.cli.client import request, request_rows
+from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
-from amqbroker.cli.output import output_options, print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows
 
 
-@click.command("list_stream_offsets")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("stream", required=False, default="", shell_complete=complete_queue)
 def list_stream_offsets(vhost: str, stream: str) -> None:
@@ -33,9 +30,7 @@ def _parse_offset(_context: click.Context, _parameter: click.Parameter, text: st
         return text
 
 
-@click.command("set_stream_offset")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("stream", shell_complete=complete_queue)
 @click.argument("name")
@@ -52,9 +47,7 @@ def set_stream_offset(vhost: str, stream: str, name: str, offset: int | str) -> 
     print_info(f"'{name}' continues at offset {result['offset']}")
 
 
-@click.command("delete_stream_offset")
-@broker_options
-@output_options
+@ctl_command()
 @vhost_option
 @click.argument("stream", shell_complete=complete_queue)
 @click.argument("name")
@@ -66,6 +59,3 @@ def delete_stream_offset(vhost: str, stream: str, name: str) -> None:
     """
     request("delete_stream_offset", vhost=vhost, name=stream, consumer_name=name)
     print_info("offset deleted")
-
-
-STREAM_COMMANDS: Final = (list_stream_offsets, set_stream_offset, delete_stream_offset)

@@ -1,0 +1,29 @@
+"""The decorator that declares a `ctl` command."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import click
+
+from amqbroker.cli.client import broker_options
+from amqbroker.cli.output import output_options
+
+# The commands of all modules that have been imported. group.py adds them to `ctl`.
+COMMANDS: Final[list[click.Command]] = []
+
+
+def ctl_command(name: str = "", **settings: Any) -> Callable[[Callable[..., None]], click.Command]:
+    """Declare a `ctl` command, with the options that select a broker and an output format.
+
+    `name` defaults to the name of the function, and `settings` are passed to `click.command`.
+    """
+
+    def declare(function: Callable[..., None]) -> click.Command:
+        with_options = broker_options(output_options(function))
+        command: click.Command = click.command(name or function.__name__, **settings)(with_options)
+        COMMANDS.append(command)
+        return command
+
+    return declare
