@@ -52,16 +52,7 @@ from amqbroker.queues.dead_letter_checkpoint import (
     DeadLetterCheckpoint,
     store_record,
 )
-from amqbroker.queues.dead_letters import (
-    BCC_FIELD,
-    CC_FIELD,
-    DeadLetter,
-    DeadLetterBuilder,
-    Death,
-    extra_routing_keys,
-    split_address,
-    without_bcc,
-)
+from amqbroker.queues.dead_letters import DeadLetter, DeadLetterBuilder, Death
 from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
@@ -83,6 +74,13 @@ from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
+from amqbroker.wire.addresses import (
+    BCC_FIELD,
+    CC_FIELD,
+    extra_routing_keys,
+    split_address,
+    without_bcc,
+)
 from amqbroker.wire.escaped_headers import may_have_escaped_headers
 from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
 

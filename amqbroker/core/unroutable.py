@@ -9,9 +9,9 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
 from amqbroker.queues import reasons
-from amqbroker.queues.dead_letters import split_address
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.turn import Turn
+from amqbroker.wire.addresses import split_address
 
 # Every Celery worker publishes events and control messages, whether or not anyone listens.
 CELERY_EVENT_EXCHANGE: Final = "celeryev"

@@ -3,9 +3,6 @@
 The functions here are pure and work on the encoded content header. A dead letter shares its body
 with the original message, and headers that dead-lettering does not affect are copied byte for byte.
 
-BCC keys stay in the stored header, because dead letters are routed by them too. They must remain
-invisible to clients, so they are stripped from every message that leaves the broker.
-
 `x-death` is an array with one table per queue and reason, newest first. A repeated death increments
 the count of its table and moves it to the front. The tables are kept encoded, because a message may
 have died in hundreds of queues and only the table for the current queue needs decoding.
@@ -33,6 +30,13 @@ from mypy_extensions import i64
 
 from amqbroker.message import Message
 from amqbroker.wire import properties
+from amqbroker.wire.addresses import (
+    BCC_FIELD,
+    CC_FIELD,
+    encode_address,
+    extra_routing_keys,
+    split_address,
+)
 from amqbroker.wire.tables import (
     ARRAY,
     EPOCH,
@@ -61,12 +65,8 @@ FIRST_DEATH_HEADERS: Final = (
 )
 LAST_DEATH_HEADERS: Final = ("x-last-death-exchange", "x-last-death-queue", MARKER_HEADER)
 
-SHORT_STRING_MAX: Final = 255
 # The largest death count that can be incremented without overflowing a signed 64-bit integer.
 DEATH_COUNT_MAX: Final = (1 << 63) - 2
-# The CC and BCC keys as encoded in a headers table, with their length prefix.
-CC_FIELD: Final = b"\x02CC"
-BCC_FIELD: Final = b"\x03BCC"
 
 
 @final
@@ -297,26 +297,6 @@ class DeadLetterBuilder:
         return DeadLetter(letter_message, self._keys, self._deaths, self._has_bcc)
 
 
-def extra_routing_keys(header: bytes, field: bytes) -> list[str]:
-    """Return the routing keys in the CC or BCC header."""
-    if not properties.may_contain_field(header, field):
-        return []
-    keys = (properties.headers_of(header) or {}).get(field[1:].decode())
-    return [key for key in keys if isinstance(key, str)] if isinstance(keys, list) else []
-
-
-def has_bcc(header: bytes) -> bool:
-    """Return whether the header may contain BCC keys. False positives are possible."""
-    return properties.may_contain_field(header, BCC_FIELD)
-
-
-def without_bcc(header: bytes) -> bytes:
-    """Return the header without its BCC keys."""
-    if has_bcc(header) and properties.find_header(header, "BCC") >= 0:
-        return properties.with_edited_headers(header, {}, ["BCC"])
-    return header
-
-
 def has_dead_letter_marker(header: bytes) -> bool:
     """Return whether the broker wrote this message's `x-death`."""
     position = properties.find(header, properties.HEADERS)
@@ -407,15 +387,6 @@ def x_death_entries(header: bytes) -> list[bytes]:
     return entries
 
 
-def split_address(address: bytes) -> tuple[str, str]:
-    """Decode a message's address into its exchange and routing key."""
-    end: i64 = 1 + i64(address[0])
-    return (
-        address[1:end].decode("utf-8", "surrogateescape"),
-        address[end + 1 :].decode("utf-8", "surrogateescape"),
-    )
-
-
 def name_to_field(name: str) -> str | bytes:
     """Convert a name to a table value: a string, or bytes if it is not valid UTF-8."""
     return text_or_bytes(name.encode("utf-8", "surrogateescape"))
@@ -426,16 +397,3 @@ def _as_name(value: object) -> str:
     if isinstance(value, bytes):
         return value.decode("utf-8", "surrogateescape")
     return value if isinstance(value, str) else ""
-
-
-def encode_address(exchange: str, routing_key: str) -> bytes:
-    """Encode an exchange and a routing key as a message address."""
-    return _short_string(exchange) + _short_string(routing_key)
-
-
-def _short_string(name: str) -> bytes:
-    """Encode a name as an AMQP short string, truncated to 255 bytes. A configured dead-letter
-    routing key can be longer than that.
-    """
-    encoded_name = name.encode("utf-8", "surrogateescape")[:SHORT_STRING_MAX]
-    return bytes([len(encoded_name)]) + encoded_name

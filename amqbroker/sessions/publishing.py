@@ -30,13 +30,7 @@ from amqbroker.message import IMMEDIATE, MANDATORY, PLAIN_PROPERTIES, REPLIED, W
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import FROM_LINK
-from amqbroker.queues.dead_letters import (
-    BCC_FIELD,
-    CC_FIELD,
-    demote_marker,
-    has_dead_letter_marker,
-    without_bcc,
-)
+from amqbroker.queues.dead_letters import demote_marker, has_dead_letter_marker
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import may_have_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
@@ -48,6 +42,7 @@ from amqbroker.sessions.tracing import trace_publish
 from amqbroker.sessions.transaction_buffer import BufferedPublish
 from amqbroker.wire import methods as m
 from amqbroker.wire import properties
+from amqbroker.wire.addresses import BCC_FIELD, CC_FIELD, without_bcc
 from amqbroker.wire.escaped_headers import may_have_escaped_headers, unescape_headers
 from amqbroker.wire.writer import write_return
 

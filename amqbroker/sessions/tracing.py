@@ -16,8 +16,8 @@ from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import split_address
 from amqbroker.queues.hidden_headers import without_hidden_headers
+from amqbroker.wire.addresses import split_address
 from amqbroker.wire.properties import HEADERS, decode_properties, encode_header, find
 from amqbroker.wire.tables import table_end
 

@@ -19,12 +19,7 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import (
-    DeadLetterOrigin,
-    encode_address,
-    origin_of,
-    with_new_history,
-)
+from amqbroker.queues.dead_letters import DeadLetterOrigin, origin_of, with_new_history
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
@@ -37,6 +32,7 @@ from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.transfer.selection import Selection
+from amqbroker.wire.addresses import encode_address
 from amqbroker.wire.properties import EXPIRATION, flags_of
 
 if TYPE_CHECKING:

@@ -9,7 +9,8 @@ from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.headers import MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import DeadLetterOrigin, split_address
+from amqbroker.queues.dead_letters import DeadLetterOrigin
+from amqbroker.wire.addresses import split_address
 from amqbroker.wire.properties import headers_of
 
 FIELDS: Final = ("headers", "routing_key", "died_in", "reason")

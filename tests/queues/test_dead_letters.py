@@ -14,6 +14,7 @@ from amqbroker.message import Message
 from amqbroker.queues import dead_letters as subject
 from amqbroker.queues.dead_letters import DeadLetter, DeadLetterBuilder, Death, build_dead_letter
 from amqbroker.wire import properties
+from amqbroker.wire.addresses import has_bcc, without_bcc
 from tests.support.strategies import all_tables
 
 NOW = datetime(2024, 5, 6, 7, 8, 9, tzinfo=UTC)
@@ -224,11 +225,11 @@ def test_republishing_a_dead_letter_resets_its_death_count() -> None:
 
 def test_bcc_keys_route_dead_letters_but_stay_out_of_x_death() -> None:
     message = make_message("x", "k", headers={"a": 1, "BCC": ["c", 2], "b": "BCC"})
-    assert subject.has_bcc(message.header)
-    shown = subject.without_bcc(message.header)
+    assert has_bcc(message.header)
+    shown = without_bcc(message.header)
     assert properties.headers_of(shown) == {"a": 1, "b": "BCC"}
     # The header still contains the bytes "BCC", but as a value.
-    assert subject.without_bcc(shown) is shown
+    assert without_bcc(shown) is shown
     letter = die(message)
     assert (letter.keys, letter.has_bcc) == (["k", "c"], True)
     assert deaths_of(letter.message)[0]["routing-keys"] == ["k"]
