@@ -153,6 +153,11 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
     "queues/turn.py:Turn": 39,
 }
 
+# How often code outside queues/ tests whether a queue is a stream. Such a test is for the message
+# path, and for code that goes on to use the `Stream`. Elsewhere, ask `queue.type` for the property
+# that matters, such as `retains_messages`.
+STREAM_TEST_COUNT = 17
+
 # Entry points and dynamically imported modules, which no import statement mentions.
 ENTRY_POINTS = {
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
@@ -477,6 +482,11 @@ def state_problems(text: str, name: str, recorded: int) -> list[str]:
     return []
 
 
+def stream_tests(text: str) -> int:
+    """Count the comparisons of a queue's stream with None."""
+    return len(re.findall(r"\.stream is (?:not )?None\b", text))
+
+
 def outside_assignments(text: str, name: str, attributes: set[str]) -> int:
     """Count the assignments to attributes of the class `name` in another module.
 
@@ -547,6 +557,12 @@ def test_large_classes_have_their_recorded_outside_assignment_counts() -> None:
             if file != home:
                 counts[where] += outside_assignments(text, name, attributes)
     assert counts == OUTSIDE_ASSIGNMENT_COUNTS
+
+
+def test_the_number_of_tests_for_a_stream_is_as_recorded() -> None:
+    outside = [file for file in MODULES if not within(module_name(file), "amqbroker.queues")]
+    count = sum(stream_tests(file.read_text(encoding="utf-8")) for file in outside)
+    assert count == STREAM_TEST_COUNT
 
 
 def test_the_cluster_has_no_import_cycles() -> None:
@@ -704,6 +720,11 @@ def test_assignments_from_other_modules_are_counted() -> None:
         "turn.unknown = turn.memory.work = self.work = overturn.work = 0\n"
     )
     assert outside_assignments(text, "Turn", {"work", "now", "memory"}) == 3
+
+
+def test_a_test_for_a_stream_is_counted() -> None:
+    assert stream_tests("if queue.stream is None or self.queue.stream is not None: ...") == 2
+    assert stream_tests("if upstream is None or queue.type.has_offsets: ...") == 0
 
 
 def test_a_changed_attribute_count_is_reported() -> None:

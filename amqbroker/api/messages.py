@@ -182,7 +182,7 @@ def _peek_selection(api: Api, request: Request, fields: JsonFields) -> Item:
     queue = api.broker.vhosts[vhost].queues.get(name)
     if fields.has("offset"):
         selection["offset"] = 0 if fields.data["offset"] == FIRST else fields.number("offset", 0)
-    elif queue is not None and queue.stream is not None:
+    elif queue is not None and queue.type.retains_messages:
         raise bad_request(
             f"basic.get not supported by stream queues {queue_resource(name, vhost)}: "
             f"give an offset and the ackmode {PEEK_MODE} to browse the stream"

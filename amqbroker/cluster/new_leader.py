@@ -475,7 +475,7 @@ class NewLeader:
         for remote in claims:
             for line_id, index in remote.message_keys:
                 held.setdefault(line_id, []).append(index)
-        entries = _promote(queue, takeover.term, held) if queue.stream is None else {}
+        entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held)
         queue.role = LEADER
         open_ledger(queue, held_count(queue) + len(entries))
         self._queue_leaders.queues[queue.id].hold_inherited_messages()

@@ -52,7 +52,7 @@ def _page_out_streams(lines: list[Line], number: int) -> None:
     """
     writes = 0
     for line in lines:
-        if line.queue.stream is not None and _has_entries(line, number):
+        if line.queue.type.retains_messages and _has_entries(line, number):
             replica = sole_owner(line)
             if replica is not None and len(replica.entries) >= SEGMENT_MESSAGES_MIN:
                 replica.move_to_segments(0)

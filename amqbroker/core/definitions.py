@@ -106,7 +106,7 @@ def queue_value(
     placement = placement or queue.placement
     if placement is not None:
         table["leader"] = placement.leader
-        table["mirrors"] = placement.to_table(queue.stream is not None)
+        table["mirrors"] = placement.to_table(queue.type.has_offsets)
     elif queue.leader:
         table["leader"] = queue.leader
     if queue.owner != 0:

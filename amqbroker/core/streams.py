@@ -9,6 +9,6 @@ from amqbroker.queues.queue import Queue
 
 def refuse_on_stream(queue: Queue, vhost: str, operation: str) -> None:
     """Raise 540 if the queue is a stream, because `operation` would take messages out of it."""
-    if queue.stream is not None:
+    if queue.type.retains_messages:
         resource = queue_resource(queue.name, vhost)
         raise not_implemented(f"{operation} not supported by stream queues {resource}")

@@ -143,7 +143,7 @@ class Findings:
         if self._lacks_replicas is not None and self._lacks_replicas(queue):
             self._rows[UNREPLICATED].append(_finding_row(UNREPLICATED, queue, ready))
         # A stream keeps its messages on purpose, so they are no backlog.
-        if ready > 0 and queue.stream is None:
+        if ready > 0 and not queue.type.retains_messages:
             self._inspect_backlog(queue, ready)
         if queue.stream is not None:
             self._inspect_names(queue, queue.stream)

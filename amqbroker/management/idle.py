@@ -19,9 +19,8 @@ def idle_reason(consumer: Consumer) -> str:
     consumers = queue.consumers
     if consumers.is_paused:
         return PAUSED
-    if queue.stream is not None:
-        is_active = queue.stream.cursors.is_active(consumer)
-        return _flow_control_reason(consumer) if is_active else NAME_IN_USE
+    if queue.type.has_independent_consumers:
+        return _flow_control_reason(consumer) if queue.type.is_active(consumer) else NAME_IN_USE
     line = queue.first_line()
     if line.backlog is not None and line.backlog.is_tampered() and not line.is_head_loaded():
         return "a segment file fails authentication: see the log"

@@ -43,7 +43,6 @@ from amqbroker.management.statistics import (
     samples,
 )
 from amqbroker.management.values import table_to_json
-from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues import state_names, states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
@@ -240,7 +239,7 @@ class QueueItem(NamedTuple):
 
     def paged_out_count(self) -> int:
         """Return the number of ready messages that are only on disk."""
-        return paged_out_count(self.queue)
+        return self.queue.type.paged_out_count(self.queue)
 
     def bytes_in_memory(self) -> int:
         """Return the total body size of the ready messages that are in memory."""
@@ -350,21 +349,10 @@ def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
     return cluster is not None and cluster.is_controller() and not cluster.is_up(queue.leader)
 
 
-def paged_out_count(queue: Queue) -> int:
-    """Return the number of ready messages that are paged out."""
-    if queue.stream is not None:
-        return sum(int(segment.live()) for segment in queue.stream.storage.segments())
-    return sum(int(line.ready.on_disk_count) for line in queue.lines())
-
-
 def memory_of(queue: Queue) -> int:
     """Return the memory used by a queue and its ready messages, in bytes."""
-    lines = queue.lines()
     own = QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0)
-    if queue.stream is not None:
-        entries = queue.stream.storage.entries().values()
-        return own + sum(int(entry.message.cost) + ENTRY_OVERHEAD_BYTES for entry in entries)
-    return sum(own + int(line.ready.head_memory_bytes() + line.ready.tail_cost()) for line in lines)
+    return own * len(queue.lines()) + queue.type.message_memory(queue)
 
 
 def oldest_ready_s(queue: Queue) -> float:
@@ -634,19 +622,14 @@ class ConsumerItem(NamedTuple):
     vhost: VirtualHost
     consumer: Consumer
 
+    def is_active(self) -> bool:
+        return self.consumer.queue.type.is_active(self.consumer)
+
 
 def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerItem]:
     for vhost, queue, _ in _queues(broker, vhosts):
         for consumer in list(queue.consumers.all):
             yield ConsumerItem(vhost, consumer)
-
-
-def is_active(consumer: Consumer) -> bool:
-    """Return whether the consumer is active, rather than a standby for another consumer."""
-    if consumer.queue.stream is not None:
-        return consumer.queue.stream.cursors.is_active(consumer)
-    consumers = consumer.queue.consumers
-    return not consumers.is_single_active or consumers.active_consumer is consumer
 
 
 CONSUMERS: Final[ListingSpec[ConsumerItem]] = ListingSpec(
@@ -666,8 +649,8 @@ CONSUMERS: Final[ListingSpec[ConsumerItem]] = ListingSpec(
         Column("consumer_tag", lambda item: item.consumer.tag),
         Column("ack_required", lambda item: not item.consumer.no_ack),
         Column("prefetch_count", lambda item: int(item.consumer.prefetch)),
-        Column("active", lambda item: is_active(item.consumer)),
-        Column("activity_status", lambda item: "up" if is_active(item.consumer) else "waiting"),
+        Column("active", lambda item: item.is_active()),
+        Column("activity_status", lambda item: "up" if item.is_active() else "waiting"),
         Column("idle_reason", lambda item: idle_reason(item.consumer), since=3),
         Column(
             "user_provided_name", lambda item: _consumer_connection_name(item.consumer), since=3

@@ -95,7 +95,7 @@ class OffsetItem(NamedTuple):
 
 def _all_offsets(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[OffsetItem]:
     for vhost in vhosts:
-        for name in [name for name, queue in vhost.queues.items() if queue.stream is not None]:
+        for name in [name for name, queue in vhost.queues.items() if queue.type.has_offsets]:
             yield from _offsets_of(broker, [vhost], name)
 
 

@@ -21,6 +21,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import arguments_for, policy_keys_for
 
 if TYPE_CHECKING:
+    from amqbroker.queues.consumers import Consumer
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
@@ -51,6 +52,9 @@ class QueueType:
         counts_deliveries: bool = False,
         delivers_after_commit: bool = False,
         retains_messages: bool = False,
+        has_offsets: bool = False,
+        has_independent_consumers: bool = False,
+        orders_removals: bool = False,
         supports_reject_publish_dlx: bool = False,
         prefers_policy: bool = False,
         has_members: bool = False,
@@ -79,6 +83,14 @@ class QueueType:
         # Whether consumed messages stay in the queue. Its size limit is then a retention limit,
         # which a policy may also raise.
         self.retains_messages = retains_messages
+        # Whether messages have offsets, by which clients choose where to read.
+        self.has_offsets = has_offsets
+        # Whether each consumer reads all messages from its own position. A delivery then takes
+        # nothing from other consumers, so it need not be claimed after a failover.
+        self.has_independent_consumers = has_independent_consumers
+        # Whether a mirror must apply removals and new messages in the leader's order, because a new
+        # message may reuse the offset of a removed one.
+        self.orders_removals = orders_removals
         # If False, the overflow mode `reject-publish-dlx` behaves like `drop-head`.
         self.supports_reject_publish_dlx = supports_reject_publish_dlx
         # Whether a policy overrides the argument for options with the merge rule POLICY_IF_QUORUM.
@@ -134,6 +146,20 @@ class QueueType:
             if value in (CLIENT_LOCAL, FEWEST_LEADERS, RANDOM):
                 return str(value)
         return CLIENT_LOCAL
+
+    def paged_out_count(self, queue: Queue) -> int:
+        """Return the number of ready messages that are paged out."""
+        return sum(int(line.ready.on_disk_count) for line in queue.lines())
+
+    def message_memory(self, queue: Queue) -> int:
+        """Return the memory used by the ready messages, in bytes."""
+        lines = queue.lines()
+        return sum(int(line.ready.head_memory_bytes() + line.ready.tail_cost()) for line in lines)
+
+    def is_active(self, consumer: Consumer) -> bool:
+        """Return whether a consumer is active, rather than a standby for another consumer."""
+        consumers = consumer.queue.consumers
+        return not consumers.is_single_active or consumers.active_consumer is consumer
 
 
 @final

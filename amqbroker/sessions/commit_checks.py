@@ -171,7 +171,11 @@ def _remote_checks(
         for entry in settlement.entries:
             queue = entry.line.queue
             # A stream's delivery cannot be lost to another consumer, so it needs no check.
-            if entry.file != ON_REMOTE_NODE or queue.deleted or queue.stream is not None:
+            if (
+                entry.file != ON_REMOTE_NODE
+                or queue.deleted
+                or queue.type.has_independent_consumers
+            ):
                 continue
             # In a placeholder, `deliveries` holds the delivery tag on the leader. That tag is reset
             # to 0 when the remote session or the leader's term ends.

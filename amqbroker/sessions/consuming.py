@@ -70,7 +70,7 @@ def consume(channel: Channel, frame: Frame) -> None:
     check_consumer_arguments(resource, queue.type, arguments)
     _check_timeout_argument(resource, arguments)
     _check_home(channel, queue, arguments)
-    if queue.stream is not None:
+    if queue.type.has_offsets:
         stream_consumers.check_consumer(channel, resource, method.no_ack, arguments)
     consumers = queue.consumers
     if consumers.has_exclusive() or (

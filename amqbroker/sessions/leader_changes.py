@@ -159,7 +159,7 @@ def _collect_channel_claims(
         # Clear the delivery tag assigned by the old leader, which placeholders keep in
         # `deliveries`.
         entry.deliveries = 0
-        if queue.stream is not None:
+        if queue.type.has_independent_consumers:
             # The claim of a stream's consumer carries its progress instead of its deliveries.
             continue
         tag = "" if entry.consumer is None else entry.consumer.tag

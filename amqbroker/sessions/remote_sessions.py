@@ -383,7 +383,7 @@ class RemoteSession:
                 channel.prefetch_default,
                 arguments,
             )
-            if command.queue.stream is not None:
+            if command.queue.type.has_offsets:
                 start, is_named = self._stream_start, name_of(arguments) != ""
                 remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
         elif isinstance(frame, m.BasicCancelOk):
@@ -409,7 +409,9 @@ def supports_claims(queue: Queue) -> bool:
 
     If not, the queue's leader requeues those deliveries.
     """
-    return (queue.placement is not None or queue.groups is not None) and queue.stream is None
+    if queue.type.has_independent_consumers:
+        return False
+    return queue.placement is not None or queue.groups is not None
 
 
 def term_of(queue: Queue | None) -> int:

@@ -190,7 +190,7 @@ class MoveCommands:
         selection = _parse_selection(dict(request.where))
         if queue.owner != 0:
             raise refused_error(locked_error(name, vhost.name))
-        if queue.stream is not None:
+        if queue.type.retains_messages:
             text = f"messages cannot be moved out of stream '{name}': copy them with a shovel"
             raise ManagementError(REFUSED, text)
         if queue.role == REMOTE_LEADER:

@@ -260,7 +260,7 @@ class QueueCommands:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
             raise ManagementError(BAD_ARGUMENT, text)
         broker = self._runner.node.broker
-        if offset is not None or actions.find_queue(broker, vhost, name).stream is not None:
+        if offset is not None or actions.find_queue(broker, vhost, name).type.has_offsets:
             found = await self._peek_stream(vhost, name, offset or 0, checked_count(count))
             return _message_rows(found if state in ("", READY) else [], body_bytes_max)
         for _attempt in range(PEEK_ATTEMPTS):

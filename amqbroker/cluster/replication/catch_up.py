@@ -400,7 +400,7 @@ class CatchUp(Transfer):
             self._missing_indexes.remove_through(index)
 
     def _skip_unreadable(self, segment: Segment, index: i64) -> None:
-        if self._replica.line.queue.stream is not None:
+        if self._replica.line.queue.type.has_offsets:
             self._unreadable_until = offset_in(segment, index) + 1
         if segment.is_damaged and (self._unreadable_count > 0 or not segment.is_loss_counted):
             segment.is_loss_counted = True

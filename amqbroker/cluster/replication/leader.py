@@ -307,7 +307,7 @@ class QueueLeader(Replicator):
         for line_id, ranges in settled.items():
             # A stream's removals must keep their order among its messages, and a handover waits for
             # the settlements. Neither can be buffered.
-            if self.queue.stream is not None or self.handover_position != 0:
+            if self.queue.type.orders_removals or self.handover_position != 0:
                 self._send_settled(self._connections, line_id, ranges)
                 continue
             for connection in self._connections:
@@ -370,7 +370,7 @@ class QueueLeader(Replicator):
             if node not in placement.replicas:
                 del self.mirrors[node]
         self.refresh()
-        if self.queue.stream is not None:
+        if self.queue.type.has_offsets:
             # The stream may have been waiting for more offsets.
             self.queue.wake()
 
@@ -639,7 +639,7 @@ class QueueLeader(Replicator):
         messages. Otherwise a mirror with a full disk could lose both the old and the new messages.
         A stream's mirror must drop them first, because newer messages may reuse their offsets.
         """
-        if not self.queue.rules.has_length_limit() or self.queue.stream is not None:
+        if not self.queue.rules.has_length_limit() or self.queue.type.orders_removals:
             self._send_settled([mirror.connection], line_id, ranges)
         else:
             mirror.surplus_ranges[int(line_id)] = ranges

@@ -467,7 +467,7 @@ class Placements:
         changed.eligible = self.succession.eligible(queue, changed)
         if elected is placement and changed.has_replicas_of(placement):
             return None
-        frees_readers = queue.stream is not None and len(placement.eligible) > len(changed.eligible)
+        frees_readers = queue.type.has_offsets and len(placement.eligible) > len(changed.eligible)
         if frees_readers and not self._nodes.election.record_unshared_offsets():
             self.rules_changed(queue)
             return None

@@ -9,8 +9,10 @@ from typing import Final, final
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
+from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queue_options import POLICY_KEYS, STREAM, arguments_for, policy_keys_for
 from amqbroker.queues.arguments import value_error
+from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.policies import STREAMS
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.streams import subscription
@@ -64,6 +66,21 @@ class _StreamType(QueueType):
     def leader_strategy(self, arguments: Table, definition: Table) -> str:
         return QUORUM_TYPE.leader_strategy(arguments, definition)
 
+    def paged_out_count(self, queue: Queue) -> int:
+        return sum(int(segment.live()) for segment in _stream_of(queue).storage.segments())
+
+    def message_memory(self, queue: Queue) -> int:
+        entries = _stream_of(queue).storage.entries().values()
+        return sum(int(entry.message.cost) + ENTRY_OVERHEAD_BYTES for entry in entries)
+
+    def is_active(self, consumer: Consumer) -> bool:
+        return _stream_of(consumer.queue).cursors.is_active(consumer)
+
+
+def _stream_of(queue: Queue) -> Stream:
+    assert queue.stream is not None, queue.name
+    return queue.stream
+
 
 STREAM_TYPE: Final[QueueType] = _StreamType(
     STREAM,
@@ -80,5 +97,8 @@ STREAM_TYPE: Final[QueueType] = _StreamType(
     stores_transient=True,
     delivers_after_commit=True,
     retains_messages=True,
+    has_offsets=True,
+    has_independent_consumers=True,
+    orders_removals=True,
     has_members=True,
 )
