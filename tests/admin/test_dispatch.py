@@ -295,7 +295,7 @@ def test_a_list_that_fails_half_way_ends_with_the_error():
         numbers = [row[0] for rows, _ in parts for row in rows]
         assert numbers == list(range(len(numbers)))
         text = "the rest cannot be had"
-        assert last == ({"error": ["failed", text], "plain": text}, False)
+        assert last == ({"error": ["failed", text], "plain": text, "retryable": False}, False)
 
     asyncio.run(test())
 
