@@ -5,7 +5,8 @@ downstream cluster. If both brokers have the same cluster name, one can take ove
 queue. However, RabbitMQ deletes that queue whenever its link stops, unless the upstream has
 `resource-cleanup-mode: never`. Changing that setting stops the link too, and a link that starts
 replaces its bindings. During both, a *bridge* receives the messages: the local copy of the upstream
-runs with a queue of its own. The messages of those few seconds arrive twice.
+runs with a queue of its own. That queue is deleted only after RabbitMQ's link runs again and the
+bridge has caught up. The messages of those few seconds arrive twice.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, request
 from amqbroker.cli.migration import local
 from amqbroker.cli.migration.queues import Item, QueueKey, key_of
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.record import BRIDGED, MOVING_LINKS, Record
+from amqbroker.cli.migration.record import BRIDGED, MOVING_LINKS, NEEDED_BRIDGES, Record
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, local_uri
 
 UPSTREAM: Final = "federation-upstream"
@@ -32,7 +33,8 @@ IN_FLIGHT_S: Final = 1.0
 # The time that RabbitMQ's link gets to start, if no plugin reports its state.
 START_S: Final = 5.0
 _KEEP_QUEUE: Final = {"resource-cleanup-mode": "never"}
-_BRIDGE: Final = {"resource-cleanup-mode": "default", "queue-suffix": " (bridge)"}
+_BRIDGE_SUFFIX: Final = " (bridge)"
+_BRIDGE: Final = {"resource-cleanup-mode": "default", "queue-suffix": _BRIDGE_SUFFIX}
 
 
 def describe(link: Item) -> str:
@@ -73,8 +75,7 @@ class Links:
             return
         protected = {**link, "value": link["value"] | _KEEP_QUEUE}
         with self._bridge(link):
-            for status in _exchange_links(link):
-                self._wait_until_drained(link, status["details"])
+            self._wait_until_drained(link, "")
             sleep(IN_FLIGHT_S)
             self._start_in_rabbitmq(protected)
         local.import_definitions({"parameters": [protected]})
@@ -99,12 +100,19 @@ class Links:
             if _entry(link) not in moving:
                 continue
             if link["component"] == UPSTREAM and _exchange_links(link):
+                self._pass_on_cluster_name()
                 with self._bridge(link):
                     self._start_in_rabbitmq({**link, "value": link["value"] | _KEEP_QUEUE})
             else:
                 self._rabbitmq.send("PUT", _path(link), {"value": link["value"]})
                 _set_running(link, False)
             self._note_moved(link)
+
+    def _pass_on_cluster_name(self) -> None:
+        """Give RabbitMQ this cluster's name, which the definitions lack if it is configured."""
+        name = request("status")["cluster_name"]
+        if name != self._rabbitmq.cluster_name():
+            self._rabbitmq.send("PUT", "global-parameters/cluster_name", {"value": name})
 
     def _note_moving(self, links: list[Item]) -> None:
         for link in links:
@@ -136,15 +144,26 @@ class Links:
             self._remove_bridge(link)
 
     def _remove_bridge(self, link: Item) -> None:
-        # Only a running link that is removed deletes its queue at the upstream.
-        if _exchange_links(link):
-            request("clear_parameter", **_address(link))
+        """Restore the paused upstream. If the bridge cannot catch up, it stays for the next run."""
+        key, record = key_of(link), self._record
+        if record.get(NEEDED_BRIDGES, key) and _exchange_links(link):
+            try:
+                self._wait_until_running_in_rabbitmq(link)
+                self._wait_until_drained(link, _BRIDGE_SUFFIX)
+            except BrokerError as error:
+                text = f"{error.plain_explanation}; it keeps running here until the next run"
+                raise BrokerError(error.code, error.exit_code, text) from None
         local.import_definitions({"parameters": [{**_address(link), "value": link["value"]}]})
-        self._record.put(BRIDGED, key_of(link), None)
-        self._record.save()
+        record.put(BRIDGED, key, None)
+        record.put(NEEDED_BRIDGES, key, None)
+        record.save()
 
     def _start_in_rabbitmq(self, link: Item) -> None:
+        self._record.put(NEEDED_BRIDGES, key_of(link), True)
+        self._record.save()
         self._rabbitmq.send("PUT", _path(link), {"value": link["value"]})
+
+    def _wait_until_running_in_rabbitmq(self, link: Item) -> None:
         # The old link may still be listed as running.
         sleep(IN_FLIGHT_S)
         if self._rabbitmq.federation_links(key_of(link)) is None:
@@ -152,16 +171,19 @@ class Links:
         else:
             _wait(lambda: _first_problem(self._rabbitmq.federation_links(key_of(link))), link)
 
-    def _wait_until_drained(self, link: Item, details: Item) -> None:
-        """Wait until RabbitMQ's upstream queue has been empty since the bridge started.
+    def _wait_until_drained(self, link: Item, suffix: str) -> None:
+        """Wait until each upstream queue whose name has this suffix has been empty once."""
+        cluster = self._rabbitmq.cluster_name()
+        for status in _exchange_links(link):
+            self._watch_queue(link, status["details"], cluster, suffix)
 
-        A yielding shovel reports the queue's length, and fetches the messages if RabbitMQ does not.
-        """
+    def _watch_queue(self, link: Item, details: Item, cluster: str, suffix: str) -> None:
+        """Read a queue's length with a yielding shovel, which also fetches if nobody else does."""
         vhost, name = link["vhost"], f"{PROBE_PREFIX}upstream queue"
         uris = [_with_vhost(uri, vhost) for uri in _uris(link["value"])]
         value = {
             "src-uri": uris,
-            "src-queue": _upstream_queue(details, self._rabbitmq.cluster_name(), vhost, uris[0]),
+            "src-queue": _upstream_queue(details, cluster, vhost, uris[0]) + suffix,
             "src-predeclared": True,
             "src-yield": True,
             "dest-uri": local_uri(vhost),
@@ -174,7 +196,7 @@ class Links:
             is_empty = status["backlog"] == 0 and not status["pending"]
             if is_empty or "NOT_FOUND - no queue" in status["reason"]:
                 return ""
-            return str(status["reason"] or "RabbitMQ has not fetched all messages from it")
+            return str(status["reason"] or "its upstream queue still has messages")
 
         request("set_parameter", vhost=vhost, component="shovel", name=name, value=value)
         try:

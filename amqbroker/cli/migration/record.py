@@ -31,6 +31,8 @@ INTERRUPTIONS: Final = "interruptions"
 MOVING_LINKS: Final = "moving_links"
 # The value of an upstream's parameter, while a bridge replaces it.
 BRIDGED: Final = "bridged"
+# The bridges whose queues may hold the only copies of some messages.
+NEEDED_BRIDGES: Final = "needed_bridges"
 
 
 @final

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic, sleep
 from typing import Final, final
@@ -92,10 +93,9 @@ class Migration:
             report.doubts += self._direction.handle_links(
                 links, plan.definitions, options.move_links
             )
-            self._move()
-        except KeyboardInterrupt:
-            if not self._mover.queues:
-                raise
+            # Ctrl-C ends only this step normally: the report would not show unfinished links.
+            with suppress(KeyboardInterrupt):
+                self._move()
         finally:
             self._display.clear()
             self._clean_up()

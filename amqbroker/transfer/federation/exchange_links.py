@@ -41,7 +41,13 @@ from amqbroker.transfer.federation.specs import (
 )
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_exchange, ensure_queue
-from amqbroker.transfer.relay.spec import REBIND_INTERVAL_S, LinkDriver, Peer, Subscription
+from amqbroker.transfer.relay.spec import (
+    REBIND_INTERVAL_S,
+    LinkDriver,
+    LinkSpec,
+    Peer,
+    Subscription,
+)
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -59,6 +65,13 @@ class ExchangeLinkSpec(FederationSpec, frozen=True, kw_only=True):
     def create_driver(self, broker: Broker) -> LinkDriver:
         return ExchangeLink(broker, self)
 
+    def is_continued_by(self, successor: LinkSpec) -> bool:
+        # A queue with a suffix is temporary: no other settings will ever lead to it again.
+        suffix = self.settings.queue_suffix
+        return not suffix or (
+            isinstance(successor, ExchangeLinkSpec) and successor.settings.queue_suffix == suffix
+        )
+
     def queue_name(self, upstream_vhost: str) -> str:
         """Return RabbitMQ's name for the upstream queue, shortened if it is too long."""
         name = f"federation: {self.upstream_name} -> {self.cluster}"
@@ -74,7 +87,8 @@ class ExchangeLinkSpec(FederationSpec, frozen=True, kw_only=True):
 
     def shares_queue_with(self, other: ExchangeLinkSpec) -> bool:
         """Return whether the two links can use the same upstream queue, judging by their URIs."""
-        return (self.name, self.upstream_name) == (other.name, other.upstream_name) and any(
+        names = {(x.name, x.upstream_name, x.settings.queue_suffix) for x in (self, other)}
+        return len(names) == 1 and any(
             (mine.host, mine.port, mine.vhost) == (theirs.host, theirs.port, theirs.vhost)
             for mine in self.source.uris
             for theirs in other.source.uris
@@ -135,7 +149,12 @@ class ExchangeLink(LinkDriver):
         new, old = ("A", "B") if has_b and not has_a else ("B", "A")
         yield from self._declare_inner(f"{queue} {new}")
         yield from self._switch(source, queue, new, old)
-        return Subscription(queue, self._rewriter(source), consumer_tag=spec.consumer_tag)
+        return Subscription(
+            queue,
+            self._rewriter(source),
+            consumer_tag=spec.consumer_tag,
+            is_temporary=bool(spec.settings.queue_suffix),
+        )
 
     def update_source(self) -> Script[None] | None:
         exchange = self._find_exchange()
@@ -156,7 +175,8 @@ class ExchangeLink(LinkDriver):
         if not self._spec.settings.deletes_queue or self._has_successor():
             return None
         name = self._spec.queue_name(source.uri.vhost)
-        if self._find_exchange() is None or not self._has_upstream():
+        is_temporary = bool(self._spec.settings.queue_suffix)
+        if is_temporary or self._find_exchange() is None or not self._has_upstream():
             return _delete_queue(name)
         return self._retire_queue(name, has_messages)
 

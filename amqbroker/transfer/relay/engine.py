@@ -286,7 +286,8 @@ class Relay:
             if link.phase != FINISHED:
                 if not is_wanted:
                     is_paused = spec is not None and spec.is_paused and not self._is_shutting_down
-                    link.stop(is_removed=spec is None, is_paused=is_paused)
+                    is_removed = spec is None or not link.spec.is_continued_by(spec)
+                    link.stop(is_removed=is_removed, is_paused=is_paused)
             elif not (is_wanted and link.has_given_up):
                 del self._links[link_id]
                 if spec and spec.is_paused:

@@ -469,7 +469,7 @@ class Link:
         subscription = self.intake.subscription
         if subscription is None or self.phase != DRAINING or self._is_refused:
             return False
-        return self.intake.is_fragile or subscription.is_exclusive
+        return self.intake.is_fragile or subscription.is_temporary
 
     def _drain(self) -> bool:
         """Continue to stop consuming and forwarding, and return whether that is complete."""

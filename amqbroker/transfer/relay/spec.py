@@ -93,6 +93,10 @@ class LinkSpec(Struct, frozen=True, kw_only=True):
         """A digest of the settings to which saved progress applies; "" if none is saved."""
         return ""
 
+    def is_continued_by(self, successor: LinkSpec) -> bool:
+        """Return whether changed settings take over the objects that the link has declared."""
+        return True
+
     def create_driver(self, broker: Broker) -> LinkDriver:
         """Return a driver for one run of the link. The driver outlives reconnections."""
         raise NotImplementedError
@@ -137,8 +141,8 @@ class Subscription(Struct, frozen=True):
     # The number of messages after which the link deletes its parameter; None means never. Only the
     # value from a run's first subscription counts.
     limit: int | None = None
-    # Whether the queue and its messages are deleted when the link disconnects.
-    is_exclusive: bool = False
+    # Whether the queue and its messages are deleted when the link stops.
+    is_temporary: bool = False
 
 
 class LinkDriver:
@@ -182,9 +186,9 @@ class LinkDriver:
     def clean_up_source(self, source: Peer, has_messages: bool) -> Script[None] | None:
         """Return a script to run on the source once the definitions no longer contain the link.
 
-        This is not called when the link is paused, changed, restarted or moved to another node. If
-        the source is disconnected, the engine tries once to connect. `has_messages` says whether
-        the link is about to return messages to the source.
+        This is not called when the link is paused, restarted, moved to another node, or continued
+        with other settings. If the source is disconnected, the engine tries once to connect.
+        `has_messages` says whether the link is about to return messages to the source.
         """
         return None
 

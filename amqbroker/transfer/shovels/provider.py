@@ -166,7 +166,7 @@ class ShovelDriver(LinkDriver):
             settings.consumer_arguments,
             settings.consumer_tag,
             limit if isinstance(limit, int) else None,
-            is_exclusive=end.exchange is not None,
+            is_temporary=end.exchange is not None,
         )
 
     def wants_messages(self) -> bool:

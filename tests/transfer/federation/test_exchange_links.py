@@ -180,6 +180,23 @@ def test_the_upstream_objects_are_deleted_with_the_policy(sites, mode, remains):
     assert bool(upstream_bindings(sites)) == remains
 
 
+@pytest.mark.parametrize("is_cleared_first", [False, True])
+def test_a_queue_with_a_suffix_is_emptied_and_deleted_when_the_suffix_goes(sites, is_cleared_first):
+    sites.add_upstream("west", "east", queue_suffix=" (bridge)")
+    sites.settle()
+    [wire] = sites.wires
+    wire.delays_replies = True
+    sites.publish("east", [b"m"], "x", "k")
+    if is_cleared_first:
+        clear_parameter(controller_of(sites.sites["west"]), "/", "federation-upstream", "east")
+        sites.run()
+    sites.add_upstream("west", "east")
+    set_paused(controller_of(sites.sites["west"]), "/", "federation-upstream", "east", True)
+    wire.delays_replies = False
+    sites.settle()
+    assert (sites.drain("west"), list(sites.vhost("east").queues)) == ([b"m"], [BUFFER])
+
+
 @pytest.mark.parametrize(("max_hops", "reached"), [(1, "ab"), (2, "abc"), (9, "abcd")])
 def test_a_ring_delivers_each_message_once_within_the_limit_on_hops(max_hops, reached):
     sites = Sites(**{name: NodeBroker() for name in "abcd"})
