@@ -5,6 +5,8 @@ one, and a quorum queue may reorder them. From such a *fragile* source, a link a
 messages that it would have to requeue:
 
 - It consumes only as many messages as its limit and a local destination queue have room for.
+- Its prefetch count keeps the messages within the window's size, because the source closes a
+  connection that is not read. It therefore starts on a backlog with one message, to learn the size.
 - An ack makes the source send another message. To lower its prefetch count or to stop, the link
   withholds its acks until no delivery is on its way, and only then cancels its consumer.
 - After a broken connection, it waits until the source has noticed. Otherwise new messages would
@@ -41,6 +43,8 @@ QUIET_S: Final = 2.0
 REST_S: Final = 0.6
 # The number of messages between two rests of a shovel that migrates such a queue.
 MIGRATION_REST_AFTER: Final = 2000
+# The number of messages after which the window's moving average of their sizes has settled.
+SIZE_SAMPLE_COUNT: Final = 32
 # A server drops a dead connection within this many heartbeat intervals.
 HEARTBEATS_TO_NOTICE: Final = 3
 
@@ -186,7 +190,12 @@ class Intake:
     def _capacity(self) -> int:
         """Return how many unconfirmed messages the link should hold at most."""
         window = self._window
-        fitting = max(WINDOW_BYTES_MAX // max(window.mean_size(), 1), 1)
+        size = window.mean_size()
+        if window.received < SIZE_SAMPLE_COUNT:
+            size = max(size, window.largest_body)
+        if window.received == 0 and (self.backlog or 0) > 1:
+            size = WINDOW_BYTES_MAX
+        fitting = max(WINDOW_BYTES_MAX // max(size, 1), 1)
         return min(window.allowance + window.pending, self._room(), fitting)
 
     def _is_short_of_room(self) -> bool:
@@ -206,8 +215,9 @@ class Intake:
             return True
         else:
             capacity = self._capacity()
-        can_grow = bool(self.backlog) and self._next_prefetch_count() >= 4 * self._prefetch_count
-        return self._prefetch_count <= capacity and not (self._is_careful() and can_grow)
+        count = self._prefetch_count
+        can_grow = count < min(4 * count, self._prefetch_max) <= self._next_prefetch_count()
+        return count <= capacity and not (self._is_careful() and self.backlog and can_grow)
 
     def _probe(self) -> Script[None]:
         """Find out whether the queue is auto-delete, which only a declaration can reveal.

@@ -112,3 +112,18 @@ def test_a_rest_leaves_the_source_alone(sites):
     sites.advance(0.5)
     assert source.ready_count() == waiting > 0
     assert collect(sites, 4) == numbers(10)
+
+
+def test_large_messages_from_rabbitmq_are_fetched_only_as_they_fit_into_the_window(sites):
+    imitate_rabbitmq(sites.sites["far"])
+    source = fill_source(sites, 0)
+    bodies = [body * (1 << 20) for body in numbers(10)]
+    sites.far.fill("in", *bodies)
+    sites.here.declare_queue("out")
+    sites.sites["here"].measured(memory_is_low=True)
+    sites.pull()
+    sites.advance(3)
+    assert 0 < source.unacked_count < 8
+    assert not any(wire.connection.must_pause() for wire in sites.wires)
+    sites.sites["here"].measured()
+    assert collect(sites, 4) == bodies
