@@ -106,6 +106,7 @@ class Mover:
         """Mark all queues for another check, because the source may have restarted."""
         for queue in self.queues.values():
             queue.is_at_end = False
+            queue.account.was_interrupted = True
 
     def moved(self) -> int:
         """Return the number of messages that this run has moved."""

@@ -2,8 +2,10 @@
 
 Two checks make the proof:
 
-1. Every message that was seen at the source has arrived or is still there. A shortfall is a loss,
-   unless consumers or limits at the source can explain it. It is then reported as unverified.
+1. Every message that was seen at the source has arrived or is still there. A shovel acknowledges
+   only confirmed messages, so only an interruption can make the source lose others. A shortfall
+   after an interruption is a loss, unless consumers or limits at the source can explain it. Any
+   other shortfall is reported as unverified.
 2. The destination has dropped nothing that the source would have kept. The local broker's ledger
    gives the reason for every drop. RabbitMQ has no ledger, so its queue length has to do.
 
@@ -41,6 +43,8 @@ class Account:
         self.ledger = judged_ledger
         # Whether the shovels' counters have missed nothing, as they do in a crash.
         self.is_count_exact = True
+        # Whether a shovel has failed or a broker was unreachable.
+        self.was_interrupted = False
         self._was_left_running = judged_ledger is not None
         self._seen = self._moved = self._entered = self._dead_lettered = 0
         self._moved_at = -MOVING_S
@@ -91,7 +95,7 @@ class Account:
                 count = format_count(missing, "message")
                 doubts.append(f"{count} left the source without being counted here; {explanation}")
             else:
-                cause = "gone from the source without arriving: purged, fetched, expired or lost"
+                cause = "gone from the source after an interruption, without arriving"
                 self.losses[cause] += missing
         if has_ledger and self.is_count_exact and not self.losses and self._entered < self._moved:
             self.losses["confirmed, but not added to the queue"] += self._moved - self._entered
@@ -109,6 +113,8 @@ class Account:
             return "it had consumers there"
         if source.has_any(*_LIMITS):
             return "it has a TTL or a length limit"
+        if self.is_count_exact and not self.was_interrupted:
+            return "nothing was interrupted, so they expired, or were fetched or purged there"
         is_recounted = self.ledger is not None and not self._destination_had_consumers
         return "" if self.is_count_exact or is_recounted else "a restart interrupted the count"
 

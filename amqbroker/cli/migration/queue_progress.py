@@ -127,6 +127,7 @@ class QueueProgress:
 
     def count_interruption(self, has_happened: bool) -> None:
         """Note that the shovel has returned its messages, if that costs them an attempt."""
+        self.account.was_interrupted |= has_happened
         if has_happened and self.source.delivery_limit is not None:
             self.interruptions += 1
             self.moved_at_interruption = self.moved
@@ -158,6 +159,7 @@ class QueueProgress:
         is_running = status["state"] == "running"
         is_healthy = is_running or status["state"] == "starting"
         self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
+        self.account.was_interrupted |= status["state"] == "terminated"
         self.account.see(self.moved_at_start + (status["backlog"] or 0))
         if self.note_position(status) or count or self.pending or self.error:
             self.busy_at, self.is_idle, self.is_at_end = now, False, False

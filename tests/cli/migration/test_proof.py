@@ -15,9 +15,10 @@ def here(entered=0, *, held=0, since=1, at_start=0, removed=None, **fields):
     return QueueState(messages=held, ledger=ledger, **fields)
 
 
-def outcome(seen, moved, source, *destinations):
+def outcome(seen, moved, source, *destinations, was_interrupted=True):
     """Return the number of lost messages and the number of doubts."""
     account = Account({}, None)
+    account.was_interrupted = was_interrupted
     account.see(seen)
     for now, destination in enumerate(destinations):
         account.update(moved if now else 0, source, destination, now)
@@ -36,6 +37,10 @@ def outcome(seen, moved, source, *destinations):
 )
 def test_messages_that_vanish_at_the_source_need_an_explanation(source, expected):
     assert outcome(5, 3, source, here(), here(3, held=3)) == expected
+
+
+def test_a_shortfall_without_an_interruption_is_unverified_but_not_lost():
+    assert outcome(5, 3, QueueState(), here(), here(3, held=3), was_interrupted=False) == (0, 1)
 
 
 @pytest.mark.parametrize(
