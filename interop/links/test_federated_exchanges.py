@@ -174,9 +174,14 @@ def test_changed_policy_keeps_the_upstream_backlog(local, remote):
     subscribe(local)
     federate(local, remote)
     # A consumer with a higher priority than the link holds the backlog.
-    holder = remote.connection.channel()
-    holder.basic_consume(upstream_queue(local), lambda *_: None, arguments={"x-priority": 9})
+    holder, held = remote.connection.channel(), []
+    holder.basic_consume(
+        upstream_queue(local), lambda *each: held.append(each), arguments={"x-priority": 9}
+    )
     remote.publish("k", numbers(3), "x")
+    # pika would reject undispatched deliveries one by one before it cancels the consumer. Those
+    # that the holder then gets again would be overtaken by the others.
+    until(lambda: remote.connection.process_data_events() or len(held) == 3)
     check(local.policy({"federation-upstream": "up", "alternate-exchange": "amq.fanout"}))
     assert local.settles_at("q", 0)
     holder.close()
