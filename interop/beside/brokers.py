@@ -235,13 +235,17 @@ def rabbitmq(
 
 
 @contextmanager
-def rabbitmq_cluster(count: int, installed: Installed = SYSTEM) -> Iterator[list[Broker]]:
-    """Run an empty cluster of `count` RabbitMQ nodes."""
+def rabbitmq_cluster(
+    count: int, installed: Installed = SYSTEM, http_port: int = 0, plugins: Sequence[str] = ()
+) -> Iterator[list[Broker]]:
+    """Run an empty cluster of `count` RabbitMQ nodes. `http_port` is that of the first node."""
     with ExitStack() as stack:
         epmd = stack.enter_context(_names(installed))
         names = [f"beside{os.getpid()}-{number}@localhost" for number in range(count)]
+        ports = [http_port, *(http_port and free_port() for _ in names[1:])]
         nodes = [
-            stack.enter_context(_rabbitmq(installed, epmd, name, False, 0, ())) for name in names
+            stack.enter_context(_rabbitmq(installed, epmd, name, False, port, plugins))
+            for name, port in zip(names, ports, strict=True)
         ]
         for node in nodes[1:]:
             assert node.controls is not None

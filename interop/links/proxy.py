@@ -21,6 +21,8 @@ class Proxy:
         self.is_accepting = True
         #: If true, all data from the broker is discarded.
         self.drops_replies = False
+        #: Called with data from the broker, which is held back until the call returns.
+        self.on_reply = lambda data: None
         threading.Thread(target=self._listen, daemon=True).start()
 
     def cut(self, *, accept_again=True):
@@ -49,12 +51,16 @@ class Proxy:
             server.close()
             return
         self._sockets += [client, server]
+        for each in (client, server):
+            each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for arguments in ((client, server, False), (server, client, True)):
             threading.Thread(target=self._forward, args=arguments, daemon=True).start()
 
     def _forward(self, source, destination, is_reply):
         with suppress(OSError):
             while data := source.recv(65536):
+                if is_reply:
+                    self.on_reply(data)
                 if not (is_reply and self.drops_replies):
                     destination.sendall(data)
             destination.shutdown(socket.SHUT_WR)

@@ -12,7 +12,7 @@ from typing import Final, Generic, TypeVar
 
 from interop import broker
 from interop.beside import brokers
-from interop.beside.installed import in_prefix
+from interop.beside.installed import in_prefix, reference
 from interop.clients.python.address import Address
 from interop.management.api import Api
 from tests.support.ports import free_port
@@ -60,6 +60,17 @@ def rabbitmq(prefix: Path | None = None) -> Iterator[Server[brokers.Node]]:
     with brokers.rabbitmq("", False, http_port, installed, _PLUGINS) as running:
         assert isinstance(running.controls, brokers.Node)
         yield Server(running.address, Api(http_port), running.controls)
+
+
+@contextmanager
+def rabbitmq_cluster(
+    count: int, prefix: Path | None = None
+) -> Iterator[list[Server[brokers.Node]]]:
+    """Run a cluster like `rabbitmq`. All its servers share the API of the first node."""
+    http_port = free_port()
+    installed = in_prefix(prefix) if prefix else reference()
+    with brokers.rabbitmq_cluster(count, installed, http_port, _PLUGINS) as nodes:
+        yield [Server(node.address, Api(http_port), node.controls) for node in nodes]
 
 
 def speed_up_statistics(server: Server[brokers.Node]) -> None:

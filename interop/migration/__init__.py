@@ -1,1 +1,1 @@
-"""A migration from a real RabbitMQ under crashes, and its rollback."""
+"""Migrations from a real RabbitMQ, under crashes and under live traffic, and their rollbacks."""

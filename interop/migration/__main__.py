@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import signal
-import subprocess
-import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -25,15 +24,16 @@ from interop.beside.brokers import Node
 from interop.broker import Broker
 from interop.clients.python.address import Address
 from interop.links import servers
+from interop.links.proxy import Proxy
 from interop.links.sites import check, numbers, until
 from interop.migration import load, tasks
+from interop.migration.command import TIMEOUT_S, running
+from interop.migration.gate import Gate
 from interop.migration.rollback import check_rollback
 
 TASK_COUNT: Final = 100
 STREAM: Final = "events"
 STREAM_LENGTH: Final = 2000
-#: The longest time to wait for each step. A million messages take minutes on a slow machine.
-TIMEOUT_S: Final = 900
 
 
 class Run:
@@ -48,21 +48,30 @@ class Run:
         print(f"{time.monotonic() - self._started_at:6.1f} s  {text}", flush=True)
 
     def migrate_with_crashes(self, count: int) -> None:
-        """Kill each process once, when a given share of the messages has arrived."""
-        with ExitStack() as stack:
-            command = stack.enter_context(self._start_command())
-            stack.callback(command.kill)
+        """Kill each process once, when RabbitMQ has delivered a given share of the messages."""
+        ours, theirs = self._ours, self._theirs
+        # The command starts with the queues for which RabbitMQ reports messages.
+        path = f"queues/%2F/{tasks.FIRST_DELAY_QUEUE}"
+        until(lambda: check(theirs.api.ask("GET", path)).get("messages"))
+        with closing(Proxy(theirs.address)) as proxy, ExitStack() as stack:
+            gate = proxy.on_reply = Gate(load.PREFIX, count // 10)
+            command = stack.enter_context(running(ours, theirs, "--amqp", proxy.uri))
             # Otherwise, the tasks might finish their countdown in RabbitMQ and prove nothing.
-            until(lambda: self._count(tasks.FIRST_DELAY_QUEUE))
-            self._before_kill("amqbroker", count // 10, count)
-            self._ours.process.restart(kill=True)
-            self._before_kill("RabbitMQ", count * 3 // 10, count)
-            self._theirs.process.kill()
-            self._theirs.process.start()
-            self._before_kill("the command", count * 6 // 10, count)
+            until(lambda: self._count(tasks.FIRST_DELAY_QUEUE), TIMEOUT_S)
+            self._before_kill("amqbroker", gate)
+            ours.process.kill()
+            proxy.cut()
+            gate.move_to(count * 3 // 10)
+            ours.process.start_again()
+            self._before_kill("RabbitMQ", gate)
+            theirs.process.kill()
+            proxy.cut()
+            gate.move_to(count * 6 // 10)
+            theirs.process.start()
+            self._before_kill("the command", gate)
             command.kill()
-            command = stack.enter_context(self._start_command())
-            stack.callback(command.kill)
+            gate.move_to(math.inf)
+            command = stack.enter_context(running(ours, theirs, "--amqp", proxy.uri))
             rows = json.loads(command.communicate(timeout=TIMEOUT_S)[0])
         assert command.returncode == 0, [row for row in rows if row["problem"]]
         assert not any(row["left"] for row in rows), rows
@@ -82,7 +91,7 @@ class Run:
             channel.queue_bind("returned", "amq.topic", "#")
             channel.basic_publish("amq.topic", "a.b", b"m", pika.BasicProperties(user_id="app"))
             channel.basic_publish("", STREAM, str(STREAM_LENGTH).encode())
-        with self._start_command("--rollback", "--settle=1") as command:
+        with running(ours, theirs, "--rollback", "--settle=1") as command:
             command.communicate(timeout=TIMEOUT_S)
         assert command.returncode == 0
         with pika.BlockingConnection(pika.URLParameters(theirs.address.uri())) as connection:
@@ -91,16 +100,9 @@ class Run:
         assert read_stream(theirs.address) == numbers(STREAM_LENGTH + 1)
         self.log("the rollback has returned the new messages")
 
-    def _start_command(self, *options: str) -> subprocess.Popen[bytes]:
-        ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(self._ours.process.data)]
-        url = f"http://guest:guest@127.0.0.1:{self._theirs.api.port}"
-        return subprocess.Popen([*ctl, "migrate", "--json", url, *options], stdout=subprocess.PIPE)
-
-    def _before_kill(self, victim: str, threshold: int, count: int) -> None:
-        until(lambda: self._count(load.PREFIX) >= threshold, TIMEOUT_S)
-        arrived = self._count(load.PREFIX)
-        assert arrived < count, f"all messages arrived before {victim} could be killed"
-        self.log(f"killing {victim} after {arrived:,} messages")
+    def _before_kill(self, victim: str, gate: Gate) -> None:
+        assert gate.wait_until_reached(TIMEOUT_S), f"only {gate.passed:,} deliveries"
+        self.log(f"killing {victim} after {gate.passed:,} deliveries")
 
     def _count(self, prefix: str) -> int:
         """Return the number of messages in amqbroker's queues whose names have the prefix."""

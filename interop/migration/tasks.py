@@ -40,14 +40,19 @@ def record(number: int) -> None:
         done.write(f"{number}\n")
 
 
-def send(uri: str, count: int) -> None:
-    """Declare the queues as a worker would, and send countdown tasks."""
+def declare(uri: str) -> None:
+    """Declare the queues as a worker would."""
     app.conf.broker_url = uri
     with app.connection() as connection:
         queue = app.amqp.queues[app.conf.task_default_queue]
         queue(connection.default_channel).declare()
         delays.declare_native_delayed_delivery_exchanges_and_queues(connection, "quorum")
         delays.bind_queue_to_native_delayed_delivery_exchange(connection, queue)
+
+
+def send(uri: str, count: int) -> None:
+    """Declare the queues, and send countdown tasks."""
+    declare(uri)
     for number in range(count):
         record.apply_async([number], countdown=_COUNTDOWNS_S[number % len(_COUNTDOWNS_S)])
     app.close()
@@ -76,4 +81,5 @@ def worker(uri: str, done: Path) -> Iterator[None]:
         try:
             yield
         finally:
-            process.kill()
+            # A task is acknowledged before it runs, so killing the worker could lose one.
+            process.terminate()
