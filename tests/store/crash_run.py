@@ -10,19 +10,21 @@ from tests.support.store.segments import SegmentStore
 
 
 class Run:
-    """Publishes, moves to segments and back, settles, defines and restarts; notes what the disk has
-    promised."""
+    """A workload of publishes, page-outs, acks, definitions and restarts.
+
+    It records which changes are durable.
+    """
 
     def __init__(self, disk: FakeDisk) -> None:
         self.disk = disk
         self.confirmed: dict[bytes, int] = {}  # body: queue
         self.tried: set[bytes] = set()
-        self.settled: set[bytes] = set()  # perhaps still on disk
-        self.forgotten: set[bytes] = set()  # settled, and the disk knows
-        self.definitions: list[dict[bytes, bytes]] = [{}]  # any of these may be found
+        self.settled: set[bytes] = set()  # settled, but possibly still on disk
+        self.forgotten: set[bytes] = set()  # settled durably
+        self.definitions: list[dict[bytes, bytes]] = [{}]  # any of these may be recovered
 
     def all(self) -> None:
-        """The whole run."""
+        """Run the whole workload."""
         for start in range(3):
             store = SegmentStore(self.disk, file_bytes_max=250)
             waiting: list[Entry] = [
@@ -40,7 +42,7 @@ class Run:
             self.disk.keys.rotate()
 
     def step(self, store: SegmentStore, waiting: list[Entry], name: bytes) -> list[Entry]:
-        """One batch: a definition, a fanout, a message that dies at once, settles."""
+        """Commit a definition, a fanout, a message that is settled at once, and some acks."""
         store.journal.define(b"last", name)
         self.definitions.append({b"last": name})
         body = b"body " + name + bytes(40)
@@ -59,7 +61,7 @@ class Run:
 
     @staticmethod
     def move(store: SegmentStore, waiting: list[Entry]) -> list[Entry]:
-        """What queue 1 has in the journal goes to a segment, and is read from there."""
+        """Page out queue 1's journaled messages, and read them back."""
         moved = [each for each in waiting if each.queue_id == 1 and each.file != IN_SEGMENT]
         if len(moved) < 2:
             return waiting
@@ -69,11 +71,11 @@ class Run:
 
     @staticmethod
     def key(entry: Entry) -> bytes:
-        """A body in a queue."""
+        """Return a key that identifies a message within its queue."""
         return b"%d:" % entry.queue_id + entry.message.body
 
     def check(self) -> None:
-        """Open the folder and compare."""
+        """Recover the directory, and compare it with the model."""
         recovered = Store(self.disk).recovered
         assert recovered.problems == []
         assert recovered.definitions in self.definitions

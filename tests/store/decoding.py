@@ -17,7 +17,7 @@ from amqbroker.store.records import (
 
 
 class Collector(RecordVisitor):
-    """Keeps what it is told, a message as its fields."""
+    """Collects each visited record as a tuple of its fields."""
 
     def __init__(self, data: bytes) -> None:
         self.data = data
@@ -66,7 +66,7 @@ class Collector(RecordVisitor):
 
 
 def records_of(batch: Batch, seed: bytes = bytes(8)) -> list[tuple[object, ...]]:
-    """What is in a batch."""
+    """Decode the records in a batch."""
     header = file_header(JOURNAL_MAGIC, batch.file_number, seed)
     data = b"".join(batch.chunks if batch.starts_file else [header, *batch.chunks])
     collector = Collector(data)

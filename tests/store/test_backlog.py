@@ -17,7 +17,7 @@ from tests.support.store.journal import SEED, Store, take
 from tests.support.store.segments import WRITER, SegmentStore, bodies_of, damage
 
 
-def test_a_pending_entry_goes_to_its_segment_only() -> None:
+def test_an_entry_paged_out_before_its_batch_is_written_only_to_the_segment() -> None:
     store = SegmentStore(FakeDisk())
     entries = store.put(1, 2)
     assert entries[0].state == PENDING
@@ -32,8 +32,8 @@ def test_a_pending_entry_goes_to_its_segment_only() -> None:
     assert bodies_of(again.read_all()) == [1, 2]
 
 
-def test_what_is_appended_between_two_batches_is_one_write_and_one_record() -> None:
-    """Each write is synced on its own."""
+def test_segment_appends_between_two_batches_are_coalesced_into_one_write() -> None:
+    """Every separate write would need its own fsync."""
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.move(store.put(2, transient=True))
@@ -46,7 +46,7 @@ def test_what_is_appended_between_two_batches_is_one_write_and_one_record() -> N
     assert bodies_of(SegmentStore(store.disk).read_all()) == [1, 3]
 
 
-def test_what_is_appended_while_a_batch_is_written_is_read_after_the_next_one() -> None:
+def test_an_append_during_a_batch_is_readable_only_after_the_next_batch() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     batch = store.journal.take_batch()
@@ -59,7 +59,7 @@ def test_what_is_appended_while_a_batch_is_written_is_read_after_the_next_one() 
     assert bodies_of(store.read_all()) == [2]
 
 
-def test_the_journal_forgets_what_went_to_segments_before_its_batch() -> None:
+def test_paged_out_entries_leave_the_pending_journal_batch() -> None:
     store = SegmentStore(FakeDisk())
     stay = store.put(1)
     store.move(store.put(2, 3))
@@ -70,7 +70,7 @@ def test_the_journal_forgets_what_went_to_segments_before_its_batch() -> None:
     assert 0 < store.journal.encoded_bytes() * 3 == before
 
 
-def test_what_a_broken_disk_did_not_take_is_read_from_memory() -> None:
+def test_unwritten_segment_data_is_read_from_memory_after_a_disk_failure() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     assert store.journal.take_batch() is not None
@@ -84,7 +84,7 @@ def test_what_a_broken_disk_did_not_take_is_read_from_memory() -> None:
     assert bodies_of(store.read_all()) == [1, 2]
 
 
-def test_nothing_can_be_read_before_it_is_synced() -> None:
+def test_segment_data_is_not_readable_until_it_is_synced() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     assert store.backlog.unread == 1
@@ -107,7 +107,7 @@ def test_segments_are_sealed_and_read_in_order() -> None:
     assert store.backlog.unread == 0
 
 
-def test_a_piece_smaller_than_a_block_is_asked_for_again_in_full() -> None:
+def test_a_read_smaller_than_a_block_is_repeated_with_the_full_size() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2))
     store.commit()
@@ -117,7 +117,7 @@ def test_a_piece_smaller_than_a_block_is_asked_for_again_in_full() -> None:
     assert bodies_of(store.read(10)) == [1, 2]
 
 
-def test_only_one_read_at_a_time() -> None:
+def test_a_backlog_allows_only_one_outstanding_read() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -125,7 +125,7 @@ def test_only_one_read_at_a_time() -> None:
     assert store.backlog.next_read(100) is None
 
 
-def test_a_file_goes_when_all_of_it_is_settled() -> None:
+def test_a_segment_is_deleted_when_all_its_messages_are_settled() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3))
     store.move(store.put(4))
@@ -144,7 +144,7 @@ def test_a_file_goes_when_all_of_it_is_settled() -> None:
     assert store.segments() == []
 
 
-def test_settled_messages_do_not_come_back() -> None:
+def test_settled_messages_in_a_segment_are_not_recovered() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3, 4))
     store.commit()
@@ -158,7 +158,7 @@ def test_settled_messages_do_not_come_back() -> None:
     assert bodies_of(again.read_all()) == [1, 3, 4]
 
 
-def test_transient_messages_share_the_segment_and_are_gone_after_a_start() -> None:
+def test_transient_messages_in_a_durable_segment_are_not_recovered() -> None:
     store = SegmentStore(FakeDisk())
     entries = store.put(1) + store.put(2, transient=True) + store.put(3)
     store.move(entries)
@@ -170,7 +170,7 @@ def test_transient_messages_share_the_segment_and_are_gone_after_a_start() -> No
     assert bodies_of(again.read_all()) == [1, 3]
 
 
-def test_what_is_transient_at_the_end_of_a_segment_may_be_cut_off_by_a_crash() -> None:
+def test_a_crash_may_truncate_a_segments_transient_tail_without_damage() -> None:
     disk = FakeDisk()
     store = SegmentStore(disk, file_bytes_max=300)
     store.move(store.put(0))
@@ -192,7 +192,7 @@ def test_what_is_transient_at_the_end_of_a_segment_may_be_cut_off_by_a_crash() -
     assert [entry.message.body for entry in again.read()] == [b"0"]
 
 
-def test_a_segment_of_transient_messages_is_neither_synced_nor_named() -> None:
+def test_a_transient_segment_is_neither_synced_nor_journaled() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, transient=True))
     batch = store.commit()
@@ -203,7 +203,7 @@ def test_a_segment_of_transient_messages_is_neither_synced_nor_named() -> None:
     assert SegmentStore(store.disk).segments() == []
 
 
-def test_its_file_goes_as_soon_as_it_is_read() -> None:
+def test_a_transient_segment_is_deleted_as_soon_as_it_is_read() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, transient=True))
     store.commit()
@@ -212,8 +212,8 @@ def test_its_file_goes_as_soon_as_it_is_read() -> None:
     assert store.segments() == []
 
 
-def test_purging_what_was_not_read() -> None:
-    """Of the segment that is being read, of later ones, and of one that is not written yet."""
+def test_drop_unread_removes_only_the_unread_messages() -> None:
+    """They are in the segment being read, in a later one, and in one that is not written yet."""
     store = SegmentStore(FakeDisk())
     for first in range(0, 8, 2):
         store.move(store.put(first, first + 1))
@@ -234,7 +234,7 @@ def test_purging_what_was_not_read() -> None:
     assert again.recovered.problems == []
 
 
-def test_after_a_purge_a_new_segment_begins() -> None:
+def test_a_new_segment_is_started_after_a_purge() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -246,7 +246,7 @@ def test_after_a_purge_a_new_segment_begins() -> None:
     assert bodies_of(store.read_all()) == [2]
 
 
-def test_a_read_that_comes_after_a_purge_is_known_by_its_generation() -> None:
+def test_a_purge_invalidates_an_outstanding_read() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -256,7 +256,7 @@ def test_a_read_that_comes_after_a_purge_is_known_by_its_generation() -> None:
     assert piece.generation != store.backlog.generation
 
 
-def test_a_deleted_queue_leaves_nothing() -> None:
+def test_deleting_a_queue_deletes_its_segments() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3, 4))
     store.commit()
@@ -267,7 +267,7 @@ def test_a_deleted_queue_leaves_nothing() -> None:
     assert store.segments() == []
 
 
-def test_segments_of_a_queue_that_nobody_claims_go() -> None:
+def test_segments_of_an_undefined_queue_are_deleted_at_startup() -> None:
     disk = FakeDisk()
     store = SegmentStore(disk)
     store.publish(b"keeps the journal file", 2)
@@ -278,13 +278,13 @@ def test_segments_of_a_queue_that_nobody_claims_go() -> None:
     assert again.journal.drop_unopened_queues() == 2
     again.commit()
     assert [name for name in disk.names() if name.startswith("queues/")] == []
-    # Nobody misses them, though the journal file that named them is still there.
+    # They are not reported as missing, although a remaining journal file refers to them.
     disk.crash(kept_changes=~0)
     assert Store(disk, queue_ids=(2,)).recovered.problems == []
 
 
-def test_transient_messages_that_are_read_again_cost_no_others() -> None:
-    """They were given back when their segment had nothing else yet."""
+def test_rereading_evicted_transient_messages_loses_no_durable_message() -> None:
+    """They were evicted while their segment had only transient messages."""
     store = SegmentStore(FakeDisk())
     for number in (1, 2):
         store.move(store.put(number, transient=True))
@@ -304,7 +304,7 @@ def test_transient_messages_that_are_read_again_cost_no_others() -> None:
     assert bodies_of(SegmentStore(store.disk).read_all()) == [3]
 
 
-def test_a_snapshot_names_segments_and_what_is_settled_in_them() -> None:
+def test_a_snapshot_records_segments_and_their_settled_ranges() -> None:
     disk = FakeDisk()
     store = SegmentStore(disk, file_bytes_max=300)
     store.move(store.put(1, 2, 3, 4, 5))
@@ -322,8 +322,8 @@ def test_a_snapshot_names_segments_and_what_is_settled_in_them() -> None:
     assert bodies_of(again.read_all()) == [2, 3, 5]
 
 
-def test_numbers_of_segments_are_not_given_twice() -> None:
-    """Even if the one before is gone: its records are still in the journal."""
+def test_segment_numbers_are_not_reused_after_a_restart() -> None:
+    """The journal may still have records about the deleted segment."""
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -339,7 +339,7 @@ def test_numbers_of_segments_are_not_given_twice() -> None:
     assert bodies_of(SegmentStore(again.disk).read_all()) == [2]
 
 
-def test_a_segment_that_was_there_at_the_start_is_not_written_to() -> None:
+def test_a_recovered_segment_is_never_appended_to() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -352,7 +352,7 @@ def test_a_segment_that_was_there_at_the_start_is_not_written_to() -> None:
     assert bodies_of(again.read_all()) == [1, 2]
 
 
-def test_bytes_behind_what_the_journal_names_do_not_count() -> None:
+def test_segment_bytes_beyond_the_journaled_size_are_ignored() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1))
     store.commit()
@@ -364,7 +364,7 @@ def test_bytes_behind_what_the_journal_names_do_not_count() -> None:
     assert again.problems == []
 
 
-def test_after_a_clean_stop_those_that_were_delivered_are_marked() -> None:
+def test_a_clean_stop_marks_only_delivered_segment_messages_as_redelivered() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3, 4))
     store.commit()
@@ -381,7 +381,7 @@ def test_after_a_clean_stop_those_that_were_delivered_are_marked() -> None:
     assert SegmentStore(again.disk).backlog.redelivered.items() == [(2, 2)]
 
 
-def test_after_a_crash_all_are_marked() -> None:
+def test_a_crash_marks_all_segment_messages_as_redelivered() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3))
     store.move(store.put(4))
@@ -390,7 +390,7 @@ def test_after_a_crash_all_are_marked() -> None:
     assert SegmentStore(store.disk).backlog.redelivered.items() == [(0, 3)]
 
 
-def test_a_damaged_block_is_left_out_and_its_file_kept() -> None:
+def test_a_damaged_block_is_skipped_and_its_segment_is_kept_as_damaged() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2))
     store.move(store.put(3))
@@ -414,7 +414,7 @@ def test_a_damaged_block_is_left_out_and_its_file_kept() -> None:
     assert again.segments() == [segment_name(1, 1) + DAMAGED_SUFFIX]
 
 
-def test_a_read_that_fails_is_stepped_over() -> None:
+def test_a_failed_segment_read_is_skipped() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 3))
     store.move(store.put(4))
@@ -425,7 +425,7 @@ def test_a_read_that_fails_is_stepped_over() -> None:
     assert store.backlog.unread == 0
 
 
-def test_a_file_that_ends_too_soon_is_reported() -> None:
+def test_a_truncated_segment_is_reported_when_read() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2))
     store.move(store.put(3))
@@ -437,7 +437,7 @@ def test_a_file_that_ends_too_soon_is_reported() -> None:
     assert store.problems[-1][1] == "the file ends unexpectedly"
 
 
-def test_unnamed_segments_are_kept_aside_if_the_journal_is_damaged() -> None:
+def test_unreferenced_segments_are_set_aside_if_the_journal_is_damaged() -> None:
     store = SegmentStore(FakeDisk())
     store.journal.define(b"k", b"v")
     store.commit()
@@ -455,7 +455,7 @@ def test_unnamed_segments_are_kept_aside_if_the_journal_is_damaged() -> None:
     assert again.segments() == [segment_name(1, 1) + DAMAGED_SUFFIX]
 
 
-def test_a_segment_knows_what_of_it_lives() -> None:
+def test_a_segment_counts_its_unsettled_messages() -> None:
     segment = Segment(1, 1, bytes(8), 10)
     segment.count = 5
     segment.settled.add(10, 12)
@@ -465,7 +465,7 @@ def test_a_segment_knows_what_of_it_lives() -> None:
 
 
 def put_expiring(store: SegmentStore, *deadlines: int) -> list[Entry]:
-    """Messages with these deadlines, moved to segments."""
+    """Append messages with the given deadlines, and move them to a segment."""
     entries = store.put(*range(len(deadlines)))
     for entry, deadline in zip(entries, deadlines, strict=True):
         entry.expires_at = deadline
@@ -485,7 +485,7 @@ def test_the_bytes_of_unread_bodies_are_counted() -> None:
     assert store.backlog.unread_bytes == 0
 
 
-def test_a_start_estimates_the_bytes_of_a_segment_that_was_settled_in_part() -> None:
+def test_recovery_estimates_the_bytes_of_a_partly_settled_segment() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, 2, 7777))
     store.move(store.put(88888, transient=True))
@@ -501,7 +501,7 @@ def test_a_start_estimates_the_bytes_of_a_segment_that_was_settled_in_part() -> 
     assert again.backlog.unread_bytes == 0
 
 
-def test_a_segment_knows_its_first_and_last_deadline() -> None:
+def test_a_segment_records_its_earliest_and_latest_deadline() -> None:
     store = SegmentStore(FakeDisk())
     put_expiring(store, 70, 50, 60)
     put_expiring(store, 80, 0)
@@ -527,7 +527,7 @@ def test_the_next_segment_can_be_dropped_without_reading_it() -> None:
     assert bodies_of(store.read_all()) == [4, 5, 6]
 
 
-def test_of_a_segment_that_was_read_in_part_the_rest_can_be_dropped() -> None:
+def test_the_rest_of_a_partly_read_segment_can_be_dropped() -> None:
     store = SegmentStore(FakeDisk())
     store.journal.segments.messages_max = 4
     store.move(store.put(1, 2))
@@ -552,11 +552,11 @@ def test_of_a_segment_that_was_read_in_part_the_rest_can_be_dropped() -> None:
 
 @pytest.mark.parametrize("holds", [False, True])
 @pytest.mark.parametrize("room", range(0, 700, 20))
-def test_a_crash_after_a_refused_batch_does_not_bring_back_what_it_said(
-    room: int, holds: bool
-) -> None:
-    """The batch began a journal file, whose deletion the crash undoes, and moved a message to a
-    segment, which was cut again."""
+def test_a_crash_after_a_refused_batch_does_not_replay_its_records(room: int, holds: bool) -> None:
+    """The batch started a journal file and moved a message to a segment.
+
+    The rollback deleted the file and truncated the segment, but the crash undoes the deletion.
+    """
     disk = FakeDisk()
     holding = PinnedDisk(disk)
     store = SegmentStore(disk)
@@ -591,7 +591,7 @@ def test_a_crash_after_a_refused_batch_does_not_bring_back_what_it_said(
     assert len(found) + len(again.read_all()) == 2
 
 
-def test_what_is_out_for_delivery_is_not_to_be_read() -> None:
+def test_a_segment_of_unacked_messages_is_not_scheduled_for_reading() -> None:
     store = SegmentStore(FakeDisk())
     out = store.put(1, 2)
     store.move(store.put(3, 4))

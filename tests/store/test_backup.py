@@ -24,7 +24,7 @@ from tests.support.store.journal import make_message, take, write
 
 
 class Folder:
-    """A data folder with one durable queue, and another that is not."""
+    """A real data directory with the durable queue 1. Queue 9 is transient."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -32,7 +32,7 @@ class Folder:
         self.log: QueueLog = self.data.journal.open_queue(1)
 
     def publish(self, *messages: bytes) -> list[Entry]:
-        """Messages, durably."""
+        """Append messages, and write them to disk."""
         entries = []
         for body in messages:
             entry = Entry(make_message(body), 1, self.log.next_index)
@@ -42,29 +42,29 @@ class Folder:
         return entries
 
     def page_out(self, entries: list[Entry]) -> None:
-        """Into the open segment."""
+        """Move entries to the open segment, and write them to disk."""
         self.log.backlog.append(SegmentWriter(), entries)
         self.log.moved_to_segment(entries)
         anyio.run(self.write)
 
     async def write(self) -> None:
-        """The next batch."""
+        """Write the next batch."""
         batch = take(self.data.journal)
         await write(self.data.writer, batch)
         self.data.journal.synced(batch.position)
 
     def growing(self) -> GrowingFiles:
-        """As the node tells it."""
+        """Return the files that are still growing, as a node reports them."""
         return GrowingFiles(set(self.log.backlog.growing_segments()), {9})
 
     def back_up(self, destination: Path) -> Backup:
-        """A whole backup."""
+        """Make a complete backup."""
         return anyio.run(self.data.backup, destination, self.growing)
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Folder]:
-    """Two sealed journal files, a sealed segment and an open one, a snapshot, and a stray."""
+    """A directory with journal files, a snapshot, and sealed, open and transient segments."""
     made = Folder(tmp_path / "data")
     made.page_out(made.publish(*[b"%d" % number + bytes(500) for number in range(6)]))
     made.log.backlog.seal()
@@ -77,7 +77,7 @@ def folder(tmp_path: Path) -> Iterator[Folder]:
 
 
 def numbers(path: Path) -> list[bytes]:
-    """What the queue of a copy holds, the first byte of each body."""
+    """Verify a backup, and return the first byte of each of its messages."""
     report = inspect_directory(RealDisk(path))
     assert [str(problem) for problem in report.problems + report.notes] == []
     copy = open_data_directory(path)
@@ -91,7 +91,9 @@ def numbers(path: Path) -> list[bytes]:
 EXPECTED = [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7", b"8", b"9", b"l"]
 
 
-def test_a_copy_holds_all(folder: Folder, tmp_path: Path) -> None:
+def test_a_backup_contains_all_durable_messages_and_no_transient_files(
+    folder: Folder, tmp_path: Path
+) -> None:
     result = folder.back_up(tmp_path / "copy")
     names = sorted(os.listdir(tmp_path / "copy") + os.listdir(tmp_path / "copy" / "queues"))
     assert not (tmp_path / "copy" / "queues" / "9-1.seg").exists()
@@ -100,7 +102,9 @@ def test_a_copy_holds_all(folder: Folder, tmp_path: Path) -> None:
     assert numbers(tmp_path / "copy") == EXPECTED
 
 
-def test_what_is_sealed_is_linked_and_what_grows_is_copied(folder: Folder, tmp_path: Path) -> None:
+def test_sealed_files_are_hard_linked_and_growing_files_are_copied(
+    folder: Folder, tmp_path: Path
+) -> None:
     copy = tmp_path / "copy"
     result = folder.back_up(copy)
     journals = sorted(name for name in os.listdir(copy) if name.startswith("journal-"))
@@ -111,7 +115,7 @@ def test_what_is_sealed_is_linked_and_what_grows_is_copied(folder: Folder, tmp_p
     }
     assert linked == {*journals[:-1], segment_name(1, 1)}
     assert result.linked_files == len(linked)
-    # The broker goes on; the copy does not change.
+    # Later writes do not change the backup.
     before = {name: (copy / name).read_bytes() for name in (*journals, segment_name(1, 2))}
     folder.page_out(folder.publish(b"after"))
     assert {name: (copy / name).read_bytes() for name in before} == before
@@ -125,7 +129,7 @@ def fail_with(number: int) -> Callable[..., None]:
 
 
 @pytest.mark.parametrize("number", [errno.EXDEV, errno.EPERM, errno.EMLINK, errno.EOPNOTSUPP])
-def test_without_links_all_is_copied(
+def test_all_files_are_copied_if_hard_links_are_unavailable(
     folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     monkeypatch.setattr(os, "link", fail_with(number))
@@ -135,7 +139,7 @@ def test_without_links_all_is_copied(
 
 
 @pytest.mark.parametrize("call", ["link", "open", "pwrite", "fsync", "rename", "stat"])
-def test_a_backup_that_fails_leaves_nothing(
+def test_a_failed_backup_leaves_no_files_behind(
     folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     before = sorted(os.listdir(tmp_path))
@@ -145,7 +149,7 @@ def test_a_backup_that_fails_leaves_nothing(
         else:
             patch.setattr(os, call, fail_with(errno.EIO))
         if call in ("stat", "open"):
-            # The removal needs these as well.
+            # `shutil.rmtree` needs these calls too.
             patch.setattr(shutil, "rmtree", remove_tree)
         with pytest.raises(DiskError, match=r"File exists|Input/output error"):
             folder.back_up(tmp_path / "copy")
@@ -153,10 +157,10 @@ def test_a_backup_that_fails_leaves_nothing(
     assert folder.back_up(tmp_path / "copy").files > 0
 
 
-def test_a_backup_whose_name_is_not_on_disk_is_none(
+def test_a_backup_is_removed_if_its_parent_directory_cannot_be_synced(
     folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It has its name already when the folder above it cannot be synced."""
+    """The backup already has its final name at that point."""
     before = sorted(os.listdir(tmp_path))
     fsync = os.fsync
 
@@ -175,7 +179,7 @@ def test_a_backup_whose_name_is_not_on_disk_is_none(
 
 
 def remove_tree(path: Path, ignore_errors: bool) -> None:
-    """Without os.open and os.stat."""
+    """Remove a backup without calling `os.open` or `os.stat`."""
     for name in os.listdir(path / "queues"):
         (path / "queues" / name).unlink()
     (path / "queues").rmdir()
@@ -184,10 +188,10 @@ def remove_tree(path: Path, ignore_errors: bool) -> None:
     path.rmdir()
 
 
-def test_all_is_on_disk_before_a_copy_has_its_name(
+def test_a_backup_is_fully_synced_before_its_final_rename(
     folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A power cut leaves a whole copy, or one that is called partial."""
+    """A power failure leaves either a complete backup or one named `.partial`."""
     synced: set[int] = set()
     seen: list[str] = []
     fsync, rename = os.fsync, os.rename
@@ -198,7 +202,7 @@ def test_all_is_on_disk_before_a_copy_has_its_name(
 
     def check(old: Path, new: Path) -> None:
         for path in [old, *old.rglob("*")]:
-            # What is linked is of files that nobody writes to any more, synced when they were.
+            # Hard-linked files are sealed, and were synced when they were written.
             if path.is_dir() or path.stat().st_nlink == 1:
                 assert path.stat().st_ino in synced, path
             seen.append(path.name)
@@ -214,7 +218,9 @@ def test_all_is_on_disk_before_a_copy_has_its_name(
     assert numbers(tmp_path / "copy") == EXPECTED
 
 
-def test_nothing_is_overwritten(folder: Folder, tmp_path: Path) -> None:
+def test_a_backup_does_not_overwrite_an_existing_destination(
+    folder: Folder, tmp_path: Path
+) -> None:
     for name in ("copy", "copy.partial"):
         there = tmp_path / name
         there.mkdir()
@@ -227,7 +233,7 @@ def test_nothing_is_overwritten(folder: Folder, tmp_path: Path) -> None:
         folder.back_up(tmp_path / "copy")
 
 
-def test_a_copy_does_not_lie_in_what_it_copies(folder: Folder) -> None:
+def test_an_invalid_backup_destination_is_refused(folder: Folder) -> None:
     with pytest.raises(DiskError, match="is inside the data directory"):
         folder.back_up(folder.path / "copy")
     with pytest.raises(DiskError, match="absolute path"):
@@ -239,8 +245,10 @@ def test_a_copy_does_not_lie_in_what_it_copies(folder: Folder) -> None:
         folder.back_up(folder.path.parent / "circle" / "copy")
 
 
-def test_files_that_go_during_a_backup_are_in_it(folder: Folder, tmp_path: Path) -> None:
-    """Everything is settled while the backup copies: the copy has it all, the folder nothing."""
+def test_files_deleted_during_a_backup_are_still_in_the_backup(
+    folder: Folder, tmp_path: Path
+) -> None:
+    """Their deletion from the data directory is deferred until the copy is complete."""
     names = sorted(os.listdir(folder.path / "queues"))
 
     async def run() -> None:
@@ -263,8 +271,8 @@ def test_files_that_go_during_a_backup_are_in_it(folder: Folder, tmp_path: Path)
     assert numbers(tmp_path / "copy") == EXPECTED
 
 
-def test_a_segment_that_goes_afterwards_is_whole_in_the_copy(tmp_path: Path) -> None:
-    """Large segments get shorter before they go, and a link has the same bytes."""
+def test_deleting_a_segment_does_not_truncate_its_hard_link_in_a_backup(tmp_path: Path) -> None:
+    """Large segments are normally truncated in steps before they are deleted."""
     folder = Folder(tmp_path / "data")
     folder.page_out(folder.publish(b"0" + bytes(9 << 20), b"1" + bytes(9 << 20)))
     folder.log.backlog.seal()
@@ -278,7 +286,7 @@ def test_a_segment_that_goes_afterwards_is_whole_in_the_copy(tmp_path: Path) -> 
     assert numbers(tmp_path / "copy") == [b"0", b"1", b"l"]
 
 
-def test_no_batch_is_written_while_names_are_noted(folder: Folder) -> None:
+def test_no_batch_is_written_while_a_backup_lists_the_files(folder: Folder) -> None:
     async def run() -> None:
         entry = Entry(make_message(b"x"), 1, folder.log.next_index)
         folder.log.append(entry)
@@ -294,7 +302,7 @@ def test_no_batch_is_written_while_names_are_noted(folder: Folder) -> None:
     anyio.run(run)
 
 
-def test_a_cancelled_backup_leaves_nothing_and_lets_files_go(
+def test_a_cancelled_backup_is_removed_and_unpins_the_files(
     folder: Folder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     before = sorted(os.listdir(tmp_path))
@@ -318,7 +326,7 @@ def test_a_cancelled_backup_leaves_nothing_and_lets_files_go(
     assert os.listdir(folder.path / "queues") == ["9-1.seg"]
 
 
-def test_one_backup_at_a_time(folder: Folder, tmp_path: Path) -> None:
+def test_a_second_concurrent_backup_is_refused(folder: Folder, tmp_path: Path) -> None:
     async def run() -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(folder.data.backup, tmp_path / "one", folder.growing)

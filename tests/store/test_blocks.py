@@ -16,8 +16,8 @@ from tests.support.store.journal import SEED, make_message
 HEADER = file_header(JOURNAL_MAGIC, 7, SEED)
 
 
-def test_a_client_cannot_plant_blocks() -> None:
-    # The body is a block as another file of ours might hold it: it has another seed.
+def test_a_block_embedded_in_a_message_body_is_not_read_as_a_block() -> None:
+    # The body is a valid block of another journal file, which has a different seed.
     planted = BlockWriter(100)
     planted.begin(header_crc(file_header(JOURNAL_MAGIC, 7, bytes(8))))
     planted.define(b"user", b"evil")
@@ -31,7 +31,7 @@ def test_a_client_cannot_plant_blocks() -> None:
     assert reader.tail_offset == FILE_HEADER_BYTES
 
 
-def test_an_older_block_is_not_taken_for_the_next_one() -> None:
+def test_a_stale_block_is_not_read_as_the_next_block() -> None:
     writer = BlockWriter(0)
     writer.begin(header_crc(HEADER))
     writer.define(b"key", b"old")
@@ -45,7 +45,7 @@ def test_an_older_block_is_not_taken_for_the_next_one() -> None:
     assert reader.tail_offset == FILE_HEADER_BYTES + 2 * len(old)
 
 
-def test_the_crc_of_a_damaged_header_is_guessed_from_the_first_block() -> None:
+def test_the_crc_of_a_damaged_header_is_recovered_from_the_first_block() -> None:
     writer = BlockWriter(0)
     writer.begin(header_crc(HEADER))
     writer.define(b"key", b"value")

@@ -11,6 +11,6 @@ from amqbroker.store.checksum import crc32
 
 
 @given(st.binary(max_size=5000), st.binary(max_size=300), st.integers(0, 16))
-def test_it_is_zlibs(data: bytes, before: bytes, start: int) -> None:
+def test_crc32_matches_zlib(data: bytes, before: bytes, start: int) -> None:
     assert crc32(data) == zlib.crc32(data)
     assert crc32(memoryview(data)[start:], crc32(before)) == zlib.crc32(before + data[start:])

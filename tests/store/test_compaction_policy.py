@@ -11,7 +11,7 @@ FEW = FILE_BYTES // SPARSE_DIVISOR // MESSAGE_OVERHEAD_BYTES
 
 
 def files(*live: int) -> list[JournalFile]:
-    """Files with so many entries."""
+    """Return journal files with the given numbers of live entries."""
     found = []
     for number, count in enumerate(live, 1):
         file = JournalFile(number)
@@ -20,7 +20,7 @@ def files(*live: int) -> list[JournalFile]:
     return found
 
 
-def test_the_oldest_of_too_many_is_named_once() -> None:
+def test_the_oldest_excess_file_is_selected_once() -> None:
     old = CompactionPolicy()
     assert old.select_excess_file(files(*[9] * FILES_MAX), FILE_BYTES, 0) == 0
     crowd = files(*[9] * (FILES_MAX + 1))
@@ -30,7 +30,7 @@ def test_the_oldest_of_too_many_is_named_once() -> None:
     assert old.select_excess_file([*crowd[1:], *files(9)], FILE_BYTES, 0) == 2
 
 
-def test_a_sparse_file_is_named_once_the_next_one_has_begun() -> None:
+def test_a_sparse_file_is_selected_once_it_is_no_longer_the_current_file() -> None:
     old = CompactionPolicy()
     assert old.select_sparse_file(files(FEW), FILE_BYTES) == 0
     assert old.select_sparse_file(files(FEW + 1, 9), FILE_BYTES) == 0
@@ -39,7 +39,7 @@ def test_a_sparse_file_is_named_once_the_next_one_has_begun() -> None:
     assert old.select_sparse_file(files(FEW, 9), FILE_BYTES) == 0
 
 
-def test_a_sparse_file_with_large_messages_can_be_one_of_too_many_later() -> None:
+def test_a_file_selected_as_sparse_can_later_be_selected_as_excess() -> None:
     old = CompactionPolicy()
     crowd = files(*[1] * (FILES_MAX + 1))
     assert old.select_sparse_file(crowd, FILE_BYTES) == 1

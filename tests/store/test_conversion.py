@@ -1,4 +1,7 @@
-"""Copies of a data directory in another form. tests/cli/test_convert.py covers the command."""
+"""Encrypting, decrypting and rekeying a copy of a data directory.
+
+tests/cli/test_convert.py covers the command.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def state_of(disk: FakeDisk, keyring: Keyring | None) -> object:
     return messages, recovered.definitions, recovered.next_index, recovered.clean
 
 
-def test_a_round_trip_restores_every_byte() -> None:
+def test_encrypting_rekeying_and_decrypting_restores_every_byte() -> None:
     plain = filled_disk(is_encrypted=False)
     encrypted = converted(plain, None, make_keyring(1))
     assert not any(b"secret" in data for data in contents(encrypted).values())
@@ -40,7 +43,7 @@ def test_a_round_trip_restores_every_byte() -> None:
 
 
 @pytest.mark.parametrize("call", range(3, 260, 9))
-def test_a_copy_made_after_a_crash_recovers_the_same_state(call: int) -> None:
+def test_a_conversion_after_a_crash_recovers_the_same_state(call: int) -> None:
     disk = FakeDisk(is_encrypted=call % 2 == 0)
     disk.fail_at_call = call
     with suppress(DiskError):
@@ -53,7 +56,7 @@ def test_a_copy_made_after_a_crash_recovers_the_same_state(call: int) -> None:
     assert findings == [str(each) for each in inspect_directory(disk, old).problems]
 
 
-def test_other_features_are_kept() -> None:
+def test_a_conversion_keeps_the_other_feature_flags() -> None:
     store = Store(filled_disk())
     store.journal.require_feature(STREAMS)
     store.journal.define(b"stream", b"definition")

@@ -13,7 +13,7 @@ from tests.support.store.journal import Store, make_message
 
 
 def written(index: int, deliveries: int, file: int = 1) -> Entry:
-    """An entry that is on disk."""
+    """Return an entry in the `WRITTEN` state."""
     entry = Entry(make_message(b"m"), 1, index)
     entry.state = WRITTEN
     entry.file = file
@@ -21,7 +21,7 @@ def written(index: int, deliveries: int, file: int = 1) -> Entry:
     return entry
 
 
-def test_the_last_count_before_a_batch_is_recorded() -> None:
+def test_only_the_latest_delivery_count_is_recorded_in_a_batch() -> None:
     counts = DeliveryCounts({})
     assert counts.record(written(4, 1))
     assert not counts.record(written(7, 3))
@@ -31,7 +31,7 @@ def test_the_last_count_before_a_batch_is_recorded() -> None:
     assert counts.record(written(4, 3))
 
 
-def test_counts_of_messages_in_segments_are_kept_as_long_as_those() -> None:
+def test_delivery_counts_are_cached_only_for_messages_in_segments() -> None:
     backlog = Backlog(1, SegmentOutbox(bytes(8)))
     counts = DeliveryCounts({99: 5})
     counts.record(written(1, 2))
@@ -42,12 +42,12 @@ def test_counts_of_messages_in_segments_are_kept_as_long_as_those() -> None:
         counts.current_count(2, 4),
         counts.current_count(99, 0),
     ) == (1, 3, 4, 5)
-    # No segment has any of them.
+    # The backlog has no segments, so the counts are discarded.
     assert counts.for_snapshot(backlog) == []
     assert counts.current_count(2, 1) == 1
 
 
-def test_a_start_knows_the_largest_count() -> None:
+def test_recovery_restores_the_highest_delivery_count() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = [*store.publish(b"a", 1), *store.publish(b"b", 1), *store.publish(b"c", 1)]
@@ -64,7 +64,7 @@ def test_a_start_knows_the_largest_count() -> None:
     assert [entry.deliveries for entry in found] == [0, 2, 40_000]
 
 
-def test_counts_alone_are_a_batch_that_nobody_waits_for() -> None:
+def test_a_batch_of_only_delivery_counts_is_delayed_and_not_synced() -> None:
     store = Store(FakeDisk())
     (entry,) = store.publish(b"a", 1)
     store.commit()
@@ -79,7 +79,7 @@ def test_counts_alone_are_a_batch_that_nobody_waits_for() -> None:
     assert not batch.sync
 
 
-def test_what_is_not_written_or_deleted_needs_no_record() -> None:
+def test_unwritten_or_deleted_messages_need_no_delivery_count_record() -> None:
     store = Store(FakeDisk())
     (pending,) = store.publish(b"a", 1)
     pending.deliveries = 3
@@ -92,8 +92,8 @@ def test_what_is_not_written_or_deleted_needs_no_record() -> None:
     assert store.commit() is None
 
 
-def test_a_snapshot_has_the_counts_of_messages_in_segments() -> None:
-    """Long after the journal file is gone that had the record."""
+def test_a_snapshot_keeps_the_delivery_counts_of_messages_in_segments() -> None:
+    """They survive the deletion of the journal file that recorded them."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=100)
     log = store.logs[1]

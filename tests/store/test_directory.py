@@ -22,7 +22,7 @@ from tests.support.store.journal import SEED, Store, bodies, commit, make_messag
 
 
 def filled() -> FakeDisk:
-    """A folder with two messages in file 1."""
+    """Return a disk with two messages in journal file 1."""
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -32,7 +32,7 @@ def filled() -> FakeDisk:
     return disk
 
 
-def test_a_start_begins_a_file_of_its_own() -> None:
+def test_each_startup_begins_a_new_journal_file() -> None:
     disk = filled()
     store = Store(disk)
     assert disk.names() == [journal_name(1), journal_name(2), MARK_NAME]
@@ -44,8 +44,8 @@ def test_a_start_begins_a_file_of_its_own() -> None:
 
 
 @pytest.mark.parametrize("kept_changes", range(16))
-def test_files_go_oldest_first_whatever_a_crash_keeps(kept_changes: int) -> None:
-    """File 2 says that the message in file 1 is settled."""
+def test_a_crash_during_file_deletion_resurrects_no_settled_message(kept_changes: int) -> None:
+    """File 2 settles the message in file 1, so file 1 must be deleted first."""
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -56,7 +56,7 @@ def test_files_go_oldest_first_whatever_a_crash_keeps(kept_changes: int) -> None
     store.journal.stop([])
     store.commit()
     disk.crash()
-    disk.put(journal_name(1), first)  # it went, and a disk may bring it back
+    disk.put(journal_name(1), first)  # a crash can undo the file's deletion
     again = Store(disk)
     again.journal.define(b"key", b"value")
     batch = take(again.journal)
@@ -68,14 +68,14 @@ def test_files_go_oldest_first_whatever_a_crash_keeps(kept_changes: int) -> None
     assert recovered.problems == []
 
 
-def test_starts_that_wrote_nothing_leave_nothing() -> None:
+def test_empty_journal_files_of_earlier_runs_are_deleted() -> None:
     disk = filled()
     for number in (2, 3, 4):
         Store(disk)
         assert disk.names() == [journal_name(1), journal_name(number), MARK_NAME]
 
 
-def test_a_torn_tail_is_cut_once_and_then_forgotten() -> None:
+def test_a_torn_tail_is_truncated_and_reported_only_once() -> None:
     disk = filled()
     data = disk.content(journal_name(1))
     disk.put(journal_name(1), data[:-1])
@@ -93,7 +93,7 @@ def test_a_torn_tail_is_cut_once_and_then_forgotten() -> None:
 @pytest.mark.parametrize(
     "size", [0, 1, FILE_HEADER_BYTES - 1, FILE_HEADER_BYTES, FILE_HEADER_BYTES + 5]
 )
-def test_a_file_that_was_torn_at_its_start_goes(size: int) -> None:
+def test_a_journal_file_torn_before_its_first_block_is_deleted(size: int) -> None:
     disk = filled()
     store = Store(disk)
     mark = disk.content(MARK_NAME)
@@ -107,7 +107,7 @@ def test_a_file_that_was_torn_at_its_start_goes(size: int) -> None:
     assert bodies(store.recovered) == {1: [b"a", b"b"]}
 
 
-def test_a_last_file_that_is_unreadable_from_its_first_byte_is_kept_aside() -> None:
+def test_an_entirely_unreadable_last_file_is_kept_as_damaged() -> None:
     disk = filled()
     data = b"?" * 100
     disk.put(journal_name(2), data)
@@ -122,7 +122,7 @@ def test_a_last_file_that_is_unreadable_from_its_first_byte_is_kept_aside() -> N
     assert disk.content(journal_name(2) + ".damaged") == data
 
 
-def test_a_damaged_file_in_the_middle_stays_and_is_reported_each_time() -> None:
+def test_a_damaged_middle_file_is_kept_and_reported_at_every_startup() -> None:
     disk = filled()
     disk.put(journal_name(2), b"?" * 100)
     disk.put(journal_name(3), b"")
@@ -132,14 +132,14 @@ def test_a_damaged_file_in_the_middle_stays_and_is_reported_each_time() -> None:
         assert journal_name(2) in disk.names()
 
 
-def test_half_a_snapshot_is_removed() -> None:
+def test_a_partial_snapshot_is_deleted_at_startup() -> None:
     disk = filled()
     disk.put(SNAPSHOT_NEW_NAME, b"half")
     Store(disk)
     assert SNAPSHOT_NEW_NAME not in disk.names()
 
 
-def test_a_last_file_that_is_gone_is_missed() -> None:
+def test_a_missing_newest_journal_file_is_reported() -> None:
     disk = filled()
     store = Store(disk)
     store.publish(b"c", 1)
@@ -153,12 +153,12 @@ def test_a_last_file_that_is_gone_is_missed() -> None:
     recovered = Store(disk).recovered
     assert [str(problem) for problem in recovered.problems] == expected
     assert bodies(recovered) == {1: [b"a", b"b"]}
-    # It may be found again: nothing else has its name.
+    # The missing file's name is not reused, so the file can still be restored.
     assert disk.names() == [journal_name(1), journal_name(3), MARK_NAME]
     assert Store(disk).recovered.problems == []
 
 
-def test_all_files_that_are_gone_are_missed() -> None:
+def test_the_loss_of_the_only_journal_file_is_reported() -> None:
     disk = filled()
     disk.delete(journal_name(1))
     assert [str(problem) for problem in Store(disk).recovered.problems] == [
@@ -169,8 +169,8 @@ def test_all_files_that_are_gone_are_missed() -> None:
 
 @pytest.mark.parametrize("stops", [False, True])
 @pytest.mark.parametrize("gone", [2, 3])
-def test_first_files_that_are_gone_are_missed(gone: int, stops: bool) -> None:
-    """Not those that went by themselves."""
+def test_missing_oldest_journal_files_are_reported(gone: int, stops: bool) -> None:
+    """Files that the broker itself deleted are not reported."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=200)
     store.settle(*store.publish(bytes(200), 1))
@@ -197,7 +197,7 @@ def test_first_files_that_are_gone_are_missed(gone: int, stops: bool) -> None:
     assert Store(disk).recovered.problems == []
 
 
-def test_files_that_go_are_not_missed_where_the_mark_has_no_room(
+def test_deleted_files_are_not_reported_if_the_journal_mark_did_not_fit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = FakeDisk()
@@ -224,7 +224,7 @@ def test_files_that_go_are_not_missed_where_the_mark_has_no_room(
     assert Store(disk).recovered.problems == []
 
 
-def test_a_last_file_that_was_cut_to_its_header_is_missed() -> None:
+def test_a_last_file_truncated_to_its_header_is_reported() -> None:
     disk = filled()
     store = Store(disk)
     store.publish(b"c", 1)
@@ -238,7 +238,7 @@ def test_a_last_file_that_was_cut_to_its_header_is_missed() -> None:
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
 
 
-def test_after_a_clean_stop_any_end_that_was_cut_is_missed() -> None:
+def test_truncation_at_a_block_boundary_is_detected_after_a_clean_stop() -> None:
     disk = filled()
     store = Store(disk)
     for body in (b"c", b"d"):
@@ -254,7 +254,7 @@ def test_after_a_clean_stop_any_end_that_was_cut_is_missed() -> None:
     assert not recovered.clean
 
 
-def test_the_stop_before_a_file_that_is_gone_does_not_count() -> None:
+def test_a_clean_stop_record_is_ignored_if_a_later_file_is_missing() -> None:
     disk = filled()
     store = Store(disk)
     store.journal.stop([])
@@ -269,7 +269,7 @@ def test_the_stop_before_a_file_that_is_gone_does_not_count() -> None:
     assert not recovered.clean
 
 
-def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
+def test_damage_to_the_last_synced_block_is_reported_as_data_loss() -> None:
     disk = filled()
     store = Store(disk)
     for body in (b"c", b"d"):
@@ -279,7 +279,7 @@ def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
     data[-1] ^= 1
     disk.put(journal_name(2), bytes(data))
     assert len(inspect_directory(disk).problems) == 2
-    # A start before this one was cut short.
+    # An earlier startup was interrupted while it copied the damaged file.
     disk.put(journal_name(2) + ".damaged", b"half")
     recovered = Store(disk).recovered
     assert bodies(recovered) == {1: [b"a", b"b", b"c"]}
@@ -294,8 +294,8 @@ def test_the_end_of_what_was_synced_is_missed_if_it_is_damaged() -> None:
     assert Store(disk).recovered.problems == []
 
 
-def test_any_flipped_bit_of_what_was_synced_is_a_problem() -> None:
-    """Not a write that a crash tore."""
+def test_any_flipped_bit_in_synced_data_is_reported_as_damage() -> None:
+    """It is not mistaken for a torn write."""
     disk = filled()
     store = Store(disk)
     for body in (b"c", b"d"):
@@ -309,7 +309,7 @@ def test_any_flipped_bit_of_what_was_synced_is_a_problem() -> None:
         assert read_directory(disk).problems, position
 
 
-def test_a_power_cut_may_lose_the_mark_and_what_was_not_synced() -> None:
+def test_losing_the_journal_mark_and_unsynced_data_is_not_reported_as_damage() -> None:
     disk = filled()
     store = Store(disk)
     for body in (b"c", b"d"):
@@ -328,7 +328,7 @@ def test_a_power_cut_may_lose_the_mark_and_what_was_not_synced() -> None:
     assert bodies(recovered) == {1: [b"a", b"b", b"c", b"d"]}
 
 
-def test_a_mark_is_written_anew_with_each_file_and_in_place_otherwise() -> None:
+def test_the_journal_mark_is_recreated_per_file_and_otherwise_overwritten() -> None:
     disk = filled()
     store = Store(disk)
     costs = []
@@ -340,7 +340,7 @@ def test_a_mark_is_written_anew_with_each_file_and_in_place_otherwise() -> None:
     assert costs[0] > costs[1] == costs[2] == 3
 
 
-def test_batches_may_share_a_mark() -> None:
+def test_the_journal_mark_update_can_be_deferred_past_a_batch() -> None:
     disk = filled()
     store = Store(disk)
     store.publish(b"c", 1)
@@ -357,7 +357,7 @@ def test_batches_may_share_a_mark() -> None:
 
 
 @pytest.mark.parametrize("size", [0, FILE_HEADER_BYTES - 1, FILE_HEADER_BYTES + 1, 63, 65])
-def test_a_mark_of_another_size_is_reported(size: int) -> None:
+def test_a_journal_mark_of_the_wrong_size_is_reported(size: int) -> None:
     disk = filled()
     disk.put(MARK_NAME, (disk.content(MARK_NAME) + b"?")[:size])
     expected = ["journal.last, offset 0: damaged, so missing journal files cannot be detected"]
@@ -366,7 +366,7 @@ def test_a_mark_of_another_size_is_reported(size: int) -> None:
     assert Store(disk).recovered.problems == []
 
 
-def test_without_a_mark_nothing_is_missed() -> None:
+def test_a_missing_journal_mark_is_not_reported() -> None:
     disk = filled()
     disk.delete(MARK_NAME)
     recovered = Store(disk).recovered
@@ -374,7 +374,7 @@ def test_without_a_mark_nothing_is_missed() -> None:
     assert bodies(recovered) == {1: [b"a", b"b"]}
 
 
-def test_a_disk_without_room_for_a_mark_does_without() -> None:
+def test_a_batch_succeeds_when_the_journal_mark_does_not_fit() -> None:
     disk = filled()
     store = Store(disk)
     store.publish(b"c", 1)
@@ -393,14 +393,14 @@ def test_a_disk_without_room_for_a_mark_does_without() -> None:
     assert (recovered.marked_number, recovered.marked_sequence) == (2, 4)
 
 
-def test_other_files_in_the_folder_are_left_alone() -> None:
+def test_startup_leaves_unrelated_files_alone() -> None:
     disk = filled()
     disk.put("notes.txt", b"mine")
     Store(disk)
     assert disk.content("notes.txt") == b"mine"
 
 
-def test_a_start_that_cannot_write_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_write_error_at_startup_raises_disk_error(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(_file: FakeFile, _chunks: list[bytes]) -> None:
         raise DiskError(f"cannot write to {journal_name(1)}: Input/output error")
 
@@ -409,7 +409,7 @@ def test_a_start_that_cannot_write_says_so(monkeypatch: pytest.MonkeyPatch) -> N
         Store(FakeDisk())
 
 
-def test_a_new_file_and_a_snapshot_replace_old_files() -> None:
+def test_a_new_file_and_a_snapshot_replace_fully_settled_files() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=100)
     store.journal.define(b"a", b"1")
@@ -425,7 +425,7 @@ def test_a_new_file_and_a_snapshot_replace_old_files() -> None:
     assert bodies(recovered) == {1: [b"stays"]}
 
 
-def test_settled_ranges_that_waited_are_synced_before_the_next_file() -> None:
+def test_unsynced_settlements_are_synced_before_a_new_file_is_started() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=230)
     entries = store.publish(bytes(50), 1) + store.publish(b"stays", 1)
@@ -444,7 +444,7 @@ def test_settled_ranges_that_waited_are_synced_before_the_next_file() -> None:
     assert recovered.problems == []
 
 
-def test_a_failed_write_is_not_tried_again() -> None:
+def test_a_failed_write_is_not_retried() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -461,7 +461,7 @@ def test_a_failed_write_is_not_tried_again() -> None:
     assert recovered.torn_tail is not None
 
 
-def test_messages_of_any_size_survive() -> None:
+def test_messages_of_any_size_survive_a_crash() -> None:
     disk = FakeDisk()
     store = Store(disk)
     sizes = [0, 1, 1000, 65535, 65536, 65537, 262144, 1000000]
@@ -486,7 +486,7 @@ def with_a_segment() -> FakeDisk:
     return disk
 
 
-def test_a_missing_segment_is_reported_at_the_start() -> None:
+def test_a_missing_segment_is_reported_at_startup() -> None:
     disk = with_a_segment()
     assert Store(disk).recovered.problems == []
     disk.delete(segment_name(1, 1))
@@ -495,7 +495,7 @@ def test_a_missing_segment_is_reported_at_the_start() -> None:
     ]
 
 
-def test_a_segment_that_is_too_short_is_reported_at_the_start() -> None:
+def test_a_truncated_segment_is_reported_at_startup() -> None:
     disk = with_a_segment()
     name = segment_name(1, 1)
     size = len(disk.content(name))
@@ -506,7 +506,7 @@ def test_a_segment_that_is_too_short_is_reported_at_the_start() -> None:
     assert name in disk.names()
 
 
-def test_nothing_is_appended_to_a_truncated_segment() -> None:
+def test_appending_to_a_truncated_segment_fails() -> None:
     disk = FakeDisk()
     store = Store(disk)
     for body in (b"a", b"b"):
@@ -521,8 +521,7 @@ def test_nothing_is_appended_to_a_truncated_segment() -> None:
 
 
 def damage_first_file(disk: FakeDisk) -> bytes:
-    """A folder with three messages of queue 1, and a journal file with a wrong bit in the middle;
-    what is in that."""
+    """Write three messages, flip a bit in the middle of the journal file, and return its bytes."""
     store = Store(disk)
     for body in (b"a", b"b", b"c"):
         store.publish(body, 1)
@@ -534,7 +533,7 @@ def damage_first_file(disk: FakeDisk) -> bytes:
 
 
 @pytest.mark.parametrize("holds", [False, True])
-def test_a_damaged_file_is_set_aside_when_it_would_go(holds: bool) -> None:
+def test_a_damaged_journal_file_is_renamed_instead_of_deleted(holds: bool) -> None:
     fake = FakeDisk()
     data = damage_first_file(fake)
     disk = PinnedDisk(fake)
@@ -552,8 +551,8 @@ def test_a_damaged_file_is_set_aside_when_it_would_go(holds: bool) -> None:
     assert fake.content(journal_name(1) + DAMAGED_SUFFIX) == data
 
 
-def test_a_batch_that_a_snapshot_covers_is_not_undone(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A damaged file that goes gets another name, for which there may be no room."""
+def test_a_batch_that_a_snapshot_covers_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Renaming an obsolete damaged file can still fail for lack of space after that."""
     disk = FakeDisk()
     damage_first_file(disk)
     recovered, journal, files = open_directory(disk, SEED, 40)

@@ -14,7 +14,7 @@ from tests.support.store.fake_disk import FakeDisk
 
 @pytest.fixture(params=["real", "fake"])
 def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Disk:
-    """An empty folder."""
+    """An empty directory on a real or a fake disk."""
     return RealDisk(tmp_path) if request.param == "real" else FakeDisk()
 
 
@@ -25,7 +25,7 @@ def fill(disk: Disk, name: str, data: bytes) -> None:
     file.close()
 
 
-def test_an_empty_folder_lists_nothing(disk: Disk) -> None:
+def test_an_empty_directory_lists_no_names(disk: Disk) -> None:
     assert disk.list_names() == []
 
 
@@ -35,7 +35,7 @@ def test_names_are_listed_in_order(disk: Disk) -> None:
     assert disk.list_names() == ["a", "b", "c"]
 
 
-def test_the_files_of_a_folder_have_sizes(disk: Disk) -> None:
+def test_sizes_lists_each_file_of_a_directory_with_its_size(disk: Disk) -> None:
     assert disk.sizes("queues") == {}
     disk.make_directory("queues")
     fill(disk, "queues/b", b"one")
@@ -52,7 +52,7 @@ def test_chunks_are_appended_in_order(disk: Disk) -> None:
     assert disk.read("a") == b"onetwothree"
 
 
-def test_more_chunks_than_one_system_call_takes(disk: Disk) -> None:
+def test_a_write_accepts_more_chunks_than_one_writev_call(disk: Disk) -> None:
     chunks = [b"%d," % number for number in range(5000)]
     file = disk.create("a")
     file.write(chunks)
@@ -60,20 +60,20 @@ def test_more_chunks_than_one_system_call_takes(disk: Disk) -> None:
     assert disk.read("a") == b"".join(chunks)
 
 
-def test_a_name_is_created_once(disk: Disk) -> None:
+def test_creating_an_existing_file_fails(disk: Disk) -> None:
     fill(disk, "a", b"one")
     with pytest.raises(DiskError, match=r"cannot create .*a: File exists"):
         disk.create("a")
     assert disk.read("a") == b"one"
 
 
-def test_truncate_cuts_the_end(disk: Disk) -> None:
+def test_truncate_shortens_a_file(disk: Disk) -> None:
     fill(disk, "a", b"onetwo")
     disk.truncate("a", 3)
     assert disk.read("a") == b"one"
 
 
-def test_writes_replace_room(disk: Disk) -> None:
+def test_writes_overwrite_the_padding(disk: Disk) -> None:
     file = disk.create("a")
     assert file.write_with_padding([b"one", b"two"], 9) == 9
     assert disk.read("a") == b"onetwo" + bytes(9)
@@ -85,7 +85,7 @@ def test_writes_replace_room(disk: Disk) -> None:
     assert disk.read("a") == b"onetwothreefour"
 
 
-def test_rename_replaces(disk: Disk) -> None:
+def test_rename_replaces_an_existing_file(disk: Disk) -> None:
     fill(disk, "a", b"one")
     fill(disk, "b", b"two")
     disk.rename("b", "a")
@@ -94,14 +94,14 @@ def test_rename_replaces(disk: Disk) -> None:
     assert disk.read("a") == b"two"
 
 
-def test_a_deleted_file_is_gone(disk: Disk) -> None:
+def test_a_deleted_file_is_no_longer_listed(disk: Disk) -> None:
     fill(disk, "a", b"one")
     disk.delete("a")
     disk.sync_directory()
     assert disk.list_names() == []
 
 
-def test_a_missing_file_is_named(disk: Disk) -> None:
+def test_errors_for_a_missing_file_include_its_name(disk: Disk) -> None:
     with pytest.raises(DiskError, match=r"cannot read .*a: No such file or directory"):
         disk.read("a")
     with pytest.raises(DiskError, match=r"cannot truncate .*a: No such file or directory"):
@@ -118,11 +118,11 @@ def test_close_may_be_called_twice(disk: Disk) -> None:
     file.close()
 
 
-def test_free_bytes(disk: Disk) -> None:
+def test_free_bytes_is_positive(disk: Disk) -> None:
     assert disk.free_bytes() > 0
 
 
-def test_fake_crash_loses_what_was_not_synced() -> None:
+def test_a_fake_disk_crash_loses_unsynced_data() -> None:
     disk = FakeDisk()
     file = disk.create("a")
     file.write([b"synced"])
@@ -135,7 +135,7 @@ def test_fake_crash_loses_what_was_not_synced() -> None:
     assert disk.content("a") == b"synced"
 
 
-def test_fake_crash_tears_the_end_and_keeps_some_changes() -> None:
+def test_a_fake_disk_crash_can_keep_a_torn_write_and_some_new_files() -> None:
     disk = FakeDisk()
     file = disk.create("a")
     file.write([b"lost"])
@@ -145,7 +145,7 @@ def test_fake_crash_tears_the_end_and_keeps_some_changes() -> None:
     assert disk.content("a") == b"lo\0"
 
 
-def test_fake_fills_up() -> None:
+def test_a_full_fake_disk_writes_partially_and_fails() -> None:
     disk = FakeDisk(capacity_bytes=5)
     file = disk.create("a")
     with pytest.raises(DiskError, match="cannot write to a: No space left on device"):
@@ -153,7 +153,7 @@ def test_fake_fills_up() -> None:
     assert disk.content("a") == b"12345"
 
 
-def test_fake_fails_at_a_call_and_ever_after() -> None:
+def test_a_fake_disk_fails_every_call_from_fail_at_call_onwards() -> None:
     disk = FakeDisk()
     disk.fail_at_call = 2
     disk.list_names()

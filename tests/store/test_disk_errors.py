@@ -25,12 +25,12 @@ from tests.support.store.journal import make_message
 
 FAILING = ("open", "writev", "write", "ftruncate", "replace", "listdir", "pread", "statvfs")
 SYNCS = ("fsync", "fdatasync")
-# Thousands of files come and go: in memory, if there is such a place.
-PLACE = "/dev/shm" if os.path.isdir("/dev/shm") else None
+# The test creates and deletes thousands of files, so use a tmpfs if there is one.
+TEMP_ROOT = "/dev/shm" if os.path.isdir("/dev/shm") else None
 
 
-class System:
-    """A call to the system that fails. Syncs do nothing else, as nobody needs them here."""
+class FailingSystemCalls:
+    """Makes the nth system call fail, and optionally all later ones. Syncs are skipped."""
 
     def __init__(self, number: int, at: int, *, for_good: bool) -> None:
         self._number = number
@@ -39,12 +39,12 @@ class System:
         self._calls = 0
         self.has_failed = False
 
-    def take_part(self, patch: pytest.MonkeyPatch) -> None:
-        """Be what the broker asks."""
+    def install(self, patch: pytest.MonkeyPatch) -> None:
+        """Patch the system calls that the store uses."""
         close = os.close
 
         def close_and_fail(descriptor: int) -> None:
-            """A descriptor is gone even if this fails."""
+            """The descriptor is closed even if the call reports an error."""
             close(descriptor)
             self.failing(lambda: None)()
 
@@ -57,7 +57,7 @@ class System:
         patch.setattr(Path, "read_bytes", self.failing(Path.read_bytes))
 
     def failing(self, call: Callable[..., Any]) -> Callable[..., Any]:
-        """This one, unless it is its turn to fail."""
+        """Wrap a call so that it fails when its turn comes."""
 
         def wrapped(*arguments: Any, **options: Any) -> Any:
             self._calls += 1
@@ -70,7 +70,7 @@ class System:
 
 
 class Run:
-    """Three starts with a few batches each."""
+    """A workload of three startups with a few batches each."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -78,7 +78,7 @@ class Run:
         self.settled: set[bytes] = set()
 
     def all(self) -> None:
-        """All of it. Raises DiskError."""
+        """Run the whole workload. May raise DiskError."""
         for start in range(3):
             folder = open_data_directory(self.path, 300)
             try:
@@ -87,7 +87,7 @@ class Run:
                 folder.close()
 
     def start(self, folder: DataDirectory, start: int) -> None:
-        """From one start to the next."""
+        """Run the part of the workload between two startups."""
         log = folder.journal.open_queue(1)
         waiting = list(folder.recovered.messages.get(1, []))
         for step in range(5):
@@ -111,7 +111,7 @@ class Run:
 
     @staticmethod
     def write(folder: DataDirectory) -> bool:
-        """The next batch, twice if there was no room for it at first."""
+        """Write the next batch, with one retry if the disk is full. Return whether it succeeded."""
         journal = folder.journal
         for _ in range(2):
             batch = journal.take_batch()
@@ -128,7 +128,7 @@ class Run:
         return False
 
     def check(self) -> None:
-        """All that was confirmed is there, once."""
+        """Assert that every confirmed message is stored exactly once."""
         folder = open_data_directory(self.path, 300)
         assert [str(problem) for problem in folder.recovered.problems] == []
         stored = stored_messages(RealDisk(self.path), folder.recovered, 1)
@@ -143,17 +143,19 @@ class Run:
     [(errno.EIO, False), (errno.ENOSPC, False), (errno.EROFS, True)],
     ids=["EIO", "ENOSPC", "EROFS for good"],
 )
-def test_every_call_may_fail(monkeypatch: pytest.MonkeyPatch, number: int, for_good: bool) -> None:
+def test_a_failure_of_any_system_call_loses_no_data_and_leaks_no_descriptor(
+    monkeypatch: pytest.MonkeyPatch, number: int, for_good: bool
+) -> None:
     calls = 0
     has_failed = True
     while has_failed:
         calls += 1
-        system = System(number, calls, for_good=for_good)
-        with TemporaryDirectory(dir=PLACE) as folder:
+        system = FailingSystemCalls(number, calls, for_good=for_good)
+        with TemporaryDirectory(dir=TEMP_ROOT) as folder:
             run = Run(Path(folder))
             opened = len(os.listdir("/proc/self/fd"))
             with monkeypatch.context() as patch:
-                system.take_part(patch)
+                system.install(patch)
                 with suppress(DiskError):
                     run.all()
             assert len(os.listdir("/proc/self/fd")) == opened, calls

@@ -30,7 +30,7 @@ CRASHES = [
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
-def test_every_crash_point(is_encrypted: bool) -> None:
+def test_confirmed_data_survives_a_crash_at_every_disk_call(is_encrypted: bool) -> None:
     call = 0
     while True:
         call += 1
@@ -53,7 +53,7 @@ def test_every_crash_point(is_encrypted: bool) -> None:
 
 
 @pytest.mark.parametrize("first", range(5, 120, 5))
-def test_every_crash_point_of_the_start_after_a_crash(first: int) -> None:
+def test_confirmed_data_survives_a_second_crash_during_recovery(first: int) -> None:
     call = 0
     while True:
         call += 1

@@ -45,7 +45,7 @@ def fail_next_batch(*, is_killed: bool) -> FakeDisk:
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
-def test_any_sync_may_fail(is_killed: bool) -> None:
+def test_data_recovered_after_any_failed_fsync_survives_a_power_failure(is_killed: bool) -> None:
     """The run syncs journal files, segments, snapshots and marks."""
     number = 0
     while True:
@@ -65,12 +65,12 @@ def test_any_sync_may_fail(is_killed: bool) -> None:
     assert number > 50
 
 
-def test_the_failed_batch_is_cut_off_at_once() -> None:
+def test_a_batch_whose_fsync_fails_is_truncated_immediately() -> None:
     assert bodies(Store(fail_next_batch(is_killed=False)).recovered) == {1: [b"confirmed"]}
 
 
 @pytest.mark.parametrize("later", range(1, 5))
-def test_a_sync_of_the_restart_may_fail_too(later: int) -> None:
+def test_a_second_fsync_failure_during_the_restart_is_also_safe(later: int) -> None:
     disk = fail_next_batch(is_killed=True)
     disk.fail_at_sync = disk.syncs + later
     with suppress(DiskError):
@@ -81,14 +81,14 @@ def test_a_sync_of_the_restart_may_fail_too(later: int) -> None:
     assert restart(disk) == found
 
 
-def test_a_start_without_room_to_write_again_reads_past_the_cache() -> None:
+def test_startup_bypasses_the_page_cache_if_there_is_no_space_to_rewrite() -> None:
     disk = fail_next_batch(is_killed=True)
     disk.copies_on_write = True
     disk.capacity_bytes -= disk.free_bytes()
     assert bodies(Store(disk).recovered) == {1: [b"confirmed"]}
 
 
-def test_a_real_file_keeps_its_content(tmp_path: Path) -> None:
+def test_rewrite_from_and_drop_cache_preserve_a_real_files_content(tmp_path: Path) -> None:
     content = bytes(range(251)) * 10_000
     (tmp_path / "file").write_bytes(content)
     disk = RealDisk(tmp_path)

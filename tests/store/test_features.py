@@ -44,7 +44,7 @@ def test_a_new_feature_starts_a_file_of_version_4() -> None:
     assert bodies(recovered) == {1: [b"before"]}
 
 
-def test_a_feature_outlives_restarts_and_the_files_that_introduced_it() -> None:
+def test_a_feature_flag_survives_restarts_and_compaction() -> None:
     store = store_with_streams()
     store.commit()
     store = Store(store.disk)
@@ -71,7 +71,7 @@ def test_a_feature_survives_the_rollback_of_an_earlier_batch() -> None:
     assert (recovered.features, bodies(recovered)) == (STREAMS, {1: [b"message"]})
 
 
-def test_the_blocks_after_a_damaged_header_of_version_4_are_used() -> None:
+def test_blocks_after_a_damaged_version_4_header_are_recovered() -> None:
     store = store_with_streams()
     store.commit()
     content = bytearray(store.disk.content(journal_name(2)))
@@ -81,7 +81,7 @@ def test_the_blocks_after_a_damaged_header_of_version_4_are_used() -> None:
     assert (recovered.features, recovered.definitions) == (STREAMS, {b"stream": b"definition"})
 
 
-def test_an_unknown_feature_is_refused_by_its_flag() -> None:
+def test_an_unknown_feature_flag_is_refused() -> None:
     disk = FakeDisk()
     disk.put(journal_name(1), file_header(JOURNAL_MAGIC, 1, SEED, STREAMS | 64))
     with pytest.raises(DiskError, match=r"does not know \(flag 64\): start the newer program"):

@@ -1,4 +1,4 @@
-"""The checks accept intact files in pieces of any size, and find every change."""
+"""Incremental file checks accept intact files in pieces of any size, and find every change."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def new_check(*, is_final=True, number=7):
 
 
 @pytest.mark.parametrize("is_final", [False, True])
-def test_an_intact_file_passes_in_pieces_of_any_size(is_final):
+def test_an_intact_file_passes_verification_in_pieces_of_any_size(is_final):
     for piece_bytes in range(100, len(FILE) + 3):
         check = new_check(is_final=is_final)
         assert problem_of(check, FILE, piece_bytes) == ""
@@ -42,7 +42,7 @@ def test_an_intact_file_passes_in_pieces_of_any_size(is_final):
 
 
 @pytest.mark.parametrize("piece_bytes", [100, 4096])
-def test_every_flipped_bit_is_found_again_by_a_retry_and_not_after_a_correction(piece_bytes):
+def test_a_flipped_bit_fails_every_retry_until_the_data_is_corrected(piece_bytes):
     for offset in range(len(FILE)):
         damaged = bytearray(FILE)
         damaged[offset] ^= 1 << offset % 8
@@ -54,7 +54,7 @@ def test_every_flipped_bit_is_found_again_by_a_retry_and_not_after_a_correction(
         assert problem_of(check, FILE, piece_bytes) == ""
 
 
-def test_every_truncation_is_found():
+def test_every_truncation_is_detected():
     assert problem_of(new_check(), b"") == "the file is missing or empty"
     for size in range(1, len(FILE)):
         assert "truncated" in problem_of(new_check(is_final=False), FILE[:size])
@@ -70,13 +70,13 @@ def test_an_intact_file_with_another_number_is_rejected():
     assert problem_of(new_check(number=8), FILE) == "the file has been replaced by another"
 
 
-def test_a_mark_must_be_complete():
+def test_a_truncated_or_corrupt_journal_mark_fails_verification():
     mark = Mark(3, 10, 1).encode()
     assert problem_of(MarkCheck(), mark) == ""
     assert problem_of(MarkCheck(), mark[:32]) == "the file is damaged"
     assert problem_of(MarkCheck(), mark[:40] + b"\xff" + mark[41:]) == "the file is damaged"
 
 
-def test_a_text_must_match_apart_from_white_space():
+def test_a_text_file_must_match_apart_from_white_space():
     assert problem_of(TextCheck("id", "abc"), b"abc\n") == ""
     assert problem_of(TextCheck("id", "abc"), b"abd\n") == "the file is damaged"

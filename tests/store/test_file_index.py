@@ -8,12 +8,12 @@ from hypothesis import strategies as st
 from amqbroker.store.file_index import FileIndex
 
 INDEXES = st.integers(0, 12)
-# A message, or a range that goes.
+# Each step adds a message or drops a range of indexes.
 STEPS = st.lists(INDEXES | st.tuples(INDEXES, INDEXES), max_size=40)
 
 
 @given(STEPS)
-def test_what_is_left_is_what_a_dictionary_has(steps: list[int | tuple[int, int]]) -> None:
+def test_the_file_index_matches_a_dict(steps: list[int | tuple[int, int]]) -> None:
     fresh = FileIndex()
     model: dict[int, int] = {}
     index_at: dict[int, int] = {}

@@ -42,7 +42,7 @@ def publish(folder: DataDirectory, *messages: bytes) -> None:
     folder.journal.synced(batch.position)
 
 
-def test_messages_are_there_after_a_restart(tmp_path: Path) -> None:
+def test_messages_survive_a_restart(tmp_path: Path) -> None:
     path = tmp_path / "made" / "data"
     folder = open_data_directory(path)
     assert folder.recovered.messages == {}
@@ -54,7 +54,7 @@ def test_messages_are_there_after_a_restart(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_others_cannot_read_the_folder(tmp_path: Path) -> None:
+def test_the_data_directory_is_private_to_its_owner(tmp_path: Path) -> None:
     path = tmp_path / "data"
     folder = open_data_directory(path)
     assert path.stat().st_mode & 0o077 == 0
@@ -62,15 +62,15 @@ def test_others_cannot_read_the_folder(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_every_start_has_a_seed_of_its_own(tmp_path: Path) -> None:
+def test_every_startup_uses_a_new_random_seed(tmp_path: Path) -> None:
     for name in ("a", "b"):
         open_data_directory(tmp_path / name).close()
     headers = {(tmp_path / name / journal_name(1)).read_bytes() for name in ("a", "b")}
     assert len(headers) == 2
 
 
-def test_names_that_look_like_ours_are_left_alone(tmp_path: Path) -> None:
-    """Each of them stopped the start, or hid the segments."""
+def test_foreign_files_with_journal_like_names_are_left_alone(tmp_path: Path) -> None:
+    """They must neither stop the startup nor hide the segments."""
     open_data_directory(tmp_path).close()
     names = ["journal-0000000000001", "journal-" + "9" * 20]
     for name in names:
@@ -85,7 +85,7 @@ def test_names_that_look_like_ours_are_left_alone(tmp_path: Path) -> None:
     assert os.listdir(tmp_path / "queues") == ["nowhere"]
 
 
-def test_free_bytes(tmp_path: Path) -> None:
+def test_a_data_directory_reports_its_free_bytes(tmp_path: Path) -> None:
     folder = open_data_directory(tmp_path)
     assert anyio.run(folder.free_bytes) > 0
     folder.close()
@@ -101,7 +101,7 @@ sys.stdin.read()
 """
 
 
-def test_a_folder_in_use_names_the_process_that_has_it(tmp_path: Path) -> None:
+def test_the_error_for_a_locked_directory_names_the_holding_process(tmp_path: Path) -> None:
     command = [sys.executable, "-c", HOLDER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdin is not None
@@ -115,7 +115,7 @@ def test_a_folder_in_use_names_the_process_that_has_it(tmp_path: Path) -> None:
     open_data_directory(tmp_path).close()
 
 
-def test_a_removed_lock_file_lets_nobody_in(tmp_path: Path) -> None:
+def test_removing_the_lock_file_does_not_unlock_the_directory(tmp_path: Path) -> None:
     command = [sys.executable, "-c", HOLDER, str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdin is not None
@@ -134,7 +134,7 @@ def test_a_removed_lock_file_lets_nobody_in(tmp_path: Path) -> None:
     open_data_directory(tmp_path).close()
 
 
-def test_a_failed_start_gives_the_lock_back(tmp_path: Path) -> None:
+def test_a_failed_startup_releases_the_lock(tmp_path: Path) -> None:
     (tmp_path / "definitions").write_bytes(b"damaged")
     for _ in range(2):
         with pytest.raises(DiskError, match="definitions, offset 0: the file header is damaged"):
@@ -144,7 +144,7 @@ def test_a_failed_start_gives_the_lock_back(tmp_path: Path) -> None:
 
 @contextmanager
 def ordinary_user() -> Iterator[None]:
-    """The superuser may write anywhere, so be nobody."""
+    """Drop root privileges, which would bypass file permissions."""
     if os.geteuid() != 0:
         yield
         return
@@ -155,7 +155,7 @@ def ordinary_user() -> Iterator[None]:
         os.seteuid(0)
 
 
-def test_a_folder_that_cannot_be_written_is_named() -> None:
+def test_an_unwritable_data_directory_is_reported_with_its_path() -> None:
     with tempfile.TemporaryDirectory() as name:
         path = Path(name)
         path.chmod(0o555)
@@ -168,7 +168,7 @@ def test_a_folder_that_cannot_be_written_is_named() -> None:
     )
 
 
-def test_a_folder_that_cannot_be_made_is_named(tmp_path: Path) -> None:
+def test_a_data_directory_that_cannot_be_created_is_reported_with_its_path(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(DiskError, match=f"cannot create {tmp_path}/file/data: Not a directory"):
         open_data_directory(tmp_path / "file" / "data")
@@ -188,7 +188,7 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
 
 @contextmanager
 def file_size_limit(size: int) -> Iterator[None]:
-    """No file grows beyond this: the nearest to a full disk that a test can make."""
+    """Limit the size of files, which approximates a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:
@@ -197,7 +197,7 @@ def file_size_limit(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_write_that_does_not_fit_fails_for_good(tmp_path: Path) -> None:
+def test_a_file_too_large_error_fails_the_journal_permanently(tmp_path: Path) -> None:
     folder = open_data_directory(tmp_path)
     publish(folder, b"fits")
     log = folder.journal.open_queue(2)
@@ -246,7 +246,7 @@ def test_a_journal_file_that_is_deleted_while_in_use_is_restored(
     folder.close()
 
 
-def test_a_full_disk_is_named() -> None:
+def test_enospc_is_reported_with_the_file_name() -> None:
     path = Path("/dev/full")
     file = OpenFile(os.open(path, os.O_WRONLY), path)
     with pytest.raises(DiskError, match=r"^cannot write to /dev/full: No space left on device$"):
@@ -254,7 +254,7 @@ def test_a_full_disk_is_named() -> None:
     file.close()
 
 
-def test_files_that_are_all_taken_are_waited_for(tmp_path: Path) -> None:
+def test_a_read_waits_for_a_free_file_descriptor(tmp_path: Path) -> None:
     folder = open_data_directory(tmp_path)
     taken: list[int] = []
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -284,7 +284,7 @@ needs_cached_reads = pytest.mark.skipif(
 
 
 @needs_cached_reads
-def test_what_the_system_has_in_memory_is_read_without_a_wait(tmp_path: Path) -> None:
+def test_data_in_the_page_cache_is_read_without_blocking(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"0123456789")
     reads = CachedReads(tmp_path)
     assert reads.read_cached("file", 2, 5) == b"23456"
@@ -296,14 +296,14 @@ def test_what_the_system_has_in_memory_is_read_without_a_wait(tmp_path: Path) ->
     [("file", 8, 5), ("file", 0, READ_CACHED_BYTES_MAX + 1), ("missing", 0, 1), (".", 0, 1)],
     ids=["short", "long", "missing", "a folder"],
 )
-def test_what_is_wrong_with_a_cached_read_is_for_others_to_say(
+def test_a_cached_read_returns_none_on_any_problem(
     tmp_path: Path, name: str, offset: int, length: int
 ) -> None:
     (tmp_path / "file").write_bytes(b"0123456789")
     assert CachedReads(tmp_path).read_cached(name, offset, length) is None
 
 
-def test_where_no_read_can_be_cached_all_are_waited_for(
+def test_cached_reads_return_none_without_rwf_nowait(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "file").write_bytes(b"0123456789")
@@ -312,8 +312,8 @@ def test_where_no_read_can_be_cached_all_are_waited_for(
 
 
 @needs_cached_reads
-def test_a_cached_read_does_not_wait_for_a_device(tmp_path: Path) -> None:
-    """Nor is anything lost: whoever waits gets it."""
+def test_a_cached_read_succeeds_after_a_blocking_read_fills_the_cache(tmp_path: Path) -> None:
+    """Before that, it may return None instead of waiting for the device."""
     path = tmp_path / "file"
     with path.open("wb") as file:
         file.write(bytes(64 * 1024))
@@ -325,8 +325,8 @@ def test_a_cached_read_does_not_wait_for_a_device(tmp_path: Path) -> None:
         assert CachedReads(tmp_path).read_cached("file", 0, 4096) == bytes(4096)
 
 
-def test_a_folder_is_closed_once_its_batch_is_written(tmp_path: Path) -> None:
-    """Nobody waits for the batch, not even an event loop."""
+def test_closing_a_directory_waits_for_the_batch_in_flight(tmp_path: Path) -> None:
+    """This holds even if the event loop has already ended."""
     folder = open_data_directory(tmp_path)
     log = folder.journal.open_queue(1)
     log.append(Entry(make_message(b"a"), 1, 0))
@@ -341,10 +341,10 @@ def test_a_folder_is_closed_once_its_batch_is_written(tmp_path: Path) -> None:
     folder.close()
 
 
-def test_a_bug_in_the_journals_thread_is_told(
+def test_an_exception_in_the_writer_thread_reaches_the_caller(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And the thread goes on."""
+    """The thread keeps running."""
     folder = open_data_directory(tmp_path)
     log = folder.journal.open_queue(1)
     log.append(Entry(make_message(b"a"), 1, 0))

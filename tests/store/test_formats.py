@@ -30,7 +30,7 @@ MESSAGE = Message(1, b"\x01x\x03key", 0, b"header", b"the body", True)
 
 
 def fields(text: str, kind: str) -> list[str]:
-    """The fields of a record as its drawing names them, its kind first."""
+    """Return the fields in a record's diagram, starting with its kind."""
     found = re.search(rf"^ ?\d+ {kind} +(\|.*?\|)(?: {{2}}.*)?\n((?:  +\|.*\|\n)*)", text, re.M)
     assert found is not None, kind
     drawn = found[1] + found[2].replace("\n", " ")
@@ -38,7 +38,7 @@ def fields(text: str, kind: str) -> list[str]:
 
 
 def read(drawn: list[str], data: bytes) -> dict[str, object]:
-    """Read bytes by a drawing: names with i16, i32 or i64, or bytes with a length before."""
+    """Decode bytes by a diagram's fields: i16, i32, i64, or bytes with a length field."""
     values: dict[str, object] = {}
     at = 0
     for field in drawn:
@@ -63,7 +63,7 @@ def read(drawn: list[str], data: bytes) -> dict[str, object]:
 
 
 def record(write: str, *arguments: object) -> bytes:
-    """The bytes of one record, without its block's header."""
+    """Return the bytes of one record, without its block's header."""
     writer = BlockWriter(0)
     writer.begin(0)
     getattr(writer, write)(*arguments)
@@ -126,13 +126,13 @@ PART = SegmentRecord(1, 2, SEED, 3, 4, 5, 6, 7, 8, 9, 10)
         (SNAPSHOT, "END", record("end"), {}),
     ],
 )
-def test_a_record_is_what_is_drawn(
+def test_records_match_the_documented_layout(
     text: str, kind: str, data: bytes, expected: dict[str, object]
 ) -> None:
     assert read(fields(text, kind), data) == expected
 
 
-def test_same_is_what_is_drawn() -> None:
+def test_the_record_of_kind_same_matches_the_documented_layout() -> None:
     writer = BlockWriter(0)
     writer.begin(0)
     writer.message(entry())
@@ -150,7 +150,7 @@ def test_same_is_what_is_drawn() -> None:
         ("DELIVERIES", records.DELIVERIES, "( index i64 | deliveries i64 )"),
     ],
 )
-def test_ranges_are_what_is_drawn(kind: str, number: int, pair: str) -> None:
+def test_range_records_match_the_documented_layout(kind: str, number: int, pair: str) -> None:
     line = re.search(rf"^ ?{number} {kind} .*$", JOURNAL, re.M)
     assert line is not None
     assert f"| {number} | queue i64 | count i32 | count " in line[0]
@@ -165,14 +165,14 @@ def test_ranges_are_what_is_drawn(kind: str, number: int, pair: str) -> None:
 
 
 def offsets(text: str, begin: str) -> list[int]:
-    """The offsets above a drawing whose second line begins so."""
+    """Return the offsets above the diagram whose first field starts with `begin`."""
     found = re.search(rf"^ (0 [ \d]+)\n \+[-+]+\n \| {begin}", text, re.M)
     assert found is not None, begin
     return [int(offset) for offset in found[1].split()]
 
 
 def pieces(data: bytes, at: list[int]) -> list[bytes]:
-    """The bytes between these offsets."""
+    """Split the data at the given offsets."""
     return [data[one:two] for one, two in zip(at, [*at[1:], len(data)], strict=True)]
 
 
@@ -181,7 +181,7 @@ def pieces(data: bytes, at: list[int]) -> list[bytes]:
     [(JOURNAL, JOURNAL_MAGIC), (SEGMENTS, SEGMENT_MAGIC)],
     ids=["file", "segment"],
 )
-def test_a_file_header_is_what_is_drawn(text: str, magic: bytes) -> None:
+def test_file_headers_match_the_documented_layout(text: str, magic: bytes) -> None:
     header = file_header(magic, 9, SEED)
     assert f"`{magic.decode()}`" in text
     assert f"*version*: {FORMAT_VERSION}" in text
@@ -190,11 +190,11 @@ def test_a_file_header_is_what_is_drawn(text: str, magic: bytes) -> None:
     assert found == [magic, FORMAT_VERSION.to_bytes(4, "big"), bytes(7) + b"\t", SEED, crc, b""]
 
 
-def test_the_snapshot_has_the_magic_that_is_named() -> None:
+def test_the_snapshot_magic_is_documented() -> None:
     assert f"`{SNAPSHOT_MAGIC.decode()}`" in SNAPSHOT
 
 
-def test_a_block_is_what_is_drawn() -> None:
+def test_journal_blocks_match_the_documented_layout() -> None:
     header = file_header(JOURNAL_MAGIC, 9, SEED)
     writer = BlockWriter(41)
     writer.begin(header_crc(header))
@@ -207,7 +207,7 @@ def test_a_block_is_what_is_drawn() -> None:
     assert int.from_bytes(crc, "big") == zlib.crc32(data[:20], zlib.crc32(header[:28]))
 
 
-def test_a_segment_is_what_is_drawn() -> None:
+def test_segment_blocks_match_the_documented_layout() -> None:
     header = segment_header(5, SEED)
     writer = SegmentWriter()
     writer.begin(header_crc(header))
@@ -228,6 +228,6 @@ def test_a_segment_is_what_is_drawn() -> None:
     assert int.from_bytes(records_crc, "big") == zlib.crc32(content)
     assert int.from_bytes(crc, "big") == zlib.crc32(data[:32], zlib.crc32(header[:28]))
     *fixed, rest = pieces(content, offsets(SEGMENTS, "index"))
-    # Kept, redelivered and persistent.
+    # The flags are durable, redelivered and persistent.
     assert [int.from_bytes(each, "big") for each in fixed] == [6, 7, 8, 7, 8, 6, 6]
     assert rest == MESSAGE.address + MESSAGE.header + MESSAGE.body

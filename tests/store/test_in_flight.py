@@ -19,7 +19,7 @@ from tests.support.store.fake_disk import PLENTY, FakeDisk, leave_room
 from tests.support.store.journal import SEED, Store, bodies, make_message, refuse, take
 
 
-def test_what_a_batch_took() -> None:
+def test_in_flight_batch_objects_store_their_fields() -> None:
     taken = InFlightBatch(False, 7, 3, 100)
     assert (taken.is_relief, taken.sequence, taken.first_uncovered_file, taken.file_bytes) == (
         False,
@@ -32,7 +32,7 @@ def test_what_a_batch_took() -> None:
     assert JournalFile(5).live_count == 0
 
 
-def test_a_refused_batch_is_written_when_there_is_room() -> None:
+def test_a_refused_batch_is_written_once_space_is_freed() -> None:
     disk = FakeDisk()
     store = Store(disk)
     (entry,) = store.publish(b"a", 1)
@@ -57,7 +57,7 @@ def test_a_refused_batch_is_written_when_there_is_room() -> None:
     assert recovered.torn_tail is None
 
 
-def test_what_was_settled_meanwhile_is_not_written() -> None:
+def test_a_message_settled_before_the_retry_is_not_written() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = store.publish(b"a", 1) + store.publish(b"b", 1)
@@ -71,7 +71,7 @@ def test_what_was_settled_meanwhile_is_not_written() -> None:
     assert bodies(Store(disk).recovered) == {1: [b"b"]}
 
 
-def test_what_makes_room_is_written_first() -> None:
+def test_records_that_free_space_are_written_before_the_refused_batch() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     old = store.publish(bytes(2000), 1)
@@ -99,7 +99,7 @@ def test_what_makes_room_is_written_first() -> None:
     assert list(bodies(Store(disk).recovered)) == [3]
 
 
-def test_what_is_refused_on_its_way_to_a_segment_needs_room_once() -> None:
+def test_a_refused_page_out_is_counted_once_in_needed_disk_bytes() -> None:
     store = Store(FakeDisk())
     entries = store.publish(bytes(10_000), 1)
     store.logs[1].backlog.append(SegmentWriter(), [*entries])
@@ -108,7 +108,7 @@ def test_what_is_refused_on_its_way_to_a_segment_needs_room_once() -> None:
     assert 10_000 < store.journal.needed_disk_bytes() < 11_000
 
 
-def test_a_range_that_waits_for_its_segment_is_written_once() -> None:
+def test_a_settlement_that_waits_for_its_segment_is_written_once() -> None:
     disk = FakeDisk()
     store = Store(disk)
     journal, log = store.journal, store.logs[1]
@@ -133,7 +133,7 @@ def test_a_range_that_waits_for_its_segment_is_written_once() -> None:
     assert [record[0] for record in found[1]] == ["message"]
 
 
-def test_relief_that_has_no_room_either_waits() -> None:
+def test_a_refused_space_freeing_batch_waits_for_the_next_retry() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = store.publish(b"a", 1)
@@ -151,8 +151,8 @@ def test_relief_that_has_no_room_either_waits() -> None:
 
 
 @pytest.mark.parametrize("is_settled", [False, True])
-def test_files_that_go_while_a_new_file_has_no_room(is_settled: bool) -> None:
-    """What goes needs no room itself; the file before the new one stays, whatever lives in it."""
+def test_segments_are_deleted_while_a_new_journal_file_does_not_fit(is_settled: bool) -> None:
+    """Deletion needs no space. The previous journal file stays, even without live entries."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=420 if is_settled else 300)
     log = store.logs[1]
@@ -186,7 +186,7 @@ def test_files_that_go_while_a_new_file_has_no_room(is_settled: bool) -> None:
     assert list(bodies(recovered)) == [3] if is_settled else [2, 3]
 
 
-def test_a_stop_does_not_wait_for_room() -> None:
+def test_a_stop_on_a_full_disk_fails_instead_of_waiting() -> None:
     store = Store(FakeDisk())
     store.publish(b"a", 1)
     store.journal.stop([])
@@ -196,8 +196,8 @@ def test_a_stop_does_not_wait_for_room() -> None:
 
 
 @pytest.mark.parametrize("room", range(0, 1500, 37))
-def test_every_size_of_room(room: int) -> None:
-    """Whatever the step that finds no room, nothing of the batch stays, and all of it comes."""
+def test_a_refused_batch_is_fully_rolled_back_at_any_amount_of_free_space(room: int) -> None:
+    """The retry then writes all of it."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=300)
     first = store.publish(bytes(400), 1)
@@ -228,7 +228,7 @@ def test_every_size_of_room(room: int) -> None:
     assert recovered.problems == []
 
 
-def test_a_failed_sync_is_not_tried_again() -> None:
+def test_a_failed_fsync_is_not_retried() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -242,7 +242,7 @@ def test_a_failed_sync_is_not_tried_again() -> None:
     assert not isinstance(caught.value, DiskFullError)
 
 
-def test_what_cannot_be_undone_is_final() -> None:
+def test_a_failed_rollback_is_a_permanent_error() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(bytes(500), 1)
@@ -256,7 +256,7 @@ def test_what_cannot_be_undone_is_final() -> None:
 # The reserve.
 
 
-def test_the_reserve_goes_when_the_disk_is_full_and_comes_back() -> None:
+def test_the_reserve_file_is_released_on_a_full_disk_and_recreated_later() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
     store.files.create_reserves()
@@ -274,14 +274,14 @@ def test_the_reserve_goes_when_the_disk_is_full_and_comes_back() -> None:
     assert RESERVE_NAME in disk.names()
 
 
-def test_a_small_disk_has_no_reserve() -> None:
+def test_a_small_disk_has_no_reserve_file() -> None:
     disk = FakeDisk(7 * RESERVE_BYTES)
     Store(disk).files.create_reserves()
     assert RESERVE_NAME not in disk.names()
 
 
 @pytest.mark.parametrize("room", [0, 10])
-def test_a_start_without_room_begins_its_file_later(room: int) -> None:
+def test_startup_on_a_full_disk_defers_creating_its_journal_file(room: int) -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -293,7 +293,7 @@ def test_a_start_without_room_begins_its_file_later(room: int) -> None:
     store.publish(b"b", 1)
     refuse(store, room)
     for _ in range(2):
-        # Somebody may have got the message since the clean stop.
+        # The message may have been delivered since the clean stop.
         store = Store(disk)
         assert not store.recovered.clean
         assert [entry.redelivered for entry in store.recovered.messages[1]] == [True]
@@ -307,7 +307,7 @@ def test_a_start_without_room_begins_its_file_later(room: int) -> None:
     assert recovered.problems == []
 
 
-def test_a_start_that_needs_the_reserve_knows_of_the_clean_stop() -> None:
+def test_startup_that_uses_the_reserve_file_still_detects_a_clean_stop() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
     store.files.create_reserves()
@@ -320,7 +320,7 @@ def test_a_start_that_needs_the_reserve_knows_of_the_clean_stop() -> None:
     assert bodies(recovered) == {1: [b"a"]}
 
 
-def test_a_start_on_a_full_disk_takes_the_reserve() -> None:
+def test_startup_on_a_full_disk_releases_the_reserve_file() -> None:
     disk = FakeDisk(100 * RESERVE_BYTES)
     store = Store(disk)
     store.files.create_reserves()
@@ -334,7 +334,7 @@ def test_a_start_on_a_full_disk_takes_the_reserve() -> None:
     assert bodies(Store(disk).recovered) == {1: [b"a"]}
 
 
-def test_counts_of_deliveries_wait_as_well() -> None:
+def test_delivery_counts_in_a_refused_batch_are_written_by_the_retry() -> None:
     disk = FakeDisk()
     store = Store(disk)
     (entry,) = store.publish(b"a", 1)

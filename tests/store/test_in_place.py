@@ -38,7 +38,9 @@ def contents(disk: FakeDisk) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize(("before", "after"), [(False, True), (True, True), (True, False)])
-def test_a_power_cut_leaves_the_old_or_the_new_form(before: bool, after: bool) -> None:
+def test_a_power_failure_during_conversion_leaves_the_old_or_the_new_format(
+    before: bool, after: bool
+) -> None:
     original = filled_disk(is_encrypted=before)
     original.crash(kept_changes=-1)
     bodies = stored_bodies(original, keyring_of(original))
@@ -75,7 +77,7 @@ def test_a_power_cut_leaves_the_old_or_the_new_form(before: bool, after: bool) -
     assert not is_half_converted(interrupted)
 
 
-def test_a_full_disk_changes_nothing() -> None:
+def test_a_conversion_that_fills_the_disk_changes_nothing() -> None:
     original = filled_disk()
     used = sum(map(len, contents(original).values()))
     for free in count(0, 16):

@@ -32,7 +32,7 @@ SEGMENT = segment_name(1, 1)
 
 
 def page_out(store: Store, queue_id: int, entries: list[Entry]) -> None:
-    """Move entries to a segment, as a queue does; with the next batch."""
+    """Move entries to a segment, as a queue does, and commit."""
     log = store.logs[queue_id]
     log.backlog.append(SegmentWriter(), entries)
     log.moved_to_segment(entries)
@@ -40,7 +40,7 @@ def page_out(store: Store, queue_id: int, entries: list[Entry]) -> None:
 
 
 def settle_stored(store: Store, entries: list[Entry]) -> None:
-    """Settle entries that are in segments; with the next batch."""
+    """Settle entries that are in segments, without committing."""
     for entry in entries:
         entry.state = WRITTEN
         entry.file = IN_SEGMENT
@@ -48,7 +48,7 @@ def settle_stored(store: Store, entries: list[Entry]) -> None:
 
 
 def make_folder() -> FakeDisk:
-    """One file of each kind: a snapshot, journal files, segments, a clean stop."""
+    """Return a cleanly stopped directory with a snapshot, journal files and segments."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=2000)
     store.journal.define(b"q one", b"value")
@@ -72,11 +72,11 @@ def make_folder() -> FakeDisk:
 
 
 def places(report: DirectoryReport) -> list[tuple[str, int]]:
-    """Where something is broken or worth a note."""
+    """Return the file and offset of each problem and note."""
     return [(problem.file, problem.offset) for problem in report.problems + report.notes]
 
 
-def test_a_sound_folder_is_counted() -> None:
+def test_inspection_counts_the_contents_of_an_intact_directory() -> None:
     report = inspect_directory(make_folder())
     assert [str(problem) for problem in report.problems + report.notes] == []
     assert report.recovered is not None
@@ -95,7 +95,7 @@ def test_a_sound_folder_is_counted() -> None:
         assert one.last_sequence + 1 == next_one.first_sequence
 
 
-def test_messages_come_in_index_order_from_both_places() -> None:
+def test_stored_messages_merges_journal_and_segments_in_index_order() -> None:
     disk = make_folder()
     recovered = read_directory(disk)
     found = list(stored_messages(disk, recovered, 1))
@@ -107,7 +107,7 @@ def test_messages_come_in_index_order_from_both_places() -> None:
     assert len(found) == 37
 
 
-def test_an_empty_folder_is_sound() -> None:
+def test_an_empty_directory_has_no_problems() -> None:
     report = inspect_directory(FakeDisk())
     assert (report.problems, report.notes, report.queues) == ([], [], [])
 
@@ -119,25 +119,25 @@ BITS = {name: len(FOLDER.content(name)) * 8 for name in FOLDER.names()}
 @pytest.mark.parametrize("name", BITS)
 @settings(max_examples=60, deadline=None)
 @given(data=st.data())
-def test_a_flipped_bit_is_reported_where_it_is(name: str, data: st.DataObject) -> None:
+def test_a_flipped_bit_is_reported_with_its_file_and_offset(name: str, data: st.DataObject) -> None:
     place = data.draw(st.integers(0, BITS[name] - 1))
     content = bytearray(FOLDER.content(name))
     content[place // 8] ^= 1 << place % 8
     report = damaged(name, bytes(content))
     if name == "lock":
-        # Another digit is another process id: nobody can know, and nothing depends on it.
+        # A changed digit is just another process id, which is undetectable and harmless.
         assert report.problems == []
         return
     assert report.problems, "not found"
     first = report.problems[0]
     assert first.file == name
-    # It is named by the beginning of what it spoils: a header, or a block.
+    # The reported offset is the start of the damaged header or block.
     assert first.offset <= place // 8
     assert place // 8 - first.offset < 1400
 
 
 def damaged(name: str, content: bytes) -> DirectoryReport:
-    """The folder with another content of one file."""
+    """Inspect the directory with one file's content replaced."""
     disk = FakeDisk()
     for other in BITS:
         disk.put(other, FOLDER.content(other))
@@ -148,11 +148,11 @@ def damaged(name: str, content: bytes) -> DirectoryReport:
 LAST = max(name for name in BITS if name.startswith("journal-"))
 
 
-def test_a_block_that_was_cut_short_is_what_a_crash_leaves() -> None:
+def test_a_truncated_last_block_is_noted_as_a_torn_tail() -> None:
     content = FOLDER.content(LAST)
     for size in range(len(content) - 30, len(content)):
         report = damaged(LAST, content[:size])
-        # But not behind a clean stop.
+        # After a clean stop, the mark also reveals that synced data is missing.
         assert [problem.file for problem in report.problems] == [MARK_NAME]
         assert [note.file for note in report.notes] == [LAST]
         assert "the next start cuts off the last" in report.notes[0].description
@@ -160,12 +160,12 @@ def test_a_block_that_was_cut_short_is_what_a_crash_leaves() -> None:
         assert not report.recovered.clean
 
 
-def test_zeros_at_the_end_are_what_a_crash_leaves() -> None:
+def test_trailing_zeros_are_a_note_and_not_a_problem() -> None:
     report = damaged(LAST, FOLDER.content(LAST) + bytes(4096))
     assert (report.problems, len(report.notes)) == ([], 1)
 
 
-def test_a_file_in_the_middle_that_is_gone_or_cut_is_missed() -> None:
+def test_a_missing_or_truncated_middle_journal_file_is_reported() -> None:
     middle = sorted(name for name in BITS if name.startswith("journal-"))[1]
     content = FOLDER.content(middle)
     report = damaged(middle, content[: len(content) - 5])
@@ -178,7 +178,7 @@ def test_a_file_in_the_middle_that_is_gone_or_cut_is_missed() -> None:
     assert "are missing before this one" in report.problems[0].description
 
 
-def test_a_segment_that_is_gone_or_cut_is_missed() -> None:
+def test_a_missing_or_truncated_segment_is_reported() -> None:
     content = FOLDER.content(SEGMENT)
     cut = damaged(SEGMENT, content[:-100])
     assert any(problem.offset == len(content) - 100 for problem in cut.problems)
@@ -192,7 +192,7 @@ def test_a_segment_that_is_gone_or_cut_is_missed() -> None:
     ]
 
 
-def test_messages_beside_a_broken_segment_are_found_and_it_is_named() -> None:
+def test_a_damaged_segment_is_reported_and_other_messages_are_still_listed() -> None:
     content = FOLDER.content(SEGMENT)
     others = [each.index for each in messages_with(b"")[0] if each.file != SEGMENT]
     for broken, offset, left in (
@@ -207,7 +207,7 @@ def test_messages_beside_a_broken_segment_are_found_and_it_is_named() -> None:
 
 
 def messages_with(content: bytes) -> tuple[list[StoredMessage], list[tuple[str, int]]]:
-    """The messages of queue 1, and what is wrong; without this segment if it is empty."""
+    """Return queue 1's messages and the problems. Empty `content` deletes the segment."""
     disk = FakeDisk()
     for name in BITS:
         if name != SEGMENT:
@@ -219,8 +219,8 @@ def messages_with(content: bytes) -> tuple[list[StoredMessage], list[tuple[str, 
     return found, [(problem.file, problem.offset) for problem in recovered.problems]
 
 
-def test_a_segment_in_the_place_of_another_is_missed() -> None:
-    """Of one queue and one start: its blocks are sound."""
+def test_a_segment_overwritten_with_another_is_reported() -> None:
+    """Both are from the same queue and run, so the block checksums are valid."""
     disk = FakeDisk()
     store = Store(disk)
     for _ in range(2):
@@ -233,13 +233,13 @@ def test_a_segment_in_the_place_of_another_is_missed() -> None:
     ]
 
 
-def test_what_lies_behind_the_end_of_a_segment_was_never_promised() -> None:
+def test_trailing_bytes_in_a_segment_are_a_note_and_not_a_problem() -> None:
     report = damaged(SEGMENT, FOLDER.content(SEGMENT) + b"half a block")
     assert report.problems == []
     assert places(report) == [(SEGMENT, len(FOLDER.content(SEGMENT)))]
 
 
-def test_a_segment_that_nothing_names_is_a_note_and_so_is_what_is_wrong_in_it() -> None:
+def test_an_unreferenced_segment_and_its_damage_are_only_notes() -> None:
     stray = segment_name(9, 1)
     content = bytearray(FOLDER.content(SEGMENT))
     content[-1] ^= 1
@@ -252,7 +252,7 @@ def test_a_segment_that_nothing_names_is_a_note_and_so_is_what_is_wrong_in_it() 
     )
 
 
-def test_a_newer_format_is_named_and_refused() -> None:
+def test_a_newer_format_is_reported_with_its_version_and_refused() -> None:
     for name, magic in ((LAST, b"AMQBJRNL"), ("definitions", b"AMQBDEFS")):
         content = bytearray(FOLDER.content(name))
         content[: len(content)] = newer(bytes(content), magic)
@@ -263,19 +263,19 @@ def test_a_newer_format_is_named_and_refused() -> None:
 
 
 def newer(content: bytes, magic: bytes) -> bytes:
-    """The same file with a header of the next format version."""
+    """Return the file with a header of the next format version."""
     header = bytearray(file_header(magic, 4, SEED))
     header[11] = FLAGGED_VERSION + 1
     header[28:32] = zlib.crc32(bytes(header[:28])).to_bytes(4, "big")
     return bytes(header) + content[FILE_HEADER_BYTES:]
 
 
-def test_files_under_wrong_names_are_noticed() -> None:
+def test_a_journal_file_under_the_wrong_name_is_reported() -> None:
     report = damaged(journal_name(5), FOLDER.content(journal_name(4)))
     assert (journal_name(5), 12) in places(report)
 
 
-def test_leftovers_are_notes() -> None:
+def test_leftover_and_unknown_files_are_not_reported_as_problems() -> None:
     report = damaged("definitions.new", FOLDER.content("definitions")[:40])
     assert report.problems == []
     assert {note.file for note in report.notes} == {"definitions.new"}
@@ -285,21 +285,21 @@ def test_leftovers_are_notes() -> None:
     assert (places(report), report.unknown_files) == ([], ["notes.txt"])
 
 
-def test_without_its_definitions_a_folder_says_why_a_start_refuses() -> None:
+def test_inspection_explains_why_a_damaged_snapshot_prevents_startup() -> None:
     disk = make_folder()
     disk.put("definitions", disk.content("definitions")[:-1])
     disk.delete("definitions.copy")
     report = inspect_directory(disk)
     assert report.recovered is None
     assert report.refusal.startswith("definitions, offset 32: ")
-    # The rest is looked at all the same, and no damage is seen where none is.
+    # The other files are still inspected, without false reports.
     assert {problem.file for problem in report.problems} == {"definitions"}
     assert len(report.files) == 4
     assert len(report.segments) == 2
 
 
-def test_no_damaged_block_doubles_a_message() -> None:
-    """Not even one that said that messages had gone from the journal to a segment."""
+def test_no_damaged_block_duplicates_a_message() -> None:
+    """This includes a block that records the move of messages to a segment."""
     for name in BITS:
         if not name.startswith("journal-"):
             continue
@@ -318,7 +318,7 @@ def test_no_damaged_block_doubles_a_message() -> None:
 
 @settings(max_examples=60, deadline=None)
 @given(st.data())
-def test_it_finds_all_that_a_start_finds(data: st.DataObject) -> None:
+def test_inspection_finds_every_problem_that_startup_finds(data: st.DataObject) -> None:
     name = data.draw(st.sampled_from([name for name in BITS if name != "lock"]))
     content = bytearray(FOLDER.content(name))
     for _ in range(3):

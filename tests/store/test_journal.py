@@ -35,8 +35,8 @@ def write(journal: Journal) -> Batch:
     return batch
 
 
-def test_the_numbers_of_publishes_are_in_the_batch_of_their_messages() -> None:
-    """So a publish that is sent again after a crash comes in once."""
+def test_publish_numbers_are_written_in_the_same_batch_as_their_messages() -> None:
+    """A publish that is resent after a crash is therefore stored once."""
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"1", 1)
@@ -45,7 +45,7 @@ def test_the_numbers_of_publishes_are_in_the_batch_of_their_messages() -> None:
     assert Store(disk).recovered.numbers == {1: {7: 3}}
 
 
-def test_a_new_journal_waits_for_nothing() -> None:
+def test_a_new_journal_has_nothing_to_write() -> None:
     journal = Journal()
     assert (journal.position, journal.synced_position, journal.pending_bytes) == (1, 0, 0)
     assert not journal.due(0.0)
@@ -70,7 +70,7 @@ def test_an_entry_is_durable_when_its_position_is_synced() -> None:
     assert journal.synced_position == 1
 
 
-def test_one_batch_at_a_time() -> None:
+def test_only_one_batch_is_in_flight_at_a_time() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     append(log)
@@ -95,7 +95,7 @@ def test_a_fanout_writes_its_body_once() -> None:
     assert [record[1] for record in records_of(batch)] == [1, 2, 3]
 
 
-def test_what_was_settled_before_its_batch_is_not_written() -> None:
+def test_an_entry_settled_before_its_batch_is_not_written() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     settled = append(log, b"settled")
@@ -107,7 +107,7 @@ def test_what_was_settled_before_its_batch_is_not_written() -> None:
     assert stays.state == WRITTEN
 
 
-def test_if_all_were_settled_nothing_is_written_and_all_is_confirmed() -> None:
+def test_a_fully_settled_batch_is_confirmed_without_a_write() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     log.settle(append(log))
@@ -129,7 +129,7 @@ def test_a_settle_of_a_written_entry_is_written_as_a_range() -> None:
     assert not batch.sync
 
 
-def test_ranges_are_joined_whatever_the_order() -> None:
+def test_settled_ranges_are_merged_in_any_order() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(8)]
@@ -138,7 +138,7 @@ def test_ranges_are_joined_whatever_the_order() -> None:
     assert records_of(take(journal)) == [("settled", 1, 0, 3), ("settled", 1, 6, 7)]
 
 
-def test_a_second_settle_does_nothing() -> None:
+def test_settling_an_entry_twice_writes_one_record() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entry = append(log)
@@ -148,7 +148,7 @@ def test_a_second_settle_does_nothing() -> None:
     assert records_of(take(journal)) == [("settled", 1, 0, 0)]
 
 
-def test_an_entry_that_was_never_appended_is_ignored() -> None:
+def test_settling_an_entry_that_was_never_appended_writes_nothing() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entry = Entry(make_message(), 1, 0)
@@ -157,13 +157,13 @@ def test_an_entry_that_was_never_appended_is_ignored() -> None:
     assert journal.take_batch() is None
 
 
-def test_settles_alone_wait_a_little() -> None:
+def test_a_batch_of_only_settlements_is_delayed() -> None:
     journal = Journal(settle_delay_s=0.05)
     log = journal.open_queue(1)
     entry = append(log)
     write(journal)
     log.settle(entry)
-    assert journal.deadline() is None  # nobody has said what time it is
+    assert journal.deadline() is None  # the delay starts at the next call of `due`
     assert not journal.due(10.0)
     assert journal.deadline() == pytest.approx(10.05)
     assert not journal.due(10.04)
@@ -173,7 +173,7 @@ def test_settles_alone_wait_a_little() -> None:
     assert not journal.due(10.07)
 
 
-def test_many_settled_ranges_do_not_wait() -> None:
+def test_many_settled_ranges_are_written_without_delay() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(2 * PENDING_RANGES_MAX)]
@@ -184,7 +184,7 @@ def test_many_settled_ranges_do_not_wait() -> None:
     assert journal.due(0.0)
 
 
-def test_settles_that_are_not_due_do_not_delay_a_confirm() -> None:
+def test_delayed_settlements_do_not_delay_a_confirm() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     written = append(log)
@@ -199,7 +199,7 @@ def test_settles_that_are_not_due_do_not_delay_a_confirm() -> None:
     assert records_of(take(journal)) == [("settled", 1, 0, 0)]
 
 
-def test_settles_go_along_with_what_is_written() -> None:
+def test_pending_settlements_join_the_next_batch_of_messages() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     written = append(log)
@@ -211,7 +211,7 @@ def test_settles_go_along_with_what_is_written() -> None:
     assert batch.sync
 
 
-def test_definitions_go_before_messages() -> None:
+def test_definitions_precede_messages_in_a_batch() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     append(log)
@@ -223,7 +223,7 @@ def test_definitions_go_before_messages() -> None:
     assert batch.sync
 
 
-def test_pending_bytes_are_those_that_wait_or_are_being_written() -> None:
+def test_pending_bytes_counts_waiting_and_in_flight_data() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     append(log, bytes(1000))
@@ -261,7 +261,7 @@ def test_a_broken_journal_never_confirms() -> None:
     assert journal.pending_bytes == 0
 
 
-def test_a_full_file_is_followed_by_the_next() -> None:
+def test_a_full_journal_file_rolls_over_to_the_next() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     append(log, bytes(100))
@@ -276,7 +276,7 @@ def test_a_full_file_is_followed_by_the_next() -> None:
     assert batch.snapshot is None
 
 
-def test_a_file_starts_with_a_sync_even_if_only_settles_are_in_it() -> None:
+def test_the_first_batch_of_a_file_is_synced_even_with_only_settlements() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     entry = append(log, bytes(100))
@@ -288,7 +288,7 @@ def test_a_file_starts_with_a_sync_even_if_only_settles_are_in_it() -> None:
     assert batch.sync
 
 
-def test_files_go_oldest_first_when_nothing_in_them_lives() -> None:
+def test_fully_settled_files_are_deleted_oldest_first() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     entries = []
@@ -296,14 +296,14 @@ def test_files_go_oldest_first_when_nothing_in_them_lives() -> None:
         entries.append(append(log, bytes(100)))
         write(journal)
     log.settle(entries[1])
-    assert write(journal).deletable_files == []  # file 1 lives, and file 2 waits for it
+    assert write(journal).deletable_files == []  # file 1 has a live entry, so file 2 stays too
     log.settle(entries[0])
     batch = write(journal)
     assert batch.deletable_files == [1, 2]
     assert batch.snapshot is not None
 
 
-def test_the_file_that_is_written_stays() -> None:
+def test_the_current_journal_file_is_never_deleted() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     settle_all(log, [append(log) for _ in range(3)])
@@ -313,7 +313,7 @@ def test_the_file_that_is_written_stays() -> None:
     assert write(journal).deletable_files == []
 
 
-def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
+def test_a_snapshot_contains_the_definitions_and_the_next_ids() -> None:
     journal = Journal(file_bytes_max=100)
     journal.define(b"kept", b"1")
     journal.define(b"gone", b"1")
@@ -324,7 +324,7 @@ def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
     log.settle(entry)
     batch = write(journal)
     assert batch.deletable_files == [1]
-    assert batch.sync  # the snapshot says that it covers this batch
+    assert batch.sync  # the snapshot covers this batch
     recovered = recover_from_bytes(batch.snapshot, [])
     assert recovered.definitions == {b"kept": b"1"}
     assert recovered.next_index == {5: 1}
@@ -333,7 +333,7 @@ def test_a_snapshot_has_definitions_and_what_ids_come_next() -> None:
     assert recovered.sequence == 3
 
 
-def test_a_snapshot_is_made_after_a_sync_only() -> None:
+def test_a_batch_that_writes_a_snapshot_is_synced() -> None:
     journal = Journal(file_bytes_max=140)
     log = journal.open_queue(1)
     entry = append(log, bytes(100))
@@ -347,7 +347,7 @@ def test_a_snapshot_is_made_after_a_sync_only() -> None:
     assert batch.sync
 
 
-def test_a_queue_id_is_not_given_twice_after_its_files_went() -> None:
+def test_a_queue_id_is_not_reused_after_its_files_are_deleted() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(7)
     append(log, bytes(100))
@@ -357,7 +357,7 @@ def test_a_queue_id_is_not_given_twice_after_its_files_went() -> None:
     assert recover_from_bytes(write(journal).snapshot, []).next_queue_id == 8
 
 
-def test_a_snapshot_is_made_only_for_files_that_none_covers() -> None:
+def test_a_snapshot_is_written_only_to_delete_files_not_yet_covered() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     stays = append(log, bytes(100))
@@ -374,7 +374,7 @@ def test_a_snapshot_is_made_only_for_files_that_none_covers() -> None:
     assert (batch.deletable_files, batch.snapshot is None) == ([2], True)
 
 
-def test_a_deleted_queue_lets_its_files_go() -> None:
+def test_deleting_a_queue_makes_its_journal_files_deletable() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     delivered = append(log, bytes(100))
@@ -391,7 +391,7 @@ def test_a_deleted_queue_lets_its_files_go() -> None:
     assert journal.take_batch() is None
 
 
-def test_late_settles_of_a_deleted_queue_do_nothing() -> None:
+def test_settlements_after_a_queue_is_deleted_write_nothing() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(3)]
@@ -402,7 +402,7 @@ def test_late_settles_of_a_deleted_queue_do_nothing() -> None:
     assert journal.take_batch() is None
 
 
-def test_entries_of_a_queue_deleted_before_their_batch_hold_no_file() -> None:
+def test_entries_of_a_queue_deleted_before_their_batch_pin_no_file() -> None:
     journal = Journal(file_bytes_max=100)
     log = journal.open_queue(1)
     append(log, bytes(100))
@@ -412,7 +412,7 @@ def test_entries_of_a_queue_deleted_before_their_batch_hold_no_file() -> None:
     assert write(journal).deletable_files == [1]
 
 
-def test_a_recovered_queue_goes_on() -> None:
+def test_a_recovered_queue_continues_its_indexes_and_settles_old_entries() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -429,7 +429,7 @@ def test_a_recovered_queue_goes_on() -> None:
     assert bodies(Store(disk).recovered) == {}
 
 
-def test_what_no_queue_claims_is_dropped() -> None:
+def test_recovered_messages_of_unopened_queues_are_dropped() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.journal.open_queue(9)
@@ -447,7 +447,7 @@ def test_what_no_queue_claims_is_dropped() -> None:
     assert batch.deletable_files == [1]
 
 
-def test_a_clean_stop_is_the_last_batch() -> None:
+def test_a_clean_stop_writes_a_final_synced_batch() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(4)]
@@ -468,14 +468,14 @@ def test_a_clean_stop_is_the_last_batch() -> None:
     assert not journal.due(0.0)
 
 
-def test_a_queue_is_opened_once() -> None:
+def test_a_queue_log_cannot_be_opened_twice() -> None:
     journal = Journal()
     journal.open_queue(1)
     with pytest.raises(AssertionError, match="queue 1 is open"):
         journal.open_queue(1)
 
 
-def test_an_index_is_not_given_twice_after_all_files_of_a_queue_went() -> None:
+def test_an_index_is_not_reused_after_all_files_of_its_queue_are_deleted() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=100)
     store.settle(*store.publish(b"never written", 1))
@@ -489,8 +489,8 @@ def test_an_index_is_not_given_twice_after_all_files_of_a_queue_went() -> None:
     assert Store(disk).logs[1].next_index == 2
 
 
-def test_ranges_that_one_batch_leaves_out_are_in_a_later_one() -> None:
-    """It writes transient messages to a segment, and nothing to the journal."""
+def test_settlements_skipped_by_a_segment_only_batch_are_written_later() -> None:
+    """That batch writes transient messages to a segment, and nothing to the journal."""
     disk = FakeDisk()
     store = SegmentStore(disk)
     (old,) = store.publish(b"old", 2)
@@ -506,13 +506,13 @@ def test_ranges_that_one_batch_leaves_out_are_in_a_later_one() -> None:
     assert not any(bodies(Store(disk).recovered).values())
 
 
-def test_a_definition_that_can_wait_goes_with_the_next_batch() -> None:
+def test_a_remote_definition_change_is_delayed_until_the_next_batch() -> None:
     journal = Journal(settle_delay_s=0.05)
     journal.begin_remote_changes()
     journal.define(b"first", b"1")
     journal.end_remote_changes()
     assert not journal.due(10.0)
-    # Nobody waits for it.
+    # It does not advance the barrier position.
     assert journal.barrier_position() == journal.synced_position
     assert journal.deadline() == pytest.approx(10.05)
     assert journal.due(10.06)

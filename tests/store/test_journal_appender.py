@@ -12,8 +12,8 @@ from tests.support.store.journal import Store, bodies, take
 NAME = journal_name(1)
 
 
-def store_with_room(disk: FakeDisk) -> tuple[Store, list[bytes]]:
-    """A journal whose last batches were small, and what they published."""
+def store_with_padding(disk: FakeDisk) -> tuple[Store, list[bytes]]:
+    """Return a store whose small batches have triggered padding, and the bodies published."""
     store = Store(disk)
     sent = [b"%d" % number for number in range(BATCHES_BEFORE_PADDING + 4)]
     for body in sent:
@@ -22,9 +22,9 @@ def store_with_room(disk: FakeDisk) -> tuple[Store, list[bytes]]:
     return store, sent
 
 
-def test_small_batches_replace_zeros() -> None:
+def test_small_batches_overwrite_the_padding() -> None:
     disk = FakeDisk()
-    store, _ = store_with_room(disk)
+    store, _ = store_with_padding(disk)
     size = len(disk.content(NAME))
     assert size > PADDING_BYTES
     store.publish(b"small", 1)
@@ -36,9 +36,9 @@ def test_small_batches_replace_zeros() -> None:
     assert disk.content(NAME)[-1:] == b"\0"
 
 
-def test_what_is_killed_leaves_room_and_no_damage() -> None:
+def test_padding_left_by_a_kill_is_truncated_and_not_reported_as_damage() -> None:
     disk = FakeDisk()
-    _, sent = store_with_room(disk)
+    _, sent = store_with_padding(disk)
     recovered = Store(disk).recovered
     assert bodies(recovered) == {1: sent}
     assert recovered.problems == []
@@ -49,9 +49,9 @@ def test_what_is_killed_leaves_room_and_no_damage() -> None:
     assert bodies(again) == {1: sent}
 
 
-def test_a_clean_stop_leaves_no_room() -> None:
+def test_a_clean_stop_removes_the_padding() -> None:
     disk = FakeDisk()
-    store, sent = store_with_room(disk)
+    store, sent = store_with_padding(disk)
     store.journal.stop([])
     store.commit()
     recovered = Store(disk).recovered
@@ -61,7 +61,7 @@ def test_a_clean_stop_leaves_no_room() -> None:
 
 
 def cut_power_in_a_sync(store: Store, kept: int) -> None:
-    """The next batch is written, and these sectors of it are on the disk."""
+    """Write the next batch, and crash during its fsync. `kept` selects the surviving sectors."""
     batch = take(store.journal)
     store.disk.fail_at_call = store.disk.calls + 2
     with pytest.raises(DiskError, match=f"cannot sync {NAME}"):
@@ -69,10 +69,10 @@ def cut_power_in_a_sync(store: Store, kept: int) -> None:
     store.disk.crash(overwrites=kept)
 
 
-def test_without_room_the_file_only_grows() -> None:
-    """As a backup needs it."""
+def test_the_file_only_grows_after_truncate_padding() -> None:
+    """A backup relies on this."""
     disk = FakeDisk()
-    store, sent = store_with_room(disk)
+    store, sent = store_with_padding(disk)
     store.files.truncate_padding()
     copy = disk.content(NAME)
     store.publish(b"later", 1)
@@ -83,9 +83,9 @@ def test_without_room_the_file_only_grows() -> None:
 
 
 @pytest.mark.parametrize("kept", range(32))
-def test_a_power_cut_keeps_any_part_of_the_last_batch(kept: int) -> None:
+def test_any_torn_write_into_the_padding_keeps_the_earlier_batches(kept: int) -> None:
     disk = FakeDisk()
-    store, sent = store_with_room(disk)
+    store, sent = store_with_padding(disk)
     store.publish(b"m" * 150, 1)
     cut_power_in_a_sync(store, kept)
     recovered = Store(disk).recovered
@@ -94,10 +94,10 @@ def test_a_power_cut_keeps_any_part_of_the_last_batch(kept: int) -> None:
 
 
 @pytest.mark.parametrize("kept", range(32))
-def test_what_was_not_synced_is_not_lost_before_what_follows_it(kept: int) -> None:
-    """In the room the disk may write the second of two blocks first, which looks like damage."""
+def test_reordered_writes_into_the_padding_are_not_mistaken_for_damage(kept: int) -> None:
+    """The disk may persist a later block before an earlier, unsynced one."""
     disk = FakeDisk()
-    store, sent = store_with_room(disk)
+    store, sent = store_with_padding(disk)
     (settled,) = store.publish(b"settled", 1)
     store.commit()
     store.settle(settled)
@@ -111,9 +111,9 @@ def test_what_was_not_synced_is_not_lost_before_what_follows_it(kept: int) -> No
     assert recovered.problems == []
 
 
-def test_a_batch_without_room_leaves_what_was_there() -> None:
+def test_a_refused_batch_leaves_the_earlier_batches_in_the_padding_intact() -> None:
     disk = FakeDisk()
-    store, sent = store_with_room(disk)
+    store, sent = store_with_padding(disk)
     disk.capacity_bytes = sum(len(disk.content(name)) for name in disk.names())
     store.publish(b"small", 1)
     store.commit()

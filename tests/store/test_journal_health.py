@@ -44,7 +44,7 @@ def file_name(node, kind):
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("kind", ["oldest", "current", "snapshot", "mark"])
-def test_a_deleted_file_is_replaced_without_loss(kind, is_encrypted):
+def test_a_deleted_journal_file_snapshot_or_mark_is_replaced_without_loss(kind, is_encrypted):
     node = filled_node(is_encrypted=is_encrypted)
     journal = node.broker.journal
     node.folder.disk.delete(file_name(node, kind))
@@ -55,7 +55,7 @@ def test_a_deleted_file_is_replaced_without_loss(kind, is_encrypted):
     assert stored_bodies(node) == BODIES
 
 
-def test_a_repair_that_meets_a_full_disk_finishes_when_there_is_space():
+def test_a_repair_on_a_full_disk_finishes_once_space_is_freed():
     node = filled_node()
     journal, disk = node.broker.journal, node.folder.disk
     disk.put(file_name(node, "oldest"), b"damaged")

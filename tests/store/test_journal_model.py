@@ -16,12 +16,12 @@ Key = tuple[int, int]  # queue id, index
 
 
 class JournalModel(RuleBasedStateMachine):
-    """The model keeps, for each (queue, index), the body, and what the disk may still think.
+    """A model of the journal's messages, by (queue, index), and of its definitions.
 
-    `live` are entries that were not settled. `confirmed` is the part of it that must survive a
-    crash. `unsure` were written or are being written, and settled or deleted without a sync since:
-    they may be back after a crash. The same for definitions: `definitions` are as they are now,
-    `maybe` are the states since the last sync.
+    `live` holds the unsettled entries, and `confirmed` those among them that must survive a crash.
+    `unsure` holds entries that were settled or deleted since the last sync, which may reappear
+    after a crash. `definitions` is the current state, and `maybe` lists every state since the last
+    sync.
     """
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class JournalModel(RuleBasedStateMachine):
         self.open()
 
     def open(self) -> None:
-        """Open the folder and compare it with the model, which then follows what was found."""
+        """Recover the directory, compare it with the model, and adopt the recovered state."""
         self.batch = None
         self.store = Store(self.disk, FILE_BYTES_MAX, queue_ids=())
         recovered = self.store.recovered
@@ -95,7 +95,7 @@ class JournalModel(RuleBasedStateMachine):
 
     @rule(place=st.integers(0, 2), settles_first=st.booleans())
     def delete_queue(self, place: int, settles_first: bool) -> None:
-        """Another queue takes its place, with an id of its own."""
+        """Delete a queue, and replace it with one that has a new id."""
         queue_id = self.queue_ids[place]
         log = self.store.logs.pop(queue_id)
         for key in [key for key in self.live if key[0] == queue_id]:
@@ -108,7 +108,7 @@ class JournalModel(RuleBasedStateMachine):
         self.store.logs[new_id] = self.store.journal.open_queue(new_id)
 
     def forget(self, key: Key) -> None:
-        """The entry is settled now; on disk it may live on for a while."""
+        """Remove a settled entry from the model. It may remain on disk for a while."""
         self.entry = self.live.pop(key)
         self.confirmed.discard(key)
         if self.entry.state != PENDING:
@@ -142,7 +142,7 @@ class JournalModel(RuleBasedStateMachine):
     @precondition(lambda self: self.batch is not None)
     @rule(room=st.one_of(st.none(), st.integers(0, 300)))
     def write(self, room: int | None) -> None:
-        """The disk may have room for so many bytes only."""
+        """Write the batch, optionally with only `room` bytes free."""
         assert self.batch is not None
         if room is not None:
             self.disk.capacity_bytes += room - self.disk.free_bytes()
@@ -164,7 +164,7 @@ class JournalModel(RuleBasedStateMachine):
         self.batch = None
 
     def refuse(self) -> None:
-        """All of the batch waits again. A crash may bring back what was undone."""
+        """Roll the batch back. A crash may still restore its records."""
         self.unsure |= set(self.taken)
         self.store.journal.on_disk_full("no room")
         self.batch = None
@@ -188,7 +188,7 @@ class JournalModel(RuleBasedStateMachine):
         self, kept_bytes: int, kept_changes: int, zeros: int, overwrites: int, write_first: bool
     ) -> None:
         if write_first and self.batch is not None:
-            # The batch was written when the crash came, but nobody has heard of it.
+            # The batch is written, but the crash comes before it is reported as synced.
             self.store.files.write(self.batch)
         self.disk.crash(kept_bytes, kept_changes, zeros, overwrites)
         self.open()

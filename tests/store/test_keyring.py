@@ -60,7 +60,7 @@ def test_every_byte_of_a_block_is_authenticated() -> None:
         assert cipher.decrypt(b"header", memoryview(payload[:position])) is None
 
 
-def test_a_removed_key_decrypts_nothing() -> None:
+def test_a_removed_key_can_no_longer_decrypt() -> None:
     keyring = make_keyring(1)
     payload = memoryview(b"".join(keyring.encrypt(b"records", b"")))
     keyring.replace_keys([make_key(2), make_key(1)])
@@ -83,7 +83,7 @@ def test_copies_of_a_directory_never_share_a_salt_or_nonce() -> None:
     assert (len(salts), len(nonces)) == (2, 4)
 
 
-def test_an_encrypted_directory_recovers_what_no_file_reveals() -> None:
+def test_an_encrypted_directory_contains_no_plaintext_and_recovers_fully() -> None:
     disk = filled_disk()
     assert not any(b"secret" in data or b"header" in data for data in contents(disk).values())
     recovered = read_directory(disk, make_keyring(1))
@@ -109,7 +109,7 @@ def test_a_start_without_the_key_of_a_segment_is_refused() -> None:
     assert refusal(disk, make_keyring(2)).startswith(f"{SEGMENT} is encrypted with key")
 
 
-def test_plain_files_are_refused_if_there_is_a_key() -> None:
+def test_unencrypted_files_are_refused_if_a_key_is_configured() -> None:
     plain, disk = filled_disk(is_encrypted=False), filled_disk()
     assert "journal convert" in refusal(plain, make_keyring(1))
     disk.put(journal_name(3), plain.content(journal_name(3)))
@@ -117,7 +117,7 @@ def test_plain_files_are_refused_if_there_is_a_key() -> None:
 
 
 @pytest.mark.parametrize("name", [SNAPSHOT_NAME, journal_name(2), journal_name(3)])
-def test_a_tampered_block_stops_the_start(name: str) -> None:
+def test_a_tampered_block_stops_the_startup(name: str) -> None:
     disk = filled_disk()
     disk.put(name, tampered(disk.content(name)))
     assert refusal(disk, make_keyring(1)).startswith(f"{name}, offset 32: {TAMPERED_BLOCK}")
@@ -126,7 +126,7 @@ def test_a_tampered_block_stops_the_start(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [SNAPSHOT_NAME, MARK_NAME, journal_name(2), journal_name(3)])
-def test_one_flipped_byte_stops_the_start(name: str) -> None:
+def test_one_flipped_bit_in_an_encrypted_file_stops_the_startup(name: str) -> None:
     disk = filled_disk()
     disk.delete(SNAPSHOT_COPY_NAME)
     content = disk.content(name)
@@ -138,7 +138,7 @@ def test_one_flipped_byte_stops_the_start(name: str) -> None:
         assert ("encryption.on_damage" in reason) == (name != SNAPSHOT_NAME)
 
 
-def test_a_write_that_a_crash_may_have_torn_does_not_stop_the_start() -> None:
+def test_a_torn_write_does_not_stop_an_encrypted_startup() -> None:
     disk = filled_disk()
     store = Store(disk)
     mark = disk.content(MARK_NAME)
@@ -163,14 +163,14 @@ def test_inspection_reads_past_a_damaged_segment_block() -> None:
     assert [each.message.body for each in stored_messages(disk, recovered, 1)] == [b"3"]
 
 
-def test_a_block_from_another_file_stops_the_start() -> None:
+def test_a_block_copied_from_another_file_stops_the_startup() -> None:
     disk = filled_disk()
     moved = disk.content(journal_name(3))[FILE_HEADER_BYTES:]
     disk.put(journal_name(2), with_valid_crcs(disk.content(journal_name(2)) + moved))
     assert TAMPERED_BLOCK in refusal(disk, make_keyring(1))
 
 
-def test_a_snapshot_that_claims_to_cover_more_stops_the_start() -> None:
+def test_a_snapshot_with_a_forged_sequence_number_stops_the_startup() -> None:
     disk = filled_disk()
     content = bytearray(disk.content(SNAPSHOT_NAME))
     content[19] += 1
@@ -178,7 +178,7 @@ def test_a_snapshot_that_claims_to_cover_more_stops_the_start() -> None:
     assert TAMPERED_BLOCK in refusal(disk, make_keyring(1))
 
 
-def test_the_blocks_after_a_damaged_key_id_are_used() -> None:
+def test_blocks_after_a_damaged_key_id_are_recovered() -> None:
     disk = filled_disk()
     content = bytearray(disk.content(journal_name(2)))
     content[27] ^= 1

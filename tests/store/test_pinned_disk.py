@@ -22,7 +22,7 @@ def fake() -> FakeDisk:
     return fake
 
 
-def test_without_a_hold_it_is_the_disk_itself(fake: FakeDisk) -> None:
+def test_an_unpinned_disk_passes_every_operation_through(fake: FakeDisk) -> None:
     disk = PinnedDisk(fake)
     assert disk.list_names("queues") == ["1-1.seg"]
     assert disk.read("journal-1") == b"journal-1"
@@ -39,7 +39,7 @@ def test_without_a_hold_it_is_the_disk_itself(fake: FakeDisk) -> None:
     assert disk.free_bytes() == fake.free_bytes()
 
 
-def test_in_a_hold_nothing_goes(fake: FakeDisk) -> None:
+def test_deletions_and_renames_are_deferred_while_files_are_pinned(fake: FakeDisk) -> None:
     disk = PinnedDisk(fake)
     disk.hold()
     before = fake.names()
@@ -53,8 +53,8 @@ def test_in_a_hold_nothing_goes(fake: FakeDisk) -> None:
     assert fake.names() == ["queues/1-1.seg.damaged"]
 
 
-def test_the_reserve_is_given_up_in_a_hold() -> None:
-    """The disk is full while a backup copies: what makes room needs some at once."""
+def test_the_reserve_file_is_released_even_while_files_are_pinned() -> None:
+    """If the disk fills during a backup, the records that free space need room at once."""
     fake = FakeDisk(100 * RESERVE_BYTES)
     disk = PinnedDisk(fake)
     _, journal, files = open_directory(disk, SEED)
@@ -72,7 +72,7 @@ def test_the_reserve_is_given_up_in_a_hold() -> None:
     assert RESERVE_NAME not in fake.names()
 
 
-def test_a_new_snapshot_replaces_the_old_one_in_a_hold(fake: FakeDisk) -> None:
+def test_a_new_snapshot_replaces_the_old_one_while_files_are_pinned(fake: FakeDisk) -> None:
     disk = PinnedDisk(fake)
     disk.hold()
     disk.create("definitions.new").write([b"new"])
@@ -80,7 +80,7 @@ def test_a_new_snapshot_replaces_the_old_one_in_a_hold(fake: FakeDisk) -> None:
     assert fake.content("definitions") == b"new"
 
 
-def test_a_name_that_waits_to_go_can_be_given_again(fake: FakeDisk) -> None:
+def test_a_name_with_a_deferred_deletion_can_be_reused(fake: FakeDisk) -> None:
     disk = PinnedDisk(fake)
     disk.hold()
     disk.create("queues/1-2.seg").write([b"half"])
@@ -90,7 +90,7 @@ def test_a_name_that_waits_to_go_can_be_given_again(fake: FakeDisk) -> None:
     assert fake.content("queues/1-2.seg") == b"whole"
 
 
-def test_what_cannot_go_is_tried_again_in_order(fake: FakeDisk) -> None:
+def test_failed_deferred_deletions_are_retried_in_order(fake: FakeDisk) -> None:
     disk = PinnedDisk(fake)
     disk.hold()
     disk.delete("journal-1")
@@ -106,7 +106,7 @@ def test_what_cannot_go_is_tried_again_in_order(fake: FakeDisk) -> None:
 
 
 @pytest.mark.parametrize("publishes_after", [0, 1, 5])
-def test_a_crash_in_a_hold_is_a_crash(publishes_after: int) -> None:
+def test_a_crash_while_files_are_pinned_recovers_normally(publishes_after: int) -> None:
     fake = FakeDisk()
     disk = PinnedDisk(fake)
     store = Store(fake, file_bytes_max=200)

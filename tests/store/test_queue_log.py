@@ -9,13 +9,13 @@ from tests.support.store.journal import make_message, take
 
 
 def append(log: QueueLog) -> Entry:
-    """One more entry."""
+    """Append a new entry to the log."""
     entry = Entry(make_message(), log.queue_id, log.next_index)
     log.append(entry)
     return entry
 
 
-def test_an_entry_that_is_settled_before_its_batch_leaves_nothing() -> None:
+def test_an_entry_settled_before_its_batch_leaves_no_record() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entry = append(log)
@@ -26,7 +26,7 @@ def test_an_entry_that_is_settled_before_its_batch_leaves_nothing() -> None:
     assert journal.take_batch() is None
 
 
-def test_indexes_that_follow_each_other_are_one_range() -> None:
+def test_consecutive_settled_indexes_form_one_range() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(6)]
@@ -39,7 +39,7 @@ def test_indexes_that_follow_each_other_are_one_range() -> None:
     assert not log.has_ranges()
 
 
-def test_an_entry_that_was_put_back_is_not_in_a_file() -> None:
+def test_put_back_removes_an_entry_from_its_files_live_count() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     append(log)

@@ -15,12 +15,12 @@ PIECES = st.lists(
 
 
 def members(ranges: list[tuple[int, int]]) -> list[int]:
-    """Every index, in the order of the ranges."""
+    """Return every index, in the order of the ranges."""
     return [index for first, last in ranges for index in range(first, last + 1)]
 
 
 @given(PIECES, st.integers(-1, 50))
-def test_it_is_a_set(pieces: list[tuple[int, int]], bound: int) -> None:
+def test_ranges_behave_like_a_set_of_integers(pieces: list[tuple[int, int]], bound: int) -> None:
     ranges = Ranges()
     model: set[int] = set()
     for first, last in pieces:
@@ -45,7 +45,9 @@ def test_it_is_a_set(pieces: list[tuple[int, int]], bound: int) -> None:
 
 
 @given(PIECES, st.integers(-1, 50))
-def test_the_smallest_can_be_taken_out(pieces: list[tuple[int, int]], bound: int) -> None:
+def test_remove_through_removes_all_indexes_up_to_the_bound(
+    pieces: list[tuple[int, int]], bound: int
+) -> None:
     ranges = Ranges()
     for first, last in pieces:
         ranges.add(first, last)
@@ -70,7 +72,7 @@ def test_merged_ranges_are_disjoint_and_in_order(pieces: list[tuple[int, int]]) 
 
 
 @given(PIECES, PIECES)
-def test_a_part_can_be_left_out(
+def test_difference_subtracts_a_subset_of_the_ranges(
     pieces: list[tuple[int, int]], others: list[tuple[int, int]]
 ) -> None:
     ranges = Ranges()
@@ -86,6 +88,6 @@ def test_a_part_can_be_left_out(
 
 
 @given(PIECES.filter(bool))
-def test_merged_ranges_may_have_overlapped(pieces: list[tuple[int, int]]) -> None:
+def test_merged_accepts_overlapping_ranges(pieces: list[tuple[int, int]]) -> None:
     expected = sorted(set(members(pieces)))
     assert members(merged(list(pieces))) == expected

@@ -46,7 +46,7 @@ HEADER = file_header(JOURNAL_MAGIC, 7, SEED)
 
 @dataclass(frozen=True)
 class Publish:
-    """A message in some queues."""
+    """A message, and its queue id and index in each of its queues."""
 
     address: bytes
     header: bytes
@@ -81,7 +81,7 @@ records = st.one_of(
 
 
 def write(writer: BlockWriter, record: object) -> list[tuple[object, ...]]:
-    """Write a record; what a reader must be told."""
+    """Write a record, and return the tuples that `Collector` must produce for it."""
     match record:
         case Publish(address, header, body, places):
             message = Message(1, address, 0, header, body, True)
@@ -127,7 +127,7 @@ def new_writer() -> BlockWriter:
 
 
 def read(data: bytes) -> tuple[list[tuple[object, ...]], list[int]]:
-    """All records of a sound file, and the sequences of its blocks."""
+    """Return all records of an intact file, and the sequence numbers of its blocks."""
     collector = Collector(data)
     sequences = []
     header = read_file_header("file", data, JOURNAL_MAGIC)
@@ -142,7 +142,7 @@ def read(data: bytes) -> tuple[list[tuple[object, ...]], list[int]]:
 
 
 @given(st.lists(st.lists(records, max_size=8), max_size=4))
-def test_what_is_written_is_read(batches: list[list[object]]) -> None:
+def test_records_round_trip_through_the_block_encoding(batches: list[list[object]]) -> None:
     writer = BlockWriter(0)
     data = HEADER
     written = []
@@ -178,7 +178,7 @@ def test_many_messages_fill_blocks_of_bounded_size() -> None:
     assert sequences == [1, 2, 3, 4]
 
 
-def test_a_fanout_stays_in_the_block_of_its_message() -> None:
+def test_all_records_of_a_fanout_stay_in_one_block() -> None:
     writer = new_writer()
     message = make_message(bytes(BLOCK_BYTES))
     writer.message(Entry(message, 1, 0))
@@ -191,7 +191,7 @@ def test_a_fanout_stays_in_the_block_of_its_message() -> None:
     assert sequences == [1]
 
 
-def test_many_ranges_take_several_records() -> None:
+def test_many_ranges_are_split_across_several_records() -> None:
     ranges = [(number * 2, number * 2) for number in range(RANGES_PER_RECORD_MAX + 1)]
     writer = new_writer()
     writer.ranges(SETTLED_RANGES, 5, ranges)
@@ -199,13 +199,13 @@ def test_many_ranges_take_several_records() -> None:
     assert seen == [("settled", 5, *part) for part in ranges]
 
 
-def test_the_file_header_has_the_drawn_layout() -> None:
+def test_the_file_header_has_the_documented_layout() -> None:
     assert len(HEADER) == FILE_HEADER_BYTES
     assert HEADER[:20] == b"AMQBJRNL" + b"\0\0\0\3" + b"\0\0\0\0\0\0\0\7"
     assert HEADER[20:28] == SEED
 
 
-def test_a_message_record_has_the_drawn_layout() -> None:
+def test_a_message_record_has_the_documented_layout() -> None:
     writer = new_writer()
     entry = Entry(Message(1, b"\0\1k", 0, b"hh", b"bbbb", True), 258, 3)
     entry.expires_at = 5
@@ -220,13 +220,13 @@ def test_a_message_record_has_the_drawn_layout() -> None:
 
 
 @pytest.mark.parametrize("position", range(FILE_HEADER_BYTES))
-def test_a_damaged_header_is_no_header(position: int) -> None:
+def test_a_damaged_file_header_is_rejected(position: int) -> None:
     data = bytearray(HEADER)
     data[position] ^= 1
     assert read_file_header("file", bytes(data), JOURNAL_MAGIC) is None
 
 
-def test_a_short_or_strange_header_is_no_header() -> None:
+def test_a_short_header_or_one_with_the_wrong_magic_is_rejected() -> None:
     assert read_file_header("file", HEADER[:-1], JOURNAL_MAGIC) is None
     assert read_file_header("file", HEADER, SNAPSHOT_MAGIC) is None
 
@@ -236,13 +236,13 @@ def header_of(version: int) -> bytes:
     return data + header_crc(data + bytes(4)).to_bytes(4, "big")
 
 
-def test_a_newer_version_is_refused_with_both_numbers() -> None:
+def test_a_newer_format_version_is_refused_with_both_version_numbers() -> None:
     text = "file has format version 5, this program reads versions up to 4"
     with pytest.raises(DiskError, match=text):
         read_file_header("file", header_of(FLAGGED_VERSION + 1), JOURNAL_MAGIC)
 
 
-def test_an_older_version_is_refused_with_both_numbers() -> None:
+def test_an_older_format_version_is_refused_with_both_version_numbers() -> None:
     text = "file has format version 2, from before the first release; this program reads version 3"
     with pytest.raises(DiskError, match=text):
         read_file_header("file", header_of(FORMAT_VERSION - 1), JOURNAL_MAGIC)
@@ -264,19 +264,19 @@ def test_an_older_version_is_refused_with_both_numbers() -> None:
         (bytes([DEFINE]) + b"\0\0\0\1\0\0\0\1k", "a record of 11 bytes where 10 are left"),
     ],
 )
-def test_a_record_that_cannot_be_read_is_named(record: bytes, what: str) -> None:
+def test_a_malformed_record_is_reported_with_its_offset(record: bytes, what: str) -> None:
     data = b"\x07" + record  # STOPPED, then the record
     with pytest.raises(RecordError, match=what) as raised:
         read_records(data, 0, len(data), Collector(data))
     assert raised.value.offset == 1
 
 
-def test_journal_names() -> None:
+def test_only_canonical_journal_file_names_are_parsed() -> None:
     assert journal_name(7) == "journal-000000000007"
     assert journal_number(journal_name(7)) == 7
     assert journal_number(journal_name(10**12)) == 10**12
     for name in ("journal-", "journal-7", "journal-00000000000x", "definitions", "lock"):
         assert journal_number(name) is None
-    # Names that no number has, and numbers that have no successor.
+    # Non-canonical names, and numbers that are too large.
     for name in ("journal-0000000000007", "journal-000000000000", "journal-" + "9" * 20):
         assert journal_number(name) is None

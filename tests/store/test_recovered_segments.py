@@ -20,7 +20,9 @@ def part(first: int, count: int) -> SegmentRecord:
 
 @given(st.lists(STEPS, max_size=30))
 @example([("put", 5, 2), ("put", 0, 10), ("settle", 8, 0), ("settle", 5, 0), ("put", 5, 0)])
-def test_any_records_even_of_overlapping_segments(steps: list[tuple[str, int, int]]) -> None:
+def test_the_segment_index_matches_a_linear_scan_even_with_overlaps(
+    steps: list[tuple[str, int, int]],
+) -> None:
     segments = RecoveredSegments()
     ranges: dict[int, set[int]] = {}
     settled: dict[int, set[int]] = {}

@@ -33,7 +33,7 @@ def recover(disk: FakeDisk) -> Recovered:
     return read_directory(disk)
 
 
-def test_nothing_recovers_to_nothing() -> None:
+def test_an_empty_directory_recovers_an_empty_state() -> None:
     recovered = recover_from_bytes(None, [])
     assert recovered.messages == {}
     assert recovered.definitions == {}
@@ -41,7 +41,7 @@ def test_nothing_recovers_to_nothing() -> None:
     assert not recovered.clean
 
 
-def test_messages_come_back_in_index_order_with_their_places() -> None:
+def test_messages_are_recovered_in_index_order_with_their_metadata() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = store.publish(b"a", 1, 2) + store.publish(b"b", 1)
@@ -61,7 +61,7 @@ def test_messages_come_back_in_index_order_with_their_places() -> None:
     assert recovered.live == {1: {1: 3}}
 
 
-def test_a_fanout_comes_back_as_one_message() -> None:
+def test_a_fanout_is_recovered_as_one_shared_message() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1, 2)
@@ -70,7 +70,7 @@ def test_a_fanout_comes_back_as_one_message() -> None:
     assert recovered.messages[1][0].message is recovered.messages[2][0].message
 
 
-def test_definitions_come_back_as_the_last_record_left_them() -> None:
+def test_the_last_record_of_each_definition_wins() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.journal.define(b"a", b"1")
@@ -82,7 +82,7 @@ def test_definitions_come_back_as_the_last_record_left_them() -> None:
     assert recover(disk).definitions == {b"a": b"2"}
 
 
-def test_the_tail_is_cut_wherever_it_is_torn() -> None:
+def test_a_tail_torn_at_any_byte_is_truncated_to_the_last_whole_block() -> None:
     disk = FakeDisk()
     store = Store(disk)
     ends = [FILE_HEADER_BYTES]
@@ -106,13 +106,13 @@ def test_the_tail_is_cut_wherever_it_is_torn() -> None:
             assert torn.offset == (ends[whole] if whole >= 0 else 0)
 
 
-def test_a_definition_is_there_or_not_wherever_the_tail_is_torn() -> None:
+def test_a_definition_is_recovered_atomically_from_a_torn_tail() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.journal.define(b"key", b"1")
     store.commit()
     data = disk.content(journal_name(1))
-    # It is there twice.
+    # Definitions are written twice.
     length = (len(data) - FILE_HEADER_BYTES) // 2
     for size in range(len(data) + 1):
         recovered = recover_from_bytes(None, [(1, data[:size])])
@@ -121,7 +121,7 @@ def test_a_definition_is_there_or_not_wherever_the_tail_is_torn() -> None:
         assert recovered.definitions == ({b"key": b"1"} if is_there else {})
 
 
-def test_a_tail_of_zeros_is_torn() -> None:
+def test_trailing_zeros_are_treated_as_a_torn_tail() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -135,7 +135,7 @@ def test_a_tail_of_zeros_is_torn() -> None:
 
 
 def build_folder() -> FakeDisk:
-    """A snapshot that covers a file that is gone, and two journal files of several blocks."""
+    """Return a disk with a snapshot of a deleted file, and two journal files of several blocks."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=400)
     store.journal.define(b"queue", b"durable")
@@ -182,7 +182,7 @@ def test_any_flipped_bit_is_reported_and_never_served() -> None:
         disk.put(name, original)
 
 
-def test_blocks_after_a_damaged_one_are_served() -> None:
+def test_blocks_after_a_damaged_one_are_recovered() -> None:
     disk = FakeDisk()
     store = Store(disk)
     ends = []
@@ -202,7 +202,7 @@ def test_blocks_after_a_damaged_one_are_served() -> None:
 
 
 @pytest.mark.parametrize("position", range(FILE_HEADER_BYTES))
-def test_a_damaged_file_header_does_not_cost_the_file(position: int) -> None:
+def test_a_file_with_a_damaged_header_is_still_recovered(position: int) -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -214,7 +214,7 @@ def test_a_damaged_file_header_does_not_cost_the_file(position: int) -> None:
     assert [problem.offset for problem in recovered.problems] == [0]
 
 
-def test_a_damaged_end_of_a_file_that_is_not_the_last_is_no_torn_tail() -> None:
+def test_a_truncated_file_before_the_last_is_damage_and_not_a_torn_tail() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=40)
     store.publish(b"a", 1)
@@ -231,7 +231,7 @@ def test_a_damaged_end_of_a_file_that_is_not_the_last_is_no_torn_tail() -> None:
     assert recovered.problems[0].description == "a block is incomplete"
 
 
-def test_a_missing_file_is_reported() -> None:
+def test_a_missing_journal_file_is_reported() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=40)
     for body in (b"a", b"b", b"c"):
@@ -245,7 +245,7 @@ def test_a_missing_file_is_reported() -> None:
 
 
 def covered_folder() -> FakeDisk:
-    """Messages in files 2 to 4, and a snapshot that covers them all."""
+    """Return a disk with messages in files 2 to 4, and a snapshot that covers them all."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=40)
     (first,) = store.publish(b"a", 1)
@@ -280,7 +280,7 @@ def test_a_missing_file_is_reported_though_the_snapshot_covers_it() -> None:
         ((2, 3, 4), "it covers blocks up to 4, but there is no journal file: data is lost"),
     ],
 )
-def test_the_last_files_are_missed_by_what_the_snapshot_covers(
+def test_the_snapshot_reveals_that_the_newest_files_are_missing(
     numbers: tuple[int, ...], what: str
 ) -> None:
     disk = covered_folder()
@@ -294,7 +294,7 @@ def test_the_last_files_are_missed_by_what_the_snapshot_covers(
     ]
 
 
-def test_a_copied_file_stops_the_start() -> None:
+def test_a_journal_file_copied_to_another_name_stops_the_startup() -> None:
     disk = covered_folder()
     disk.put(journal_name(7), disk.content(journal_name(3)))
     with pytest.raises(
@@ -304,7 +304,7 @@ def test_a_copied_file_stops_the_start() -> None:
         recover(disk)
 
 
-def test_files_of_two_folders_stop_the_start() -> None:
+def test_journal_files_from_two_directories_stop_the_startup() -> None:
     disk = covered_folder()
     disk.put(journal_name(5), file_header(JOURNAL_MAGIC, 5, SEED) + _one_block(2))
     with pytest.raises(
@@ -320,7 +320,7 @@ def _one_block(sequence: int) -> bytes:
     return b"".join(writer.take())
 
 
-def test_a_missing_snapshot_stops_the_start() -> None:
+def test_a_missing_snapshot_stops_the_startup() -> None:
     disk = build_folder()
     for name in SNAPSHOT_NAMES:
         disk.delete(name)
@@ -328,7 +328,7 @@ def test_a_missing_snapshot_stops_the_start() -> None:
         recover(disk)
 
 
-def test_a_damaged_first_block_stops_the_start() -> None:
+def test_a_damaged_first_block_stops_the_startup() -> None:
     disk = FakeDisk()
     store = Store(disk)
     for body in (b"a", b"b"):
@@ -344,7 +344,7 @@ def test_a_damaged_first_block_stops_the_start() -> None:
         recover_from_bytes(None, [(1, bytes(data))])
 
 
-def test_an_incomplete_snapshot_stops_the_start() -> None:
+def test_an_incomplete_snapshot_stops_the_startup() -> None:
     header = file_header(SNAPSHOT_MAGIC, 5, SEED)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
@@ -362,7 +362,7 @@ def test_definitions_that_the_snapshot_covers_are_not_replayed() -> None:
     store.journal.undefine(b"gone")
     store.commit()
     data = bytearray(disk.content(journal_name(1)))
-    data[size] ^= 1  # the block that takes it back; the snapshot has it as well
+    data[size] ^= 1  # damage the UNDEFINE block, which the snapshot covers
     header = file_header(SNAPSHOT_MAGIC, 2, SEED)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
@@ -383,8 +383,8 @@ def test_records_that_cannot_be_read_are_reported() -> None:
     assert recovered.problems[0].description == "a record of unknown kind 77"
 
 
-def test_what_was_written_once_more_and_settled_does_not_come_back() -> None:
-    """The file that it was in before may still be there."""
+def test_a_message_that_was_rewritten_and_then_settled_is_not_recovered() -> None:
+    """The file with its first copy may still exist."""
     entry = Entry(make_message(b"a"), 1, 0)
     writer = BlockWriter(0)
     header = file_header(JOURNAL_MAGIC, 1, SEED)
@@ -406,7 +406,7 @@ def test_what_was_written_once_more_and_settled_does_not_come_back() -> None:
     )
 
 
-def test_a_huge_settled_range_costs_no_time() -> None:
+def test_a_huge_settled_range_is_applied_without_iterating_over_it() -> None:
     header = file_header(JOURNAL_MAGIC, 1, SEED)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
@@ -417,7 +417,7 @@ def test_a_huge_settled_range_costs_no_time() -> None:
     assert bodies(recovered) == {1: [b"0", b"%d" % 2**40]}
 
 
-def test_the_next_index_counts_what_was_settled() -> None:
+def test_the_next_index_accounts_for_settled_messages() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = store.publish(b"a", 1) + store.publish(b"b", 1)
@@ -430,9 +430,8 @@ def test_the_next_index_counts_what_was_settled() -> None:
 
 
 @pytest.mark.parametrize("kind", [REDELIVERED_RANGES, DELIVERIES])
-def test_the_next_index_counts_what_was_only_delivered(kind: int) -> None:
-    """A message that does not outlive the stop leaves nothing else: the next one must not have its
-    index."""
+def test_the_next_index_accounts_for_indexes_seen_only_in_delivery_records(kind: int) -> None:
+    """A transient message leaves no other record, and its index must not be reused."""
     header = file_header(JOURNAL_MAGIC, 1, SEED)
     writer = BlockWriter(0)
     writer.begin(header_crc(header))
@@ -442,7 +441,7 @@ def test_the_next_index_counts_what_was_only_delivered(kind: int) -> None:
     assert recovered.next_index == {1: 5}
 
 
-def test_all_are_redelivered_after_a_crash() -> None:
+def test_all_messages_are_marked_redelivered_after_a_crash() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)
@@ -453,7 +452,7 @@ def test_all_are_redelivered_after_a_crash() -> None:
     assert [entry.redelivered for entry in recovered.messages[1]] == [True, True]
 
 
-def test_after_a_clean_stop_only_those_that_had_been_delivered_are() -> None:
+def test_only_delivered_messages_are_marked_redelivered_after_a_clean_stop() -> None:
     disk = FakeDisk()
     store = Store(disk)
     entries = store.publish(b"a", 1) + store.publish(b"b", 1) + store.publish(b"c", 1)
@@ -466,7 +465,7 @@ def test_after_a_clean_stop_only_those_that_had_been_delivered_are() -> None:
     assert [entry.redelivered for entry in recovered.messages[1]] == [False, True, False]
 
 
-def test_what_is_written_after_a_stop_ends_it() -> None:
+def test_a_write_after_a_clean_stop_clears_the_clean_flag() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.journal.stop([])
@@ -477,7 +476,7 @@ def test_what_is_written_after_a_stop_ends_it() -> None:
     assert not recover(disk).clean
 
 
-def test_a_start_after_a_clean_stop_ends_it() -> None:
+def test_a_startup_after_a_clean_stop_clears_the_clean_flag() -> None:
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)

@@ -16,14 +16,14 @@ from tests.support.store.segments import SegmentStore
 
 
 def replace(store: Store, *entries: Entry) -> None:
-    """Others take the places of these."""
+    """Settle entries as superseded by the pending messages."""
     store.journal.begin_replacing()
     store.settle(*entries)
     store.journal.end_replacing()
 
 
 def relieve(store: Store) -> None:
-    """Write what makes room."""
+    """Write the batch that frees disk space."""
     store.journal.due(100.0)
     assert store.journal.due(200.0)
     batch = take(store.journal)
@@ -32,14 +32,14 @@ def relieve(store: Store) -> None:
     store.journal.synced(RELIEF_POSITION)
 
 
-def test_indexes_by_queue() -> None:
+def test_ranges_of_groups_entry_indexes_by_queue() -> None:
     entries = [Entry(make_message(), queue, index) for queue, index in ((1, 3), (2, 0), (1, 2))]
     assert ranges_of(entries) == {1: [(2, 3)], 2: [(0, 0)]}
     entries[1].file = IN_SEGMENT
     assert in_segments(entries) == [entries[1]]
 
 
-def test_the_old_one_goes_with_the_new_one() -> None:
+def test_a_superseded_entry_is_settled_in_the_batch_of_its_replacement() -> None:
     disk = FakeDisk()
     store = Store(disk)
     (old,) = store.publish(b"old", 1)
@@ -52,7 +52,7 @@ def test_the_old_one_goes_with_the_new_one() -> None:
     assert bodies(Store(disk).recovered) == {2: [b"new"]}
 
 
-def test_one_that_was_never_written_is_not_replaced() -> None:
+def test_an_unwritten_entry_is_settled_at_once_when_superseded() -> None:
     store = Store(FakeDisk())
     (old,) = store.publish(b"old", 1)
     replace(store, old)
@@ -60,7 +60,7 @@ def test_one_that_was_never_written_is_not_replaced() -> None:
     assert store.journal.replaced == []
 
 
-def test_what_makes_room_does_not_take_the_old_one() -> None:
+def test_a_space_freeing_batch_does_not_settle_a_superseded_entry() -> None:
     disk = FakeDisk()
     store = Store(disk)
     old, done = store.publish(b"old", 1) + store.publish(b"done", 1)
@@ -76,8 +76,8 @@ def test_what_makes_room_does_not_take_the_old_one() -> None:
     assert bodies(Store(disk).recovered) == {1: [b"old"]}
 
 
-def test_an_old_one_does_not_keep_the_files_behind_it() -> None:
-    """It is written once more, as it is small."""
+def test_a_small_superseded_entry_does_not_block_file_deletion() -> None:
+    """It is rewritten to a newer file."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     (old,) = store.publish(b"old", 1)
@@ -93,12 +93,12 @@ def test_an_old_one_does_not_keep_the_files_behind_it() -> None:
     leave_room(disk, PLENTY)
     store.journal.retry(tries_all=True)
     store.commit()
-    assert store.journal.files_by_number[old.file].live_count == 1  # the new one
+    assert store.journal.files_by_number[old.file].live_count == 1  # the replacement
     disk.crash()
     assert list(bodies(Store(disk).recovered)) == [3]
 
 
-def test_large_ones_are_not_written_once_more() -> None:
+def test_a_large_superseded_entry_is_not_rewritten_on_a_full_disk() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     (old,) = store.publish(bytes(300_000), 1)
@@ -114,8 +114,7 @@ def test_large_ones_are_not_written_once_more() -> None:
     assert list(bodies(Store(disk).recovered)) == [1]
 
 
-def test_one_in_a_file_that_is_being_emptied_stays() -> None:
-    """It was to be written once more, and the disk refused that."""
+def test_a_superseded_entry_stays_in_its_file_if_its_rewrite_is_refused() -> None:
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     (old,) = store.publish(b"old", 1)
@@ -135,7 +134,7 @@ def test_one_in_a_file_that_is_being_emptied_stays() -> None:
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_queue_that_is_deleted_meanwhile(is_deleted: bool) -> None:
+def test_deleting_the_queue_of_a_superseded_entry_releases_the_entry(is_deleted: bool) -> None:
     disk = FakeDisk()
     store = Store(disk)
     (old,) = store.publish(b"old", 1)
@@ -154,7 +153,7 @@ def test_a_queue_that_is_deleted_meanwhile(is_deleted: bool) -> None:
     assert all(file.live_count <= 1 for file in store.journal.files_by_number.values())
 
 
-def test_a_segment_stays_until_the_new_one_is_there() -> None:
+def test_a_superseded_entrys_segment_is_kept_until_its_replacement_is_durable() -> None:
     disk = FakeDisk()
     store = SegmentStore(disk)
     store.move(store.publish(b"old", 1))
@@ -176,7 +175,7 @@ def test_a_segment_stays_until_the_new_one_is_there() -> None:
     assert bodies(Store(disk).recovered) == {2: [b"new"]}
 
 
-def test_a_snapshot_knows_what_the_blocks_said_that_it_covers() -> None:
+def test_a_snapshot_records_the_settlement_of_a_superseded_segment_entry() -> None:
     disk = FakeDisk()
     store = SegmentStore(disk, file_bytes_max=200)
     store.move(store.publish(b"old", 1))
@@ -195,7 +194,7 @@ def test_a_snapshot_knows_what_the_blocks_said_that_it_covers() -> None:
     assert [segment.live() for segment in recovered.segments.get(1, [])] in ([], [0])
 
 
-def test_nothing_is_kept_of_a_broken_journal() -> None:
+def test_a_failed_journal_does_not_retain_superseded_entries() -> None:
     store = Store(FakeDisk())
     (old,) = store.publish(b"old", 1)
     store.commit()

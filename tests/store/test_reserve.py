@@ -39,7 +39,7 @@ def test_each_emptied_file_is_deleted_although_the_disk_fills_again() -> None:
     assert (bodies(recovered), recovered.problems) == ({1: [b"stays"]}, [])
 
 
-def test_a_reserve_takes_space_on_a_disk_that_compresses() -> None:
+def test_reserve_files_are_incompressible() -> None:
     disk = FakeDisk()
     Store(disk).files.create_reserves()
     for name in RESERVE_NAMES:

@@ -11,13 +11,13 @@ from tests.support.store.journal import Store, make_message
 
 
 def entry(index: int, file: int, state: int = WRITTEN, size: int = 1) -> Entry:
-    """One of queue 1."""
+    """Return an entry of queue 1."""
     found = Entry(make_message(bytes(size)), 1, index)
     found.state, found.file = state, file
     return found
 
 
-def test_what_is_elsewhere_by_now_is_left_out() -> None:
+def test_only_live_entries_in_older_journal_files_are_rewritten() -> None:
     taken, writer = InFlightBatch(False, 0, 0, 0), BlockWriter(0)
     writer.begin(0)
     entries = [
@@ -34,7 +34,7 @@ def test_what_is_elsewhere_by_now_is_left_out() -> None:
     ]
 
 
-def test_one_batch_writes_a_few_mebibytes() -> None:
+def test_one_batch_rewrites_at_most_four_mebibytes() -> None:
     taken, writer = InFlightBatch(False, 0, 0, 0), BlockWriter(0)
     writer.begin(0)
     entries = [entry(index, 1, size=1024 * 1024) for index in range(6)]
@@ -43,7 +43,7 @@ def test_one_batch_writes_a_few_mebibytes() -> None:
     assert [each.index for each in entries] == [4, 5]
 
 
-def test_what_was_settled_meanwhile_is_not_put_back() -> None:
+def test_a_refused_rewrite_does_not_restore_entries_settled_meanwhile() -> None:
     store = Store(FakeDisk(), file_bytes_max=200)
     old = store.publish(b"a", 1) + store.publish(b"b", 1)
     store.publish(bytes(300), 2)

@@ -1,4 +1,4 @@
-"""The start of a cluster node from a damaged data directory."""
+"""Startup of a cluster node from a damaged data directory."""
 
 import errno
 
@@ -69,7 +69,7 @@ def test_a_node_starts_despite_any_fault_in_a_journal_file(name, fault, is_encry
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("name", [*SNAPSHOT_NAMES, MARK_NAME])
-def test_damage_to_the_mark_or_to_one_snapshot_is_not_journal_damage(name, fault):
+def test_damage_to_journal_last_or_one_snapshot_is_not_journal_damage(name, fault):
     disk = filled_disk()
     FAULTS[fault](disk, name)
     recovered = start(disk)[0]
@@ -92,7 +92,7 @@ def test_a_node_without_any_snapshot_keeps_its_messages(fault):
 
 
 @pytest.mark.parametrize("others", [[], [MARK_NAME], [MARK_NAME, *SNAPSHOT_NAMES]])
-def test_the_loss_of_all_journal_files_is_noticed(others):
+def test_the_loss_of_all_journal_files_is_detected(others):
     disk = filled_disk()
     disk.put(ID_FILE_NAME, b"a\n")
     for name in JOURNAL_NAMES + others:
@@ -114,7 +114,7 @@ def test_a_file_that_holds_the_contents_of_another_is_set_aside():
 @pytest.mark.parametrize("kept_changes", [0, -1])
 @pytest.mark.parametrize("fault", ["deleted", "truncated", "zeroed"])
 @pytest.mark.parametrize("name", JOURNAL_NAMES)
-def test_no_crash_hides_the_damage_before_the_first_batch_is_durable(name, fault, kept_changes):
+def test_a_crash_during_salvage_does_not_hide_the_damage(name, fault, kept_changes):
     for calls in range(1, 200):
         disk = filled_disk()
         FAULTS[fault](disk, name)
@@ -134,7 +134,7 @@ def test_no_crash_hides_the_damage_before_the_first_batch_is_durable(name, fault
     pytest.fail("the start never completed")
 
 
-def test_the_first_batch_removes_the_reminder():
+def test_the_first_batch_removes_the_needs_repair_file():
     disk = filled_disk()
     disk.delete(JOURNAL_NAMES[0])
     _, journal, files = start(disk)
@@ -163,7 +163,7 @@ def test_the_blocks_before_an_unreadable_sector_are_kept():
 
 
 @pytest.mark.parametrize("name", [SNAPSHOT_NAME, MARK_NAME, JOURNAL_NAMES[0]])
-def test_a_missing_permission_is_not_taken_for_damage(name):
+def test_a_permission_error_is_not_treated_as_damage(name):
     disk = filled_disk()
     make_unreadable(disk, name)
     disk.error_number = errno.EACCES
@@ -183,14 +183,14 @@ def test_a_missing_segment_is_flagged_and_is_not_journal_damage():
     assert not recovered.has_journal_damage()
 
 
-def test_an_explicit_stop_also_stops_an_encrypted_cluster_node():
+def test_on_damage_stop_also_stops_an_encrypted_cluster_node():
     disk = filled_disk(is_encrypted=True)
     FAULTS["flipped bit"](disk, JOURNAL_NAMES[1])
     with pytest.raises(DiskError, match=r"encryption\.on_damage"):
         start(disk, "stop")
 
 
-def test_an_encrypted_single_broker_treats_repair_as_stop():
+def test_an_encrypted_single_broker_treats_on_damage_repair_as_stop():
     disk = filled_disk(is_encrypted=True)
     FAULTS["flipped bit"](disk, JOURNAL_NAMES[1])
     keyring = disk.keys.keyring()

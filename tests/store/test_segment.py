@@ -14,7 +14,7 @@ from tests.support.store.segments import WRITER, SegmentStore, bodies_of, damage
 
 
 def stored(*numbers: int) -> SegmentStore:
-    """All of these on disk, each in a block of its own."""
+    """Return a store with the given messages in segments, one block each."""
     store = SegmentStore(FakeDisk())
     for number in numbers:
         store.move(store.put(number))
@@ -23,13 +23,13 @@ def stored(*numbers: int) -> SegmentStore:
 
 
 def next_block(store: SegmentStore) -> list[Entry]:
-    """The next block's messages, and no more."""
+    """Read only the messages of the next block."""
     while True:
         if found := store.read(1):
             return found
 
 
-def test_what_is_given_back_is_read_once_more_and_first() -> None:
+def test_evicted_messages_are_reread_before_the_unread_ones() -> None:
     store = stored(*range(12))
     entries = [next_block(store)[0] for _ in range(7)]
     assert store.backlog.evict([entries[2], entries[3], entries[6]]) == []
@@ -40,7 +40,7 @@ def test_what_is_given_back_is_read_once_more_and_first() -> None:
     assert store.backlog.unread_bytes == 0
 
 
-def test_what_is_given_back_outlives_a_crash_and_what_was_settled_does_not() -> None:
+def test_evicted_messages_survive_a_crash_and_settled_ones_do_not() -> None:
     store = stored(*range(6))
     entries = store.read_all()
     store.settle(entries[0], entries[4])
@@ -51,7 +51,7 @@ def test_what_is_given_back_outlives_a_crash_and_what_was_settled_does_not() -> 
     assert bodies_of(again.read_all()) == [1, 2, 3, 5]
 
 
-def test_a_message_may_be_given_back_many_times() -> None:
+def test_a_message_can_be_evicted_repeatedly() -> None:
     store = stored(1, 2, 3)
     for _ in range(3):
         entries = store.read_all()
@@ -64,7 +64,7 @@ def test_a_message_may_be_given_back_many_times() -> None:
     assert store.segments() == []
 
 
-def test_a_read_that_was_under_way_is_not_wanted_any_more() -> None:
+def test_an_eviction_invalidates_an_outstanding_read() -> None:
     store = stored(1, 2)
     (entry,) = next_block(store)
     piece = store.backlog.next_read(1)
@@ -74,7 +74,7 @@ def test_a_read_that_was_under_way_is_not_wanted_any_more() -> None:
     assert bodies_of(store.read_all()) == [1, 2]
 
 
-def test_delivered_messages_are_read_as_such() -> None:
+def test_eviction_keeps_the_redelivered_flag() -> None:
     store = stored(1, 2)
     entries = store.read_all()
     entries[1].redelivered = True
@@ -87,7 +87,7 @@ def test_delivered_messages_are_read_as_such() -> None:
     assert again.recovered.redelivered[1].items() == [(1, 1)]
 
 
-def test_what_is_damaged_meanwhile_is_missing() -> None:
+def test_an_evicted_message_whose_block_is_damaged_is_skipped() -> None:
     store = stored(1, 2, 3)
     entries = store.read_all()
     store.backlog.evict(entries)
@@ -98,11 +98,11 @@ def test_what_is_damaged_meanwhile_is_missing() -> None:
     store.settle(*found)
     store.commit()
     store.commit()
-    # It is kept aside.
+    # The segment is kept as a damaged file.
     assert [name.endswith(".damaged") for name in store.segments()] == [True]
 
 
-def test_what_is_given_back_and_dropped_is_to_be_settled() -> None:
+def test_dropping_evicted_messages_yields_the_ranges_to_settle() -> None:
     store = stored(*range(6))
     entries = store.read_all()
     store.backlog.evict([entries[1], entries[2], entries[4]])
@@ -117,7 +117,7 @@ def test_what_is_given_back_and_dropped_is_to_be_settled() -> None:
     assert bodies_of(again.read_all()) == [0, 3, 5]
 
 
-def test_transient_messages_can_go_back_as_long_as_their_file_is_there() -> None:
+def test_transient_messages_can_be_evicted_only_while_their_segment_exists() -> None:
     store = SegmentStore(FakeDisk())
     store.move(store.put(1, transient=True))
     store.move(store.put(2, transient=True))
@@ -129,7 +129,7 @@ def test_transient_messages_can_go_back_as_long_as_their_file_is_there() -> None
     assert store.backlog.evict(both) == both
 
 
-def test_what_came_back_gets_a_segment_of_its_own_before_others() -> None:
+def test_requeued_messages_get_a_new_segment_ahead_of_the_others() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(0, 1, 2)
     store.commit()
@@ -153,8 +153,8 @@ def test_what_came_back_gets_a_segment_of_its_own_before_others() -> None:
     assert bodies_of(store.read_all()) == [0, 1, 2, 3, 4]
 
 
-def out(store: SegmentStore, *entries: Entry) -> None:
-    """These are out for delivery, and go to a segment of their own."""
+def page_out_unacked(store: SegmentStore, *entries: Entry) -> None:
+    """Move unacked entries to a segment of their own."""
     group = list(entries)
     holes = store.backlog.insert_unacked(WRITER, group)
     store.log.moved_to_segment(group)
@@ -164,26 +164,26 @@ def out(store: SegmentStore, *entries: Entry) -> None:
         entry.file = IN_SEGMENT
 
 
-def test_what_is_out_is_not_read_until_it_comes_back() -> None:
+def test_paged_out_unacked_messages_are_read_only_after_a_requeue() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(*range(5))
     store.move(store.put(5, 6))
     store.commit()
-    out(store, *taken)
+    page_out_unacked(store, *taken)
     assert store.backlog.unread == 2
     assert store.backlog.evict(taken[1:3]) == []
-    # It is on its way.
+    # The segment is not written yet.
     assert store.read() == []
     store.commit()
     assert bodies_of(store.read_all()) == [1, 2, 5, 6]
 
 
-def test_holes_in_what_is_out_are_settled_whoever_says_it_once_more() -> None:
+def test_settling_a_hole_in_an_unacked_segment_twice_is_harmless() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(*range(9))
     store.commit()
     store.settle(taken[1], taken[4])
-    out(store, *[taken[place] for place in (0, 2, 3, 6, 8)])
+    page_out_unacked(store, *[taken[place] for place in (0, 2, 3, 6, 8)])
     store.settle(taken[5], taken[7], taken[8])
     store.commit()
     (segment,) = store.backlog.segments
@@ -200,10 +200,10 @@ def test_holes_in_what_is_out_are_settled_whoever_says_it_once_more() -> None:
     assert again.segments() == []
 
 
-def test_messages_of_both_kinds_go_back_to_one_segment() -> None:
+def test_durable_and_transient_messages_are_evicted_to_one_segment() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(0) + store.put(1, transient=True) + store.put(2)
-    out(store, *taken)
+    page_out_unacked(store, *taken)
     store.commit()
     assert store.backlog.evict(taken) == []
     store.backlog.drop_unread()
@@ -214,10 +214,10 @@ def test_messages_of_both_kinds_go_back_to_one_segment() -> None:
     assert store.segments() == []
 
 
-def test_a_file_stays_for_what_is_out_and_transient() -> None:
+def test_a_segment_is_kept_while_it_has_unacked_transient_messages() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(0, 1, transient=True)
-    out(store, *taken)
+    page_out_unacked(store, *taken)
     store.commit()
     for entry in taken:
         store.backlog.adjust_unacked_transient(entry.index, 1)
@@ -231,10 +231,10 @@ def test_a_file_stays_for_what_is_out_and_transient() -> None:
     assert store.segments() == []
 
 
-def test_one_of_many_is_read_from_near_where_it_is() -> None:
+def test_reading_one_evicted_message_seeks_close_to_its_offset() -> None:
     store = SegmentStore(FakeDisk())
     taken = store.put(*range(5000))
-    out(store, *taken)
+    page_out_unacked(store, *taken)
     store.commit()
     assert store.backlog.evict([taken[4000]]) == []
     piece = store.backlog.next_read(1000)
@@ -245,8 +245,8 @@ def test_one_of_many_is_read_from_near_where_it_is() -> None:
     assert store.backlog.unread == 0
 
 
-def test_it_does_no_harm_to_settle_the_gaps_between_messages() -> None:
-    """As the leader of a mirrored queue does that compares what this node has."""
+def test_settling_the_index_gaps_in_a_segment_loses_no_message() -> None:
+    """A leader does this when it compares a mirror's messages with its own."""
     store = SegmentStore(FakeDisk())
     entries = store.put(*range(7))
     for entry in (*entries[1:3], entries[5]):
@@ -265,8 +265,8 @@ def test_it_does_no_harm_to_settle_the_gaps_between_messages() -> None:
 
 
 @needs_interpreted
-def test_the_gaps_of_an_old_segment_are_learned_from_its_file() -> None:
-    """One of its messages was settled before that."""
+def test_the_holes_of_an_old_format_segment_are_found_by_scanning_it() -> None:
+    """One of its messages is settled before the scan."""
     store = SegmentStore(FakeDisk())
     entries = store.put(*range(7))
     for entry in entries[1:3]:

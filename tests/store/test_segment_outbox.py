@@ -11,7 +11,7 @@ from tests.support.store.segments import SegmentStore
 
 
 def large_segment() -> tuple[SegmentStore, int]:
-    """A store with a segment of some 24 MiB; its size."""
+    """Return a store with a segment of about 24 MiB, and the segment's size."""
     store = SegmentStore(FakeDisk())
     entries = store.put(1, 2, 3)
     for entry in entries:
@@ -22,13 +22,13 @@ def large_segment() -> tuple[SegmentStore, int]:
 
 
 def next_batch(store: SegmentStore) -> Batch:
-    """What is committed next; there is something."""
+    """Commit and return the next batch, which must exist."""
     batch = store.commit()
     assert batch is not None
     return batch
 
 
-def test_a_large_file_goes_in_pieces_and_holds_up_nobody() -> None:
+def test_a_large_segment_is_deleted_in_bounded_steps() -> None:
     store, size = large_segment()
     store.log.close()
     store.journal.define(b"somebody", b"waits")
@@ -39,7 +39,7 @@ def test_a_large_file_goes_in_pieces_and_holds_up_nobody() -> None:
     assert (batch.sync, batch.unlinks) == (True, [])
     assert batch.truncations == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES)]
     assert len(store.disk.read(segment_name(1, 1))) == size - DELETE_BUDGET_BYTES
-    # From now on nobody waits.
+    # Without a pending sync, the larger idle budget applies.
     batch = next_batch(store)
     assert batch.truncations == [
         (segment_name(1, 1), size - DELETE_BUDGET_BYTES - IDLE_DELETE_BUDGET_BYTES)
@@ -50,7 +50,7 @@ def test_a_large_file_goes_in_pieces_and_holds_up_nobody() -> None:
     assert store.commit() is None
 
 
-def test_a_file_that_was_cut_is_not_missed_after_a_crash() -> None:
+def test_a_partly_deleted_segment_is_not_reported_as_damaged_after_a_crash() -> None:
     store, _ = large_segment()
     store.log.close()
     store.commit()
@@ -61,7 +61,7 @@ def test_a_file_that_was_cut_is_not_missed_after_a_crash() -> None:
     assert again.segments() == []
 
 
-def test_a_file_that_is_copied_is_not_cut() -> None:
+def test_a_file_pinned_by_a_backup_is_not_truncated() -> None:
     disk = FakeDisk()
     holding = PinnedDisk(disk)
     disk.create("file").write([b"1234"])
@@ -73,7 +73,7 @@ def test_a_file_that_is_copied_is_not_cut() -> None:
     assert disk.read("file") == b"12"
 
 
-def test_what_a_batch_writes_lets_as_much_go() -> None:
+def test_the_deletion_budget_grows_with_the_bytes_that_a_batch_writes() -> None:
     store, size = large_segment()
     store.backlog.drop_unread()
     store.journal.define(b"somebody", b"waits")
@@ -89,7 +89,7 @@ def test_what_a_batch_writes_lets_as_much_go() -> None:
     assert batch.truncations == [(segment_name(1, 1), size - DELETE_BUDGET_BYTES - written)]
 
 
-def test_small_files_go_at_once() -> None:
+def test_small_segments_are_deleted_in_one_batch() -> None:
     store = SegmentStore(FakeDisk())
     for first in range(0, 12, 3):
         store.move(store.put(first, first + 1, first + 2))

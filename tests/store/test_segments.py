@@ -34,7 +34,7 @@ def make_entry(index: int, body: bytes = b"body", state: int = WRITTEN) -> Entry
 
 
 def write(entries: list[Entry]) -> bytes:
-    """A segment with these entries, a write every five."""
+    """Return a segment with the given entries, five per write."""
     writer = SegmentWriter()
     data = segment_header(7, SEED)
     for start in range(0, len(entries), 5):
@@ -48,7 +48,7 @@ def write(entries: list[Entry]) -> bytes:
 
 
 def read(data: bytes, step: int) -> tuple[list[Found], list[tuple[int, str]]]:
-    """What a reader finds that reads pieces of this size, or as much as it must."""
+    """Return the records and problems found by reading in pieces of at least `step` bytes."""
     offset, wanted, searching = FILE_HEADER_BYTES, 0, False
     found: list[Found] = []
     problems: list[tuple[int, str]] = []
@@ -100,7 +100,7 @@ entries = st.lists(
 
 
 @given(entries, st.sampled_from([1, 50, 1000, 1 << 20]))
-def test_what_is_written_is_read(
+def test_segment_records_round_trip_with_any_read_size(
     parts: list[tuple[Message, int, bool, int, int]], step: int
 ) -> None:
     written = []
@@ -122,7 +122,7 @@ def test_what_is_written_is_read(
 
 
 @pytest.mark.parametrize("step", [1, 300, 1 << 20])
-def test_every_damaged_bit_is_found_and_costs_its_block_only(step: int) -> None:
+def test_a_flipped_bit_is_detected_and_loses_only_its_own_block(step: int) -> None:
     data = write([make_entry(index) for index in range(20)])
     whole, _ = read(data, step)
     for position in range(FILE_HEADER_BYTES, len(data)):
@@ -135,7 +135,7 @@ def test_every_damaged_bit_is_found_and_costs_its_block_only(step: int) -> None:
         assert found == whole[: block * 5] + whole[block * 5 + 5 :], position
 
 
-def test_a_segment_that_ends_too_soon_is_reported() -> None:
+def test_a_truncated_segment_is_reported() -> None:
     data = write([make_entry(index) for index in range(10)])
     for size in range(FILE_HEADER_BYTES + 1, len(data)):
         found, problems = read(data[:size], 1 << 20)
@@ -144,7 +144,7 @@ def test_a_segment_that_ends_too_soon_is_reported() -> None:
         assert len(problems) == (0 if whole else 1)
 
 
-def test_a_block_is_closed_when_it_is_large_enough() -> None:
+def test_segment_blocks_have_a_bounded_size() -> None:
     writer = SegmentWriter()
     writer.begin(CRC)
     for index in range(1000):
@@ -162,7 +162,7 @@ def test_a_large_body_is_not_copied() -> None:
     assert any(chunk is entry.message.body for chunk in writer.take())
 
 
-def test_the_layout_is_the_drawn_one() -> None:
+def test_a_segment_has_the_documented_layout() -> None:
     entry = Entry(Message(1, b"\0\1k", 0, b"hh", b"bbbb", True), 7, 3)
     entry.expires_at, entry.deliveries, entry.state, entry.redelivered = 5, 2, WRITTEN, True
     again = Entry(Message(1, b"\0\1k", 0, b"hh", b"again", True), 7, 4)
@@ -179,7 +179,7 @@ def test_the_layout_is_the_drawn_one() -> None:
     assert segment_name(7, 12) == "queues/7-12.seg"
 
 
-def test_each_block_says_address_and_header_once_more() -> None:
+def test_a_repeated_address_and_header_are_stored_once_per_block() -> None:
     entries = [make_entry(index, bytes(1000)) for index in range(100)]
     blocks = write(entries).split(b"segb")[1:]
     name = entries[0].message.address + entries[0].message.header
@@ -187,7 +187,7 @@ def test_each_block_says_address_and_header_once_more() -> None:
     assert len(blocks) >= 100 // 5
 
 
-def test_a_client_cannot_plant_blocks() -> None:
+def test_a_block_embedded_in_a_message_body_is_not_read_as_a_block() -> None:
     planted = SegmentWriter()
     planted.begin(segment_crc(7, bytes(8)))
     planted.add(make_entry(99, b"evil"))

@@ -63,7 +63,7 @@ def disk_with_stale_copy():
     return disk
 
 
-def test_a_stale_copy_is_brought_up_to_date_silently():
+def test_a_stale_snapshot_copy_is_updated_silently():
     disk = disk_with_stale_copy()
     assert not inspect_directory(disk).problems
     recovered = Store(disk).recovered
@@ -80,7 +80,7 @@ def test_a_single_broker_never_starts_with_the_definitions_of_a_stale_copy(fault
         Store(disk)
 
 
-def test_conversion_uses_the_intact_copy():
+def test_conversion_uses_the_intact_snapshot_copy():
     disk = FakeDisk()
     define(disk, b"1")
     FAULTS["flipped bit"](disk, SNAPSHOT_NAME)
@@ -89,7 +89,7 @@ def test_conversion_uses_the_intact_copy():
     assert target.content(SNAPSHOT_COPY_NAME) == target.content(SNAPSHOT_NAME)
 
 
-def test_a_copy_that_does_not_fit_is_written_after_the_old_files_are_deleted():
+def test_a_snapshot_copy_that_does_not_fit_is_written_after_files_are_freed():
     disk = FakeDisk()
     store = Store(disk)
     store.journal.define(b"user", bytes(5000))

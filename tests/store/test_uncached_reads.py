@@ -10,7 +10,7 @@ from amqbroker.errors import DiskError
 from amqbroker.store.uncached_reads import PIECE_BYTES, UncachedReads
 
 
-def test_any_range_is_read_exactly(tmp_path):
+def test_an_uncached_read_returns_exactly_the_requested_range(tmp_path):
     data = Random(1).randbytes(2 * PIECE_BYTES + 5000)
     (tmp_path / "file").write_bytes(data)
     reads = UncachedReads(tmp_path)
@@ -19,7 +19,7 @@ def test_any_range_is_read_exactly(tmp_path):
             assert reads.read("file", offset, length) == data[offset : offset + length]
 
 
-def test_a_missing_file_is_empty_and_an_unreadable_one_is_named(tmp_path):
+def test_a_missing_file_reads_as_empty_and_an_unreadable_one_raises(tmp_path):
     reads = UncachedReads(tmp_path)
     assert reads.read("missing", 0, 10) == b""
     (tmp_path / "directory").mkdir()
@@ -27,7 +27,7 @@ def test_a_missing_file_is_empty_and_an_unreadable_one_is_named(tmp_path):
         reads.read("directory", 0, 10)
 
 
-def test_a_lack_of_descriptors_is_not_an_error_of_the_file(tmp_path):
+def test_running_out_of_descriptors_returns_none_instead_of_an_error(tmp_path):
     (tmp_path / "file").write_bytes(b"data")
     reads = UncachedReads(tmp_path)
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)

@@ -24,7 +24,7 @@ def anyio_backend() -> str:
 
 
 class Disk:
-    """The disk under a writer: which thread wrote each batch, and what is written."""
+    """A fake set of journal files that records each batch and the thread that wrote it."""
 
     def __init__(self) -> None:
         self.threads: list[str] = []
@@ -53,7 +53,7 @@ def small(position: int) -> Batch:
 
 
 def patient_writer(disk: Disk) -> JournalWriter:
-    """One for which the disk of a busy machine is quick, too."""
+    """Return a writer that considers even a loaded machine's disk fast."""
     writer = JournalWriter(disk)
     writer.fast_write_s = 1.0
     return writer
@@ -64,7 +64,7 @@ async def warm_up(writer: JournalWriter) -> None:
         await write(writer, small(position))
 
 
-async def test_a_quick_disk_needs_no_thread() -> None:
+async def test_small_batches_are_written_on_the_event_loop_if_the_disk_is_fast() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     await warm_up(writer)
@@ -79,7 +79,7 @@ async def test_a_quick_disk_needs_no_thread() -> None:
     writer.close()
 
 
-async def test_once_the_disk_is_slow_a_thread_writes_again() -> None:
+async def test_a_slow_write_moves_later_batches_back_to_the_thread() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     await warm_up(writer)
@@ -96,7 +96,7 @@ async def test_once_the_disk_is_slow_a_thread_writes_again() -> None:
     writer.close()
 
 
-async def test_batches_that_the_event_loop_writes_share_a_mark() -> None:
+async def test_batches_written_on_the_event_loop_share_one_journal_mark_update() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     await warm_up(writer)
@@ -109,7 +109,7 @@ async def test_batches_that_the_event_loop_writes_share_a_mark() -> None:
     writer.close()
 
 
-async def test_a_setting_leaves_all_to_the_thread() -> None:
+async def test_disabling_direct_writes_sends_every_batch_to_the_thread() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     writer.allows_direct_writes = False
@@ -119,7 +119,7 @@ async def test_a_setting_leaves_all_to_the_thread() -> None:
     writer.close()
 
 
-async def test_an_error_is_told_and_nothing_is_written_during_a_backup() -> None:
+async def test_direct_writes_report_errors_and_pause_during_a_backup() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     await warm_up(writer)
@@ -134,7 +134,7 @@ async def test_an_error_is_told_and_nothing_is_written_during_a_backup() -> None
     writer.close()
 
 
-async def test_a_batch_that_was_begun_is_written_before_the_end() -> None:
+async def test_close_writes_the_pending_batch_exactly_once() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     await warm_up(writer)
@@ -148,7 +148,7 @@ async def test_a_batch_that_was_begun_is_written_before_the_end() -> None:
     assert disk.written.count(100) == 1
 
 
-async def test_a_disk_that_is_not_known_to_be_quick_holds_up_nobody() -> None:
+async def test_a_disk_of_unknown_speed_does_not_block_the_event_loop() -> None:
     disk = Disk()
     writer = JournalWriter(disk)
     disk.may_go_on.clear()
@@ -188,7 +188,7 @@ async def test_the_event_loop_appends_to_at_most_one_segment(may_block, offsets,
     writer.close()
 
 
-async def test_a_larger_batch_that_may_block_needs_no_thread_while_the_disk_is_fast() -> None:
+async def test_a_batch_that_may_block_bypasses_the_thread_while_the_disk_is_fast() -> None:
     disk = Disk()
     writer = patient_writer(disk)
     for _ in range(TRIAL_WRITES + 1):

@@ -96,7 +96,7 @@ class Store:
 
 
 def refuse(store: Store, room: int = 0) -> None:
-    """The next batch has no room."""
+    """Make the next batch fail because the disk is full."""
     leave_room(store.disk, room)
     with pytest.raises(DiskFullError):
         store.files.write(take(store.journal))

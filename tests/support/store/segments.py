@@ -21,16 +21,16 @@ class SegmentStore(Store):
 
     @property
     def log(self) -> QueueLog:
-        """Of queue 1."""
+        """The log of queue 1."""
         return self.logs[1]
 
     @property
     def backlog(self) -> Backlog:
-        """Of queue 1."""
+        """The log of queue 1."""
         return self.log.backlog
 
     def put(self, *numbers: int, transient: bool = False) -> list[Entry]:
-        """Messages into the queue, none of them written yet."""
+        """Append numbered messages to queue 1, without committing them."""
         entries = []
         for number in numbers:
             entry = Entry(make_message(b"%d" % number), 1, self.log.next_index)
@@ -42,12 +42,12 @@ class SegmentStore(Store):
         return entries
 
     def move(self, entries: list[Entry]) -> None:
-        """To a segment, as one write."""
+        """Move entries to a segment in one write."""
         self.backlog.append(WRITER, entries)
         self.log.moved_to_segment(entries)
 
     def read(self, length: int = 1 << 20) -> list[Entry]:
-        """The next piece."""
+        """Read the next piece of the backlog, and return its entries."""
         piece = self.backlog.next_read(length)
         if piece is None:
             return []
@@ -73,14 +73,14 @@ class SegmentStore(Store):
         return found
 
     def read_all(self) -> list[Entry]:
-        """All that is left."""
+        """Read the rest of the backlog."""
         found: list[Entry] = []
         while more := self.read():
             found += more
         return found
 
     def segments(self) -> list[str]:
-        """The files that are there."""
+        """Return the names of the segment files on disk."""
         return [name for name in self.disk.names() if name.startswith("queues/")]
 
 
