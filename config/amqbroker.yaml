@@ -68,6 +68,9 @@ data_dir: ""
 #       max_publish_byte_rate: 0
 vhosts: []
 
+# The default_queue_type of a virtual host that first_start, a command or an import creates without one.
+default_queue_type: classic
+
 # Users. If the list is empty, a new data directory gets the user in first_start, unless definitions.file is set. Listed users
 # are reset to these settings at every start, and removing one from the list deletes it. Users added at run time (amqbroker ctl
 # add_user) are stored in the data directory.
@@ -102,13 +105,18 @@ vhosts: []
 #       max_publish_byte_rate: 0
 users: []
 
-# The administrator (if users is empty) and virtual host (if vhosts is empty) to create in a new data directory. The user gets
-# full permissions on that virtual host. Ignored on later starts, and if definitions.file is set. Also set by the variables of
+# The user (if users is empty) and virtual host (if vhosts is empty) to create in a new data directory, and the user's
+# permissions on that virtual host. Ignored on later starts, and if definitions.file is set. Also set by the variables of
 # RabbitMQ's container image: RABBITMQ_DEFAULT_USER, RABBITMQ_DEFAULT_PASS, RABBITMQ_DEFAULT_VHOST.
 first_start:
   user: guest
   password: guest
   vhost: /
+  tags: [administrator]
+  permissions:
+    configure: ".*"
+    write: ".*"
+    read: ".*"
 
 # Users who can log in only from localhost. RABBITMQ_DEFAULT_USER=guest changes the default to an empty list.
 loopback_users: [guest]
@@ -129,7 +137,8 @@ auth:
     method: post
     # Seconds to wait for a response. If none arrives, access is refused.
     timeout_s: 5
-    # Seconds for which an "allow" is cached. A "deny" is cached for at most 5 seconds, and a failure is not cached.
+    # Seconds for which an "allow" is cached. A "deny" is cached for at most 5 seconds, and a failure is not cached. With
+    # 0, every login is sent to the service, and permissions are cached for one second.
     cache_s: 60
     # Whether to send empty passwords to the service. A service that binds to an LDAP directory may accept them for any user.
     allow_empty_passwords: false

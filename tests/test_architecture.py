@@ -163,7 +163,7 @@ ENTRY_POINTS = {
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
-    "amqbroker.cli.keys",
+    *("amqbroker.cli.keys", "amqbroker.cli.translation.command"),
     *("amqbroker.management.users", "amqbroker.management.vhosts"),
 }
 
@@ -171,6 +171,7 @@ ENTRY_POINTS = {
 TESTED_BY = {
     "cli/node_keys.py": "cli/test_keys.py",
     "cli/key_file.py": "cli/test_keys.py",
+    "cli/translation/state.py": "cli/translation/test_command.py",
     "api/api.py": "api/test_server.py",
     "api/connections.py": "api/test_nodes.py",
     "api/metric_table.py": "api/test_metrics.py",

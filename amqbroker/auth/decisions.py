@@ -17,6 +17,11 @@ DECISIONS_MAX: Final = 100_000
 # Refusals are cached only briefly, so that a newly granted permission takes effect soon.
 DENIAL_CACHE_S: Final = 5.0
 KEY_BYTES: Final = 32
+# The kind of query that checks a login.
+USER: Final = "user"
+# Permissions are cached even if logins are not, or every message would cost a request. RabbitMQ
+# also keeps them, for each channel.
+PERMISSION_CACHE_S_MIN: Final = 1.0
 
 
 @final
@@ -34,10 +39,20 @@ class Query:
 class Decision:
     """The result of a query. It allows nothing while it is pending, or if the service failed."""
 
-    __slots__ = ("expires_at", "has_failed", "is_allowed", "is_pending", "key", "tags", "waiters")
+    __slots__ = (
+        "cache_s",
+        "expires_at",
+        "has_failed",
+        "is_allowed",
+        "is_pending",
+        "key",
+        "tags",
+        "waiters",
+    )
 
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, key: bytes, cache_s: float = 0.0) -> None:
         self.key = key
+        self.cache_s = cache_s
         self.is_pending = True
         self.is_allowed = False
         self.has_failed = False
@@ -86,7 +101,8 @@ class DecisionCache:
         """Return the cached or pending decision for a query. Send the query if there is neither."""
         decision = self.cached(key) or self._pending.get(key)
         if decision is None:
-            decision = Decision(key)
+            minimum_s = 0.0 if query.kind == USER else PERMISSION_CACHE_S_MIN
+            decision = Decision(key, max(self._cache_s, minimum_s))
             self._pending[key] = decision
             self._send(query, decision)
         return decision
@@ -95,12 +111,12 @@ class DecisionCache:
         """Record that the service allowed a query."""
         decision.is_allowed = True
         decision.tags = tags
-        self._store(decision, self._cache_s)
+        self._store(decision, decision.cache_s)
         self._complete(decision)
 
     def deny(self, decision: Decision) -> None:
         """Record that the service denied a query."""
-        self._store(decision, min(DENIAL_CACHE_S, self._cache_s))
+        self._store(decision, min(DENIAL_CACHE_S, decision.cache_s))
         self._complete(decision)
 
     def fail(self, decision: Decision) -> None:

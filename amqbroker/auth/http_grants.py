@@ -8,12 +8,11 @@ from __future__ import annotations
 from math import inf
 from typing import Final, final
 
-from amqbroker.auth.decisions import AuthorizationPending, Decision, DecisionCache, Query
+from amqbroker.auth.decisions import USER, AuthorizationPending, Decision, DecisionCache, Query
 from amqbroker.auth.grants import Grants
 from amqbroker.auth.sasl import Credentials
 
-# The kinds of query. Each has its own URL.
-USER: Final = "user"
+# The kinds of query besides USER. Each kind has its own URL.
 VHOST: Final = "vhost"
 RESOURCE: Final = "resource"
 TOPIC: Final = "topic"

@@ -49,6 +49,7 @@ Count = Annotated[int, Meta(ge=0, le=2_147_483_647)]
 UInt16 = Annotated[int, Meta(ge=0, le=65_535)]
 Mechanism = Literal["PLAIN", "AMQPLAIN", "EXTERNAL"]
 EXTERNAL: Final = "EXTERNAL"
+QueueTypeName = Literal["classic", "quorum", "stream"]
 SigningAlgorithm = Literal[
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"
 ]
@@ -196,7 +197,7 @@ class Vhost(Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     description: str = ""
     tags: tuple[str, ...] = ()
-    default_queue_type: Literal["classic", "quorum", "stream"] = "classic"
+    default_queue_type: QueueTypeName = "classic"
     max_connections: Count = 0
     max_queues: Count = 0
     max_publish_rate: Count = 0
@@ -216,7 +217,7 @@ class HttpAuth(Struct, frozen=True, forbid_unknown_fields=True):
     topic_path: str = ""
     method: Literal["post", "get"] = "post"
     timeout_s: Annotated[int, Meta(ge=1, le=600)] = 5
-    cache_s: Annotated[int, Meta(ge=1, le=86_400)] = 60
+    cache_s: Annotated[int, Meta(ge=0, le=86_400)] = 60
     allow_empty_passwords: bool = False
     ca_certificates: Path = ""
 
@@ -344,7 +345,7 @@ class Disk(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class FirstStart(Struct, frozen=True, forbid_unknown_fields=True):
-    """The administrator and virtual host to create in a new data directory.
+    """The user and virtual host to create in a new data directory.
 
     The user is created only if `users` is empty, and the virtual host only if `vhosts` is empty.
     """
@@ -352,6 +353,8 @@ class FirstStart(Struct, frozen=True, forbid_unknown_fields=True):
     user: str = "guest"
     password: str = "guest"
     vhost: str = DEFAULT_VHOST
+    tags: tuple[str, ...] = ("administrator",)
+    permissions: Permission = Permission(".*", ".*", ".*")
 
 
 class Definitions(Struct, frozen=True, forbid_unknown_fields=True):
@@ -464,6 +467,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     tls: Tls = field(default_factory=Tls)
     data_dir: Path = ""
     vhosts: tuple[Vhost, ...] = ()
+    default_queue_type: QueueTypeName = "classic"
     users: tuple[User, ...] = ()
     first_start: FirstStart = field(default_factory=FirstStart)
     loopback_users: tuple[str, ...] = ("guest",)

@@ -20,9 +20,9 @@ from typing import Final
 
 from amqbroker import log
 from amqbroker.auth.passwords import SALT_SIZE, hash_password, rabbit_hash, verify
-from amqbroker.auth.permissions import EVERYTHING, Permissions, TopicPermission
+from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.publish_limits import PublishLimit
-from amqbroker.auth.users import ADMINISTRATOR, NO_LIMIT, User
+from amqbroker.auth.users import NO_LIMIT, User
 from amqbroker.config import Config, FirstStart, Vhost
 from amqbroker.config import User as ConfiguredUser
 from amqbroker.config.hashes import RABBIT_SALT_SIZE
@@ -45,7 +45,8 @@ def apply_config(broker: Broker) -> None:
     imports = bool(config.definitions.file)
     if not broker.defaults_created:
         if not config.vhosts and not imports:
-            _apply_vhost(broker, Vhost(config.first_start.vhost))
+            first = Vhost(config.first_start.vhost, default_queue_type=config.default_queue_type)
+            _apply_vhost(broker, first)
         if not config.users and not imports:
             _create_first_user(broker, config.first_start)
         broker.journal.define(local_key(definitions.DEFAULTS_CREATED), EMPTY_TABLE)
@@ -255,7 +256,8 @@ def _create_first_user(broker: Broker, first: FirstStart) -> None:
             broker.log(log.WARNING, text)
     else:
         password_hash = hash_password(password, broker.random.randbytes(SALT_SIZE))
-    everything = Permissions(EVERYTHING, EVERYTHING, EVERYTHING)
-    user = User(first.user, password_hash, (ADMINISTRATOR,), {first.vhost: everything})
+    allowed = first.permissions
+    permissions = Permissions(allowed.configure, allowed.write, allowed.read)
+    user = User(first.user, password_hash, first.tags, {first.vhost: permissions})
     broker.users.put(user)
     broker.journal.define(definitions.user_key(user.name), definitions.user_value(user))

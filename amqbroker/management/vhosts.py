@@ -77,6 +77,7 @@ def add_vhost(
     is_new = vhost is None
     if vhost is None:
         vhost = VirtualHost(name, broker.journal, broker.events)
+        vhost.default_queue_type = broker.config.default_queue_type
         broker.vhosts[name] = vhost
     if description is not None:
         vhost.description = description

@@ -24,9 +24,9 @@ import aiohttp
 import anyio
 
 from amqbroker.auth.backends import Authenticator
-from amqbroker.auth.decisions import KEY_BYTES, Decision, DecisionCache, Query
+from amqbroker.auth.decisions import KEY_BYTES, USER, Decision, DecisionCache, Query
 from amqbroker.auth.grants import Grants
-from amqbroker.auth.http_grants import RESOURCE, TOPIC, USER, VHOST, HttpGrants, login_query
+from amqbroker.auth.http_grants import RESOURCE, TOPIC, VHOST, HttpGrants, login_query
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User, external_user

@@ -18,6 +18,18 @@ class Bench:
         return self.cache.request(self.cache.key_of(query), query)
 
 
+def test_without_a_cache_only_permissions_are_kept():
+    bench = Bench(cache_s=0.0)
+    login = Query("user", {"username": "ann"})
+    key = bench.cache.key_of(login)
+    bench.cache.allow(bench.cache.request(key, login))
+    bench.cache.allow(bench.request())
+    assert bench.cache.request(key, login).is_pending
+    assert bench.request().is_allowed
+    bench.now = 1.0
+    assert bench.request().is_pending
+
+
 def test_identical_queries_share_one_request():
     bench = Bench()
     assert bench.request() is bench.request()

@@ -29,6 +29,7 @@ from amqbroker.core.apply_config import (
 from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
 from amqbroker.core.recovery import restore
+from amqbroker.management.vhosts import add_vhost
 from amqbroker.store.journal import Journal
 from amqbroker.wire.handshake import Offer
 from tests.support.transports import MemoryDisk
@@ -85,6 +86,22 @@ def test_the_first_user_and_vhost_are_configurable() -> None:
     assert is_argon2(ann.password_hash or "")
     assert verify(ann.password_hash, b"secret")
     assert ann.has_permission(CONFIGURE, QUEUE, "any", "orders")
+
+
+def test_the_first_user_can_have_fewer_rights() -> None:
+    first = FirstStart(tags=("monitoring",), permissions=Permission(configure="^own"))
+    guest = get_user(DataDirectory().start(Config(first_start=first)), "guest")
+    assert guest.tags == ("monitoring",)
+    assert guest.has_permission(CONFIGURE, QUEUE, "own", "/")
+    assert not guest.has_permission(CONFIGURE, QUEUE, "other", "/")
+
+
+def test_a_new_virtual_host_gets_the_configured_queue_type() -> None:
+    broker = DataDirectory().start(Config(default_queue_type="quorum"))
+    add_vhost(broker, "added")
+    add_vhost(broker, "explicit", default_queue_type="classic")
+    types = {name: vhost.default_queue_type for name, vhost in broker.vhosts.items()}
+    assert types == {"/": "quorum", "added": "quorum", "explicit": "classic"}
 
 
 def test_a_well_known_default_password_causes_a_warning() -> None:

@@ -77,6 +77,7 @@ class ImportPlan:
     def add_vhost(self, name: str) -> VirtualHost:
         """Add an empty virtual host to the plan."""
         planned = VirtualHost(name, None)
+        planned.default_queue_type = self.broker.config.default_queue_type
         self._planned_vhosts[name] = planned
         return planned
 

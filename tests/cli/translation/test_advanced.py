@@ -1,0 +1,43 @@
+"""The settings in advanced.config and rabbitmq.config."""
+
+import pytest
+
+from tests.cli.translation.examples import MUTUAL_TLS
+
+
+def test_a_term_replaces_all_keys_of_its_setting(translate):
+    terms = '[{rabbit, [{consumer_timeout, undefined}, {loopback_users, [<<"a.b">>]}]}].'
+    lines = ("consumer_timeout = 5", "loopback_users.ann = true")
+    config = translate(*lines, files={"advanced.config": terms}).config
+    assert (config.limits.consumer_timeout_ms, config.loopback_users) == (0, ("a.b",))
+
+
+def test_the_older_format_is_preferred_as_in_rabbitmq(translate):
+    terms = """[{rabbit, [
+        {tcp_listeners, [{"127.0.0.1", 5673}]}, {ssl_listeners, [5671]},
+        {ssl_options, [{certfile, "b.pem"}, {cacertfile, "ca.pem"}, {verify, verify_peer},
+                       {versions, ['tlsv1.3']}]},
+        {default_permissions, [<<"c">>, <<"w">>, <<"r">>]},
+        {vm_memory_high_watermark, {absolute, "1GB"}}, {disk_free_limit, {mem_relative, 1.5}}
+    ]}, {kernel, [{net_ticktime, 9}]}]."""
+    config = translate("heartbeat = 1", files={"rabbitmq.config": terms}, path=".").config
+    assert (list(map(str, config.listeners)), config.limits.heartbeat_s) == (["127.0.0.1:5673"], 60)
+    assert (config.tls.client_certificates, config.tls.version_min) == ("required", "1.3")
+    assert (config.first_start.permissions.write, config.first_start.permissions.read) == ("w", "r")
+    assert (config.memory.high_watermark.bytes, config.disk.free_limit.share) == (10**9, 1.5)
+
+
+@pytest.mark.parametrize(
+    ("terms", "key"),
+    [
+        ("[{rabbit, [{auth_backends, [a]}]}", "advanced.config"),
+        ("[{rabbit, [{ssl_options, [{verify_fun, fun a:b/3}]}]}].", "advanced.config"),
+        ("[rabbit].", "advanced.config"),
+        ("[{rabbit, [{auth_backends, []}]}].", "auth_backends"),
+        ("[{rabbit, [{unheard_of, 1}]}].", "rabbit.unheard_of"),
+        ("[{firewall, [{rules, []}]}].", "firewall.rules"),
+    ],
+)
+def test_a_term_that_is_not_understood_is_unsafe(translate, terms, key):
+    outcome = translate(*MUTUAL_TLS, files={"advanced.config": terms})
+    assert (outcome.code, outcome.keys("unsafe")) == (1, [key])

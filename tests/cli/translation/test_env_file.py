@@ -1,0 +1,35 @@
+"""The variables in rabbitmq-env.conf."""
+
+import pytest
+
+
+def test_the_address_applies_unless_the_main_file_has_listeners(translate):
+    files = {
+        "rabbitmq-env.conf": "# local\nNODE_IP_ADDRESS=127.0.0.1\nexport RABBITMQ_NODE_PORT='1'"
+    }
+    assert list(map(str, translate(files=files).config.listeners)) == ["127.0.0.1:1"]
+    config = translate("listeners.tcp.1 = 10.0.0.1:2", files=files).config
+    assert list(map(str, config.listeners)) == ["10.0.0.1:2"]
+
+
+def test_the_default_user_overrides_the_main_file(translate):
+    script = 'DEFAULT_PASS=a#b # new\nNODENAME=rabbit@$HOST\nSERVER_ADDITIONAL_ERL_ARGS="+S 2"'
+    outcome = translate("default_pass = old", files={"rabbitmq-env.conf": script})
+    assert outcome.config.first_start.password == "a#b"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        ". /etc/other",
+        "NODENAME=a; NODE_IP_ADDRESS=127.0.0.1",
+        "CONFIG_FILE=/etc/other",
+        'SERVER_ADDITIONAL_ERL_ARGS="-rabbit auth_backends []"',
+        'SERVER_ADDITIONAL_ERL_ARGS="-proto_dist inet_tls"',
+        "UNHEARD_OF=1",
+    ],
+)
+def test_a_line_that_could_change_the_settings_is_unsafe(translate, line):
+    outcome = translate(files={"rabbitmq-env.conf": line})
+    assert outcome.code == 1
+    assert "rabbitmq-env.conf:1: unsafe" in outcome.messages

@@ -1,0 +1,45 @@
+"""Limits, alarms and the log."""
+
+from operator import attrgetter
+
+import pytest
+
+from amqbroker.config import Amount
+
+MEMORY = "vm_memory_high_watermark"
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "value"),
+    [
+        ("frame_max = 128KB", "limits.frame_max", 131_072),
+        ("frame_max = 0", "limits.frame_max", 134_217_728),
+        ("handshake_timeout = 1500", "limits.handshake_timeout_s", 2),
+        ("connection_max = infinity\nranch_connection_max = 9", "limits.connections_max", 9),
+        ("consumer_timeout = 31622400000", "limits.consumer_timeout_ms", 0),
+        ("max_message_size = 1000", "limits.message_size_bytes_max", 1000),
+        ("default_queue_type = quorum", "default_queue_type", "quorum"),
+        ("cluster_name = no", "server_properties.cluster_name", "no"),
+        (f"{MEMORY}.relative = 1.0", "memory.high_watermark", Amount(share=1.0)),
+        (
+            f"{MEMORY}.absolute = 2GiB\n{MEMORY}.relative = 0.5",
+            "memory.high_watermark",
+            Amount(2**31),
+        ),
+        (
+            f"{MEMORY}.relative = 0.5\ntotal_memory_available_override_value = 2GB",
+            "memory.high_watermark",
+            Amount(10**9),
+        ),
+        ("disk_free_limit.absolute = 50000", "disk.free_limit", Amount(50_000)),
+        ("disk_free_limit.relative = 0.00001", "disk.free_limit", Amount(share=0.00001)),
+        ("log.console.level = critical\nlog.file.level = debug", "log.level", "error"),
+        ("log.console.formatter = json", "log.format", "json"),
+    ],
+)
+def test_values(translate, text, path, value):
+    assert attrgetter(path)(translate(text).config) == value
+
+
+def test_a_limit_of_no_connections_does_not_become_unlimited(translate):
+    assert translate("connection_max = 0").keys("invalid") == ["connection_max"]

@@ -1,0 +1,70 @@
+"""The OAuth 2 back end."""
+
+from amqbroker.cli.translation.oauth import NO_KEY
+from amqbroker.config.model import OAuth
+from tests.cli.translation.examples import OAUTH
+
+
+def prefixed(*lines):
+    return [f"auth_oauth2.{line}" for line in lines]
+
+
+def test_one_provider(translate):
+    lines = prefixed(
+        *("scope_prefix = ''", "verify_aud = false", "additional_scopes_key = roles a.b"),
+        *("preferred_username_claims.1 = name", "https.cacertfile = ca.pem"),
+        *("scope_aliases.admin = tag:administrator read:*/*", "algorithms.1 = RS256"),
+        *("scope_aliases.1.alias = api://dev", "scope_aliases.1.scope = read:*/*"),
+        "discovery_endpoint_params.appid = x",
+    )
+    sign_on = ("management.oauth_enabled = true", "management.oauth_client_id = web")
+    assert translate(*OAUTH, *lines, *sign_on).config.auth.oauth == OAuth(
+        issuer="https://id.test/shop",
+        resource_server_id="rabbitmq",
+        verify_iss=False,
+        verify_aud=False,
+        discovery_url="https://id.test/shop/.well-known/openid-configuration?appid=x",
+        default_key=NO_KEY,
+        algorithms=("RS256",),
+        scope_prefix="",
+        scope_aliases={"admin": ("tag:administrator", "read:*/*"), "api://dev": ("read:*/*",)},
+        additional_scopes_key=("roles", "a.b"),
+        preferred_username_claims=("name",),
+        client_id="web",
+        ca_certificates="ca.pem",
+    )
+
+
+def test_keys_in_files_need_no_issuer(translate):
+    lines = prefixed("signing_keys.a = a.pem", "default_key = a")
+    oauth = translate(*OAUTH[:2], *lines).config.auth.oauth
+    assert (oauth.signing_keys, oauth.default_key) == ({"a": "a.pem"}, "a")
+
+
+def test_a_list_of_unsupported_algorithms_does_not_allow_all_others(translate):
+    outcome = translate(*OAUTH, "auth_backends.2 = internal", *prefixed("algorithms.1 = HS256"))
+    assert not outcome.config.auth.oauth.is_enabled()
+
+
+def test_another_resource_server_is_accepted_only_if_its_tokens_mean_the_same(translate):
+    lines = prefixed(
+        *("scope_prefix = p.", "resource_servers.1.id = same", "resource_servers.2.id = other"),
+        *("resource_servers.2.scope_prefix = q.", "resource_servers.foreign.oauth_provider_id = b"),
+        "oauth_providers.b.issuer = https://other.test",
+    )
+    outcome = translate(*OAUTH, *lines)
+    assert outcome.config.auth.oauth.additional_audiences == ("same",)
+    assert len(outcome.keys("unsupported")) == 3
+
+
+def test_a_named_provider(translate):
+    lines = prefixed(
+        *("resource_servers.shop.oauth_provider_id = b", "resource_servers.shop.scope_prefix = p."),
+        *(
+            "oauth_providers.b.jwks_uri = https://b.test",
+            "oauth_providers.c.issuer = https://c.test",
+        ),
+    )
+    oauth = translate(OAUTH[0], *lines).config.auth.oauth
+    assert (oauth.resource_server_id, oauth.scope_prefix) == ("shop", "p.")
+    assert (oauth.issuer, oauth.jwks_uri) == ("", "https://b.test")

@@ -1,0 +1,31 @@
+"""The verdicts on plugins, and on keys without a counterpart."""
+
+import pytest
+
+
+@pytest.mark.parametrize(
+    ("line", "verdict"),
+    [
+        ("tcp_listen_options.backlog = 128", None),
+        ("management.restrictions.operator_policy_changes.disabled = false", None),
+        ("management.restrictions.operator_policy_changes.disabled = true", "unsafe"),
+        ("default_policies.operator.a.classic_queues.ha_mode = all", "unsafe"),
+        ("auth_backend.1 = http", "unsafe"),
+        ("management.ssl.unheard_of = 1", "unsafe"),
+        ("mqtt.allow_anonymous = false", "unsupported"),
+        ("default_users.ann.password = pw", "unsupported"),
+        ("vhost_max = 5", "unsupported"),
+    ],
+)
+def test_keys(translate, line, verdict):
+    outcome = translate(line, "management.ssl.certfile = web.pem")
+    reported = {
+        name: outcome.keys(name) for name in ("unsafe", "unsupported") if outcome.keys(name)
+    }
+    assert reported == ({verdict: [line.split()[0]]} if verdict else {})
+
+
+def test_plugins(translate):
+    outcome = translate(plugins=["shovel", "mqtt", "trust_store", "firewall"])
+    assert outcome.keys("unsupported") == ["rabbitmq_mqtt"]
+    assert outcome.keys("unsafe") == ["rabbitmq_trust_store", "rabbitmq_firewall"]
