@@ -33,19 +33,19 @@ C = Destination(QUEUE, "c")
 
 # Types that choose one destination.
 CHOOSING = (CONSISTENT_HASH, MODULUS_HASH)
-# What one of the types cannot do without; to the others it means nothing.
+# Arguments that some types require, and that the others ignore.
 NEEDED: Table = {"x-delayed-type": "topic", "x-max-hops": 1}
 
 
 @pytest.fixture(params=EXCHANGE_TYPES)
 def exchange(request: pytest.FixtureRequest) -> Exchange:
-    """One of every type; "1" and "2" are binding keys that all of them accept."""
+    """An exchange of each type. All types accept the binding keys "1" and "2"."""
     return make_exchange("x", str(request.param), True, False, False, NEEDED)
 
 
 @pytest.fixture(params=[name for name in EXCHANGE_TYPES if name not in CHOOSING])
 def copying(request: pytest.FixtureRequest) -> Exchange:
-    """One of every type that gives a message to all destinations that match."""
+    """An exchange of each type that routes to every matching destination."""
     return make_exchange("x", str(request.param), True, False, False, NEEDED)
 
 
@@ -62,13 +62,13 @@ def test_destinations_are_compared_by_kind_and_name() -> None:
     assert repr(Destination(EXCHANGE, "a")) == "Destination(exchange 'a')"
 
 
-def test_binding_again_is_no_new_binding(exchange: Exchange) -> None:
+def test_a_duplicate_binding_is_ignored(exchange: Exchange) -> None:
     assert exchange.bind(A, "1", {"p": 1, "q": "r"})
     assert not exchange.bind(A, "1", {"q": "r", "p": 1})
     assert listed(exchange) == [("a", "1", {"p": 1, "q": "r"})]
 
 
-def test_key_arguments_and_kind_tell_bindings_apart(exchange: Exchange) -> None:
+def test_bindings_differ_by_key_arguments_and_destination_kind(exchange: Exchange) -> None:
     assert exchange.bind(A, "1", {})
     assert exchange.bind(A, "2", {})
     assert exchange.bind(A, "1", {"p": 1})
@@ -78,7 +78,7 @@ def test_key_arguments_and_kind_tell_bindings_apart(exchange: Exchange) -> None:
     assert len(exchange.bindings()) == 6
 
 
-def test_unbind_takes_exactly_one_binding(exchange: Exchange) -> None:
+def test_unbind_removes_exactly_one_binding(exchange: Exchange) -> None:
     exchange.bind(A, "1", {})
     exchange.bind(A, "1", {"p": 1})
     exchange.bind(B, "1", {})
@@ -89,7 +89,7 @@ def test_unbind_takes_exactly_one_binding(exchange: Exchange) -> None:
     assert listed(exchange) == [("a", "1", {}), ("b", "1", {})]
 
 
-def test_unbind_destination_takes_all_of_one_destination(exchange: Exchange) -> None:
+def test_unbind_destination_removes_all_bindings_to_that_destination(exchange: Exchange) -> None:
     exchange.bind(A, "1", {})
     exchange.bind(B, "1", {})
     exchange.bind(A, "2", {"p": 1})
@@ -98,7 +98,7 @@ def test_unbind_destination_takes_all_of_one_destination(exchange: Exchange) -> 
     assert listed(exchange) == [("b", "1", {})]
 
 
-def test_has_bindings_until_the_last_one_goes(exchange: Exchange) -> None:
+def test_has_bindings_is_true_until_the_last_binding_is_removed(exchange: Exchange) -> None:
     assert not exchange.has_bindings()
     exchange.bind(A, "1", {})
     exchange.bind(B, "1", {})
@@ -108,7 +108,7 @@ def test_has_bindings_until_the_last_one_goes(exchange: Exchange) -> None:
     assert not exchange.has_bindings()
 
 
-def test_bindings_are_listed_in_the_order_in_which_they_were_made(exchange: Exchange) -> None:
+def test_bindings_are_listed_in_creation_order(exchange: Exchange) -> None:
     exchange.bind(B, "2", {})
     exchange.bind(A, "1", {})
     exchange.bind(B, "1", {})
@@ -132,20 +132,20 @@ def test_each_destination_gets_a_message_once_in_binding_order(copying: Exchange
     assert copying.route("1", {}) == [A, B, C]
 
 
-def test_a_route_belongs_to_the_caller(exchange: Exchange) -> None:
+def test_mutating_a_returned_route_does_not_affect_the_exchange(exchange: Exchange) -> None:
     exchange.bind(A, "1", {})
     exchange.route("1", {}).append(B)
     assert exchange.route("1", {}) == [A]
 
 
-def test_queue_and_exchange_of_one_name_are_two_destinations(copying: Exchange) -> None:
+def test_a_queue_and_an_exchange_of_one_name_are_distinct_destinations(copying: Exchange) -> None:
     other = Destination(EXCHANGE, "a")
     copying.bind(A, "1", {})
     copying.bind(other, "1", {})
     assert copying.route("1", {}) == [A, other]
 
 
-def test_all_routing_keys_count(copying: Exchange) -> None:
+def test_route_all_combines_the_matches_of_every_routing_key(copying: Exchange) -> None:
     copying.bind(A, "1", {"x-match": "any", "h": 1})
     copying.bind(B, "2", {"x-match": "any", "h": 1})
     found = copying.route_all(["2", "1", "3"], {"h": 1}, None)
@@ -154,7 +154,7 @@ def test_all_routing_keys_count(copying: Exchange) -> None:
     assert copying.route_all(["1", "2"], {"h": 1}, None)
 
 
-def test_which_types_need_headers() -> None:
+def test_only_headers_delayed_and_federation_exchanges_need_headers() -> None:
     needing = [
         name
         for name in EXCHANGE_TYPES
@@ -192,7 +192,7 @@ def test_freeze_keeps_different_values_apart() -> None:
     assert len(dict.fromkeys(frozen)) == len(values)
 
 
-def test_freeze_stops_at_a_depth() -> None:
+def test_freeze_ignores_values_beyond_the_nesting_limit() -> None:
     def nested(levels: int, core: object) -> object:
         value = core
         for _ in range(levels):
@@ -203,13 +203,13 @@ def test_freeze_stops_at_a_depth() -> None:
     assert freeze(nested(NESTING_MAX * 10, 1)) == freeze(nested(NESTING_MAX * 20, 2))
 
 
-def test_identity_without_arguments_is_none_with_arguments() -> None:
+def test_binding_identity_depends_on_the_key_and_the_arguments() -> None:
     assert binding_identity("k", {}) == binding_identity("k", {})
     assert binding_identity("k", {}) != binding_identity("k", {"a": None})
     assert binding_identity("k", {"a": 1}) != binding_identity("l", {"a": 1})
 
 
-def test_merge_orders_by_binding_and_drops_what_is_there_already() -> None:
+def test_merge_keeps_binding_order_and_removes_duplicates() -> None:
     first, second = Bucket(), Bucket()
     first.add(Binding(A, "", {}, 1))
     second.add(Binding(B, "", {}, 2))

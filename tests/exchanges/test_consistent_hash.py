@@ -35,7 +35,7 @@ def make(*bindings: tuple[Destination, str], arguments: Table | None = None) -> 
 
 
 def owners(exchange: Exchange) -> dict[str, Destination]:
-    """Where each key goes: to exactly one destination."""
+    """Return the single destination of each key."""
     found = {}
     for key in KEYS:
         (found[key],) = exchange.route(key, None)
@@ -43,7 +43,7 @@ def owners(exchange: Exchange) -> dict[str, Destination]:
 
 
 def refusal(bind: object, *arguments: object) -> str:
-    """The text of a 406."""
+    """Assert that the call fails with 406, and return the explanation."""
     assert callable(bind)
     with pytest.raises(ChannelException) as refused:
         bind(*arguments)
@@ -51,7 +51,7 @@ def refusal(bind: object, *arguments: object) -> str:
     return refused.value.explanation
 
 
-def test_without_bindings_it_goes_nowhere() -> None:
+def test_an_exchange_without_bindings_routes_nowhere() -> None:
     exchange = make()
     assert exchange.route("k", None) == []
     exchange.bind(A, "1", {})
@@ -60,8 +60,8 @@ def test_without_bindings_it_goes_nowhere() -> None:
     assert exchange.route("k", None) == []
 
 
-def test_keys_never_move_from_one_release_to_the_next() -> None:
-    """Fixed here, as queues would mix up the order of messages of one key after an update."""
+def test_key_placement_is_stable_across_releases() -> None:
+    """A change would reorder the messages of a key after an upgrade."""
     exchange = make((A, "1"), (B, "2"), (C, "1"), (Destination(EXCHANGE, "a"), "1"))
     places = [exchange.route(f"user-{number}", None)[0] for number in range(12)]
     kinds = "".join("ABCE"[[A, B, C, Destination(EXCHANGE, "a")].index(one)] for one in places)
@@ -70,7 +70,7 @@ def test_keys_never_move_from_one_release_to_the_next() -> None:
 
 @settings(max_examples=25, deadline=None)
 @given(bindings=BINDINGS.filter(bool), data=st.data())
-def test_neither_order_nor_history_matters(
+def test_key_placement_is_independent_of_binding_order_and_history(
     bindings: list[tuple[Destination, str]], data: st.DataObject
 ) -> None:
     expected = owners(make(*bindings))
@@ -85,7 +85,7 @@ def test_neither_order_nor_history_matters(
 
 @settings(max_examples=40, deadline=None)
 @given(bindings=BINDINGS.filter(bool), new=st.tuples(DESTINATIONS, WEIGHTS))
-def test_a_new_binding_only_takes_and_one_that_goes_only_gives(
+def test_a_new_binding_moves_keys_only_to_its_own_destination(
     bindings: list[tuple[Destination, str]], new: tuple[Destination, str]
 ) -> None:
     exchange = make(*bindings)
@@ -102,7 +102,7 @@ def test_a_new_binding_only_takes_and_one_that_goes_only_gives(
 
 @settings(max_examples=15, deadline=None)
 @given(weights=st.lists(st.integers(1, 4), min_size=1, max_size=6), start=st.integers(0, 10**9))
-def test_shares_are_in_proportion_to_the_weights(weights: list[int], start: int) -> None:
+def test_keys_are_distributed_in_proportion_to_the_weights(weights: list[int], start: int) -> None:
     destinations = [Destination(QUEUE, f"q{number}") for number in range(len(weights))]
     exchange = make(
         *((one, str(weight)) for one, weight in zip(destinations, weights, strict=True))
@@ -111,19 +111,19 @@ def test_shares_are_in_proportion_to_the_weights(weights: list[int], start: int)
     counts = Counter(exchange.route(str(start + number), None)[0] for number in range(total))
     for one, weight in zip(destinations, weights, strict=True):
         share = weight / sum(weights)
-        # Six standard deviations of a fair draw, and what the slots are uneven by.
+        # Allow six standard deviations, plus the unevenness of the slots.
         allowed = 6 * (total * share * (1 - share)) ** 0.5 * (1 + total / SLOTS)
         assert abs(counts[one] - total * share) <= allowed
 
 
-def test_a_weight_of_any_size_costs_nothing() -> None:
+def test_very_large_weights_are_supported() -> None:
     exchange = make((A, "9" * 255), (B, "9" * 254), (C, "1"))
     counts = Counter(owners(exchange).values())
     assert counts[A] > 5 * counts[B] > 0
     assert counts[C] == 0
 
 
-def test_several_bindings_of_one_destination_add_up() -> None:
+def test_the_weights_of_several_bindings_to_one_destination_add_up() -> None:
     split = make((A, "1"), (B, "1"), (A, "2"), (A, "+1"))
     assert owners(split) == owners(make((A, "4"), (B, "1")))
     split.unbind(A, "2", {})
@@ -132,7 +132,7 @@ def test_several_bindings_of_one_destination_add_up() -> None:
     assert set(owners(split).values()) == {B}
 
 
-def test_only_the_first_of_several_keys_counts() -> None:
+def test_only_the_first_routing_key_is_hashed() -> None:
     exchange = make((A, "1"), (B, "1"))
     for key in KEYS[:20]:
         assert exchange.route_all([key, *KEYS], None, None) == exchange.route(key, None)
@@ -153,7 +153,7 @@ def test_only_the_first_of_several_keys_counts() -> None:
         ("-3", "The binding key must be greater than 0"),
     ],
 )
-def test_a_binding_key_is_a_whole_number_from_1(key: str, text: str) -> None:
+def test_a_binding_key_must_be_a_positive_integer(key: str, text: str) -> None:
     exchange = make((A, "1"))
     assert refusal(exchange.bind, B, key, {}) == text
     assert [binding.destination for binding in exchange.bindings()] == [A]
@@ -180,12 +180,12 @@ def test_a_binding_key_is_a_whole_number_from_1(key: str, text: str) -> None:
         ({PARTITIONS: "3"}, f"invalid type 'longstr' for arg '{PARTITIONS}'"),
     ],
 )
-def test_arguments_that_are_refused(arguments: Table, text: str) -> None:
+def test_invalid_hash_arguments_are_refused(arguments: Table, text: str) -> None:
     arguments_of = ("x", "x-consistent-hash", True, False, False, arguments)
     assert refusal(make_exchange, *arguments_of) == text
 
 
-def test_what_it_needs_of_a_message() -> None:
+def test_the_hash_arguments_determine_needs_headers_and_needs_property() -> None:
     by_key = make()
     by_header = make(arguments={"hash-header": ""})
     by_property = make(arguments={"hash-property": "timestamp"})
@@ -193,14 +193,14 @@ def test_what_it_needs_of_a_message() -> None:
     assert [one.needs_property for one in (by_key, by_header, by_property)] == ["", "", "timestamp"]
 
 
-def test_by_a_header() -> None:
+def test_hash_header_routes_by_the_named_header() -> None:
     exchange = make((A, "1"), (B, "1"), arguments={"hash-header": "user"})
     by_key = owners(make((A, "1"), (B, "1")))
     for key in KEYS:
         assert exchange.route("k", {"user": key, "other": "x"}) == [by_key[key]]
 
 
-def test_by_a_property() -> None:
+def test_hash_property_routes_by_the_named_property() -> None:
     exchange = make((A, "1"), (B, "1"), arguments={"hash-property": "message_id"})
     by_key = owners(make((A, "1"), (B, "1")))
     for key in KEYS:
@@ -208,7 +208,7 @@ def test_by_a_property() -> None:
 
 
 @pytest.mark.parametrize("name", ["hash-header", "hash-property"])
-def test_messages_without_it_go_to_one_destination(name: str) -> None:
+def test_messages_without_the_hashed_value_all_go_to_one_destination(name: str) -> None:
     exchange = make((A, "1"), (B, "1"), arguments={name: "message_id"})
     found = [exchange.route_all([key], None, None) for key in KEYS]
     found += [exchange.route_all([key], {"h": key}, None) for key in KEYS]
@@ -218,7 +218,7 @@ def test_messages_without_it_go_to_one_destination(name: str) -> None:
     assert len(found[0]) == 1
 
 
-def test_headers_of_every_type_are_spread() -> None:
+def test_header_values_of_every_type_are_hashed_consistently() -> None:
     exchange = make((A, "1"), (B, "1"), arguments={"hash-header": "h"})
     for kind in (
         list(range(40)),

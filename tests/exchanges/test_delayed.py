@@ -20,7 +20,7 @@ def make(inner: str, **others: object) -> Exchange:
     return make_exchange("x", "x-delayed-message", True, False, False, arguments)
 
 
-def test_it_routes_as_the_type_that_it_names() -> None:
+def test_a_delayed_exchange_routes_like_its_x_delayed_type() -> None:
     exchange = make("topic")
     assert exchange.delays
     exchange.bind(A, "a.#", {})
@@ -32,14 +32,14 @@ def test_it_routes_as_the_type_that_it_names() -> None:
     assert exchange.route("a.b", None) == []
 
 
-def test_bindings_are_checked_by_that_type() -> None:
+def test_bindings_are_validated_by_the_underlying_type() -> None:
     exchange = make("x-consistent-hash")
     with pytest.raises(ChannelException):
         exchange.bind(A, "heavy", {})
     assert not exchange.has_bindings()
 
 
-def test_what_that_type_looks_at_is_handed_on() -> None:
+def test_a_delayed_exchange_inherits_the_hash_property_of_its_underlying_type() -> None:
     exchange = make("x-consistent-hash", **{"hash-property": "message_id"})
     assert exchange.needs_property == "message_id"
     assert exchange.needs_headers
@@ -47,7 +47,7 @@ def test_what_that_type_looks_at_is_handed_on() -> None:
 
 
 @pytest.mark.parametrize("inner", ["x-delayed-message", "nope", ""])
-def test_types_that_cannot_be_delayed(inner: str) -> None:
+def test_an_unknown_or_nested_x_delayed_type_is_refused(inner: str) -> None:
     with pytest.raises(ChannelException):
         make(inner)
 
@@ -75,5 +75,5 @@ def test_types_that_cannot_be_delayed(inner: str) -> None:
         (None, 0),
     ],
 )
-def test_what_counts_as_a_delay(value: object, delay: int) -> None:
+def test_x_delay_is_parsed_and_invalid_values_mean_no_delay(value: object, delay: int) -> None:
     assert delay_ms({"x-delay": value}) == delay

@@ -13,7 +13,7 @@ def make() -> DirectExchange:
     return DirectExchange("x", "direct", True, False, False, {})
 
 
-def test_only_the_equal_key_matches() -> None:
+def test_only_an_identical_routing_key_matches() -> None:
     exchange = make()
     exchange.bind(A, "k", {})
     assert exchange.route("k", None) == [A]
@@ -22,7 +22,7 @@ def test_only_the_equal_key_matches() -> None:
     assert exchange.route("", None) == []
 
 
-def test_wildcards_and_the_empty_key_are_plain_keys() -> None:
+def test_wildcards_and_the_empty_key_match_literally() -> None:
     exchange = make()
     exchange.bind(A, "#", {})
     exchange.bind(B, "", {})
@@ -31,7 +31,7 @@ def test_wildcards_and_the_empty_key_are_plain_keys() -> None:
     assert exchange.route("", None) == [B]
 
 
-def test_a_key_is_gone_with_its_last_binding() -> None:
+def test_a_key_stops_matching_when_its_last_binding_is_removed() -> None:
     exchange = make()
     exchange.bind(A, "k", {})
     exchange.bind(B, "k", {})

@@ -13,7 +13,7 @@ def make() -> FanoutExchange:
     return FanoutExchange("x", "fanout", True, False, False, {})
 
 
-def test_keys_do_not_matter() -> None:
+def test_routing_and_binding_keys_are_ignored() -> None:
     exchange = make()
     assert exchange.route("k", None) == []
     exchange.bind(A, "one", {})
@@ -22,7 +22,7 @@ def test_keys_do_not_matter() -> None:
     assert exchange.route("", {"h": 1}) == [A, B]
 
 
-def test_a_destination_stays_until_its_last_binding_goes() -> None:
+def test_a_destination_matches_until_its_last_binding_is_removed() -> None:
     exchange = make()
     exchange.bind(A, "one", {})
     exchange.bind(A, "two", {})
@@ -32,7 +32,7 @@ def test_a_destination_stays_until_its_last_binding_goes() -> None:
     assert exchange.route("", None) == []
 
 
-def test_the_earliest_binding_that_is_left_gives_the_place() -> None:
+def test_destinations_are_ordered_by_their_earliest_remaining_binding() -> None:
     exchange = make()
     exchange.bind(A, "one", {})
     exchange.bind(B, "one", {})

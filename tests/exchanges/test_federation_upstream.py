@@ -30,12 +30,12 @@ def test_messages_that_looped_or_travelled_too_far_are_dropped(hops, is_routed):
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-max-hops": "2"}, {"x-max-hops": True}])
-def test_the_limit_on_hops_is_required(arguments):
+def test_x_max_hops_is_required_and_must_be_an_integer(arguments):
     with pytest.raises(ChannelException, match="x-max-hops must be an integer"):
         make_exchange("x", FEDERATION_UPSTREAM, True, True, True, arguments)
 
 
-def test_the_type_cannot_be_delayed():
+def test_the_federation_upstream_type_cannot_be_an_x_delayed_type():
     arguments = {**ARGUMENTS, "x-delayed-type": FEDERATION_UPSTREAM}
     with pytest.raises(ChannelException, match="cannot be delayed"):
         make_exchange("x", DELAYED, True, False, False, arguments)

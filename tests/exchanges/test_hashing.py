@@ -22,13 +22,13 @@ from amqbroker.exchanges.hashing import MASK, hash_text, mix
         ("\udcff", 9649493),
     ],
 )
-def test_it_never_changes(text: str, value: int) -> None:
-    """Another value would move the keys of everybody who updates, and mix up their order."""
+def test_hash_values_are_stable_across_releases(text: str, value: int) -> None:
+    """A change would move keys to other queues after an upgrade, and reorder their messages."""
     assert hash_text(text) == value
 
 
 @given(st.text(st.characters(min_codepoint=0, max_codepoint=0x10FFFF)))
-def test_any_text_has_one_of_32_bits(text: str) -> None:
+def test_the_hash_of_any_text_fits_in_32_bits(text: str) -> None:
     assert 0 <= hash_text(text) <= MASK
 
 
@@ -49,9 +49,9 @@ def test_mix_is_a_permutation(one: int, other: int) -> None:
     ids=["number", "suffix", "hex", "middle", "length"],
 )
 @pytest.mark.parametrize("parts", [2, 3, 16])
-def test_keys_that_are_much_alike_are_spread(make: Callable[[int], str], parts: int) -> None:
+def test_similar_keys_are_distributed_evenly(make: Callable[[int], str], parts: int) -> None:
     counts = Counter(hash_text(make(number)) % parts for number in range(4000))
     expected = 4000 / parts
     surprise = sum((counts[part] - expected) ** 2 / expected for part in range(parts))
-    # Chi square: a fair hash stays below with more than 99.9 %.
+    # Chi-squared test: a uniform hash passes with a probability above 99.9%.
     assert surprise < {2: 10.9, 3: 13.9, 16: 37.7}[parts]

@@ -40,7 +40,7 @@ def is_match(arguments: Table, headers: Table | None) -> bool:
         ({"x-match": "any", "a": 1, "b": 2}, {"a": 2, "c": 1}, False),
     ],
 )
-def test_all_wants_every_condition_and_any_wants_one(
+def test_x_match_all_needs_every_condition_and_any_needs_one(
     arguments: Table, headers: Table, expected: bool
 ) -> None:
     assert is_match(arguments, headers) is expected
@@ -58,11 +58,13 @@ def test_all_wants_every_condition_and_any_wants_one(
         ({"x-match": "all-with-x"}, {}, True),
     ],
 )
-def test_x_arguments_count_only_with_x(arguments: Table, headers: Table, expected: bool) -> None:
+def test_x_prefixed_arguments_are_matched_only_in_with_x_modes(
+    arguments: Table, headers: Table, expected: bool
+) -> None:
     assert is_match(arguments, headers) is expected
 
 
-def test_without_conditions_all_matches_everything_and_any_nothing() -> None:
+def test_without_conditions_x_match_all_always_matches_and_any_never_does() -> None:
     some: list[Table | None] = [None, {}, {"a": 1}]
     for headers in some:
         assert is_match({}, headers)
@@ -70,7 +72,7 @@ def test_without_conditions_all_matches_everything_and_any_nothing() -> None:
         assert not is_match({"x-match": "any"}, headers)
 
 
-def test_void_asks_for_presence() -> None:
+def test_a_void_condition_matches_any_value_of_that_header() -> None:
     for value in (None, 0, "", [1], {"b": 1}):
         assert is_match({"a": None}, {"a": value})
         assert is_match({"x-match": "any", "a": None, "b": 1}, {"a": value})
@@ -107,18 +109,18 @@ def test_values_are_compared_with_their_types(
     wanted: object, value: object, expected: bool
 ) -> None:
     assert is_match({"a": wanted}, {"a": value}) is expected
-    # As a condition that the binding is not found under.
+    # The same comparison, for a condition that the binding is not indexed by.
     assert is_match({"z": 1, "a": wanted}, {"z": 1, "a": value}) is expected
 
 
-def test_routing_key_and_binding_key_do_not_matter() -> None:
+def test_routing_and_binding_keys_are_ignored() -> None:
     exchange = make()
     exchange.bind(A, "k", {"a": 1})
     assert exchange.route("other", {"a": 1}) == [A]
     assert exchange.route("k", {"a": 2}) == []
 
 
-def test_destinations_come_once_in_binding_order() -> None:
+def test_each_destination_is_returned_once_in_binding_order() -> None:
     exchange = make()
     exchange.bind(B, "", {"x-match": "any", "b": 1, "a": 1})
     exchange.bind(A, "", {"a": 1})
@@ -129,7 +131,7 @@ def test_destinations_come_once_in_binding_order() -> None:
     assert exchange.route("", {}) == [A]
 
 
-def test_unbinding_leaves_the_others_and_then_nothing() -> None:
+def test_unbinding_keeps_other_bindings_and_finally_empties_the_index() -> None:
     exchange = make()
     exchange.bind(A, "", {"a": 1, "b": 1})
     exchange.bind(B, "", {"a": 1, "b": 1})
@@ -175,11 +177,11 @@ def test_a_bad_x_match_is_refused_and_leaves_no_binding(value: object, text: str
     assert not exchange.unbind(A, "", {"x-match": value, "a": 1})
 
 
-def test_only_bindings_that_share_a_rare_condition_are_looked_at() -> None:
+def test_bindings_are_indexed_by_their_rarest_condition() -> None:
     exchange = make()
     for number in range(100):
         exchange.bind(Destination(QUEUE, str(number)), "", {"type": "order", "id": number})
     assert exchange.route("", {"type": "order", "id": 42}) == [Destination(QUEUE, "42")]
-    # The first binding saw no difference; all later ones are found under their id.
+    # The first binding had a tie. All later ones are indexed by their id.
     assert [len(candidates) for candidates in exchange._index["type"].values()] == [1]
     assert [len(candidates) for candidates in exchange._index["id"].values()] == [1] * 99

@@ -53,12 +53,12 @@ STEPS = st.lists(
 @settings(max_examples=60, deadline=None)
 @given(
     type_name=st.sampled_from(sorted(MODELS)),
-    # Few bindings, so that steps meet the same one again.
+    # A small pool, so that steps often hit the same binding.
     pool=st.lists(st.tuples(DESTINATIONS, KEYS, ARGUMENTS), min_size=10, max_size=10),
     steps=STEPS,
     messages=st.lists(st.tuples(KEYS, HEADERS), min_size=1, max_size=4),
 )
-def test_every_type_agrees_with_its_model(
+def test_every_exchange_type_matches_its_reference_model(
     type_name: str,
     pool: list[tuple[Destination, str, Table]],
     steps: list[tuple[str, int]],

@@ -24,7 +24,7 @@ def make(*destinations: Destination) -> ModulusHashExchange:
     return exchange
 
 
-def test_without_bindings_it_goes_nowhere() -> None:
+def test_an_exchange_without_bindings_routes_nowhere() -> None:
     exchange = make()
     assert exchange.route("k", None) == []
     exchange.bind(A, "any key", {})
@@ -34,12 +34,14 @@ def test_without_bindings_it_goes_nowhere() -> None:
 
 
 @given(order=st.permutations([A, B, C]), key=st.text(max_size=10))
-def test_the_hash_numbers_the_destinations_by_name(order: list[Destination], key: str) -> None:
+def test_the_hash_indexes_the_sorted_list_of_destinations(
+    order: list[Destination], key: str
+) -> None:
     assert make(*order).route(key, None) == [[A, B, C][hash_text(key) % 3]]
 
 
 @pytest.mark.parametrize("count", [2, 7, 100])
-def test_shares_are_even(count: int) -> None:
+def test_keys_are_distributed_evenly(count: int) -> None:
     exchange = make(*(Destination(QUEUE, f"q{number}") for number in range(count)))
     counts = Counter(exchange.route(f"key{number}", None)[0] for number in range(100 * count))
     assert len(counts) == count
@@ -57,7 +59,7 @@ def test_a_destination_that_is_bound_twice_gets_two_shares() -> None:
     assert counts[A] == pytest.approx(1500, abs=150)
 
 
-def test_only_the_first_of_several_keys_counts() -> None:
+def test_only_the_first_routing_key_is_hashed() -> None:
     exchange = make(A, B)
     for number in range(20):
         keys = [str(number), "other", "another"]

@@ -38,7 +38,7 @@ def test_an_unknown_type_is_refused(type_name: str) -> None:
         assert refused.value.explanation == f"{why} exchange type '{type_name}'"
 
 
-def test_predeclared_exchanges() -> None:
+def test_the_standard_exchanges_are_predeclared_and_durable() -> None:
     made = predeclared_exchanges()
     assert [(exchange.name, exchange.type_name) for exchange in made] == [
         (DEFAULT_EXCHANGE, "direct"),

@@ -36,12 +36,14 @@ from amqbroker.exchanges.terms import DEPTH_MAX, field_type, term
         ([1, "a"], "array", '[{signedint,1},{longstr,<<"a">>}]'),
     ],
 )
-def test_type_and_term(value: object, type_name: str, text: str) -> None:
+def test_field_types_and_values_are_formatted_as_in_rabbitmq(
+    value: object, type_name: str, text: str
+) -> None:
     assert field_type(value) == type_name
     assert term(value) == text
 
 
-def test_deep_nesting_is_cut() -> None:
+def test_deeply_nested_values_are_truncated() -> None:
     value: object = 1
     for _ in range(10_000):
         value = [value]

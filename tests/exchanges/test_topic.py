@@ -31,7 +31,7 @@ def count_nodes(node: _Node) -> int:
     return 1 + sum(count_nodes(child) for child in below)
 
 
-# What RabbitMQ answers for these, empty words and the empty key among them.
+# The expected results are RabbitMQ's, including those for empty words and the empty key.
 @pytest.mark.parametrize(
     ("key", "routing_key", "is_match"),
     [
@@ -79,7 +79,7 @@ def count_nodes(node: _Node) -> int:
         ("größe.*", "größe.日本", True),
     ],
 )
-def test_match(key: str, routing_key: str, is_match: bool) -> None:
+def test_topic_patterns_match_as_in_rabbitmq(key: str, routing_key: str, is_match: bool) -> None:
     assert make(key).route(routing_key, None) == ([A] if is_match else [])
 
 
@@ -87,7 +87,7 @@ def test_a_destination_with_several_matching_keys_gets_one_copy() -> None:
     assert make("#", "a.*", "*.b", "a.b", "a.#.b").route("a.b", None) == [A]
 
 
-def test_destinations_come_in_binding_order_from_all_over_the_trie() -> None:
+def test_matches_from_different_trie_branches_keep_binding_order() -> None:
     exchange = make()
     exchange.bind(C, "a.b", {})
     exchange.bind(A, "#", {})
@@ -97,7 +97,7 @@ def test_destinations_come_in_binding_order_from_all_over_the_trie() -> None:
     assert exchange.route("z", None) == [A, C]
 
 
-def test_a_longer_key_survives_the_loss_of_its_prefix_and_the_reverse() -> None:
+def test_a_key_and_its_prefix_can_be_unbound_independently() -> None:
     exchange = make()
     exchange.bind(A, "a.b.c", {})
     exchange.bind(B, "a.b", {})
@@ -118,7 +118,7 @@ def test_unbinding_prunes_the_trie(key: str) -> None:
     assert count_nodes(exchange._root) == 1
 
 
-def test_many_hashes_and_many_words_are_quick() -> None:
+def test_many_hash_wildcards_do_not_cause_exponential_backtracking() -> None:
     hashes = 10
     exchange = make(*(".".join(["#"] * count + ["end"]) for count in range(1, hashes + 1)))
     exchange.bind(B, ".".join(["#.a.*"] * hashes), {})
@@ -128,7 +128,7 @@ def test_many_hashes_and_many_words_are_quick() -> None:
     assert exchange.route(words, None) == [B, C]
     assert exchange.route(words + ".end", None) == [A, B]
     assert exchange.route(words + ".b.b", None) == []
-    # Trying each split in turn would take longer than the age of the universe.
+    # Trying every split in turn would take exponential time.
     assert time.perf_counter() - started < 1.0
 
 
@@ -138,7 +138,9 @@ ROUTING_KEYS = st.lists(st.sampled_from(["a", "b", "c", "", "*", "#"]), max_size
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(PATTERNS, min_size=1, max_size=12), st.lists(ROUTING_KEYS, min_size=1, max_size=5))
-def test_agrees_with_a_recursive_matcher(patterns: list[str], routing_keys: list[str]) -> None:
+def test_the_trie_matches_like_a_recursive_reference_matcher(
+    patterns: list[str], routing_keys: list[str]
+) -> None:
     exchange = make()
     for number, pattern in enumerate(patterns):
         exchange.bind(Destination(QUEUE, str(number)), pattern, {})

@@ -1,4 +1,4 @@
-"""A word has a number exactly while it is in use, whichever words share its slot."""
+"""Interning of topic words: a word has a number while it is in use, despite hash collisions."""
 
 from collections import Counter
 
@@ -32,7 +32,7 @@ def test_words_in_use_have_distinct_numbers(changes):
         assert all(number_of(words, each) == UNKNOWN for each in TEXTS if not uses[each])
 
 
-def test_a_word_that_no_routing_key_can_contain_is_accepted():
+def test_a_word_with_a_lone_surrogate_can_be_added_and_removed():
     words = Words()
     words.add("\ud800")
     words.add("a")
