@@ -5,6 +5,7 @@ import random
 from tests.sim import messages
 from tests.sim.administrators import Administrators
 from tests.sim.changed_queues import ChangedQueues
+from tests.sim.conditional_deletions import ConditionalDeletions
 from tests.sim.dead_letters import DeadLetters
 from tests.sim.firewalls import Firewalls
 from tests.sim.frozen_processes import FrozenProcesses
@@ -25,6 +26,7 @@ from tests.sim.transactions import Transactions
 PARTS = {
     "administrators": Administrators,
     "changed-queues": ChangedQueues,
+    "conditional-deletions": ConditionalDeletions,
     "dead-letters": DeadLetters,
     "firewalls": Firewalls,
     "frozen": FrozenProcesses,
