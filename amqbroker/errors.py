@@ -176,7 +176,8 @@ def not_implemented(explanation: str) -> ConnectionException:
     return ConnectionException(NOT_IMPLEMENTED, explanation)
 
 
-# The error text for a definition change that may have been lost in a controller failover.
+# The error texts for a definition change that may have been lost in a failover.
+LEADER_CHANGED: Final = "the queue has a new leader, and may not have been deleted: try again"
 CONTROLLER_CHANGED: Final = (
     "another node became the controller of the cluster, and may not have the change: try again"
 )

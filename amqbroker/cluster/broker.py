@@ -15,6 +15,7 @@ from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_de
 from amqbroker.core.broker import Broker
 from amqbroker.core.orphans import drop_orphans, move_orphans_to_lost_and_found
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.placement import REMOTE_LEADER, read_placement
 from amqbroker.queues.settings import read_settings
@@ -147,7 +148,8 @@ class BrokerHost(ClusterHost):
             move_orphans_to_lost_and_found(self._broker)
 
     def changes_abandoned(self, first: i64) -> None:
-        self.gateway.uncommitted_changes.abandon(first)
+        last = self._broker.journal.position
+        self.gateway.uncommitted_changes.abandon(first, last, CONTROLLER_CHANGED)
 
     def member_left(self, member_id: str) -> None:
         """Delete the transient queues that the departed member led."""

@@ -35,6 +35,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
+from amqbroker.errors import LEADER_CHANGED
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import Placement
@@ -71,7 +72,6 @@ class ClusterGateway(ClusterApi):
         self.statuses = StatusExchange(broker, nodes)
         self.slow_disks = SlowDisks(broker, nodes)
         self.leader_counts = LeaderCounts(broker)
-        self.deletions = Deletions(broker, nodes)
         self.lost_writes = LostWrites(broker, nodes, recovered.sequence)
         self.replica_states = ReplicaStates(nodes)
         self.repairs = Repairs(broker, nodes, cluster.commits.log, self.replica_states)
@@ -91,6 +91,7 @@ class ClusterGateway(ClusterApi):
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
+        self.deletions = Deletions(broker, nodes, self.placements.latest_placement)
         self.new_leader = NewLeader(
             broker, nodes, self.queue_leaders, self.forwarding, self.sessions
         )
@@ -237,11 +238,8 @@ class ClusterGateway(ClusterApi):
             self.confirmable_position = -1
         self.queue_leaders.set_slow_nodes(self.slow_disks.slow_nodes)
 
-    def is_change_abandoned(self, position: i64) -> bool:
-        """Return whether the change at `position` may be lost because this node is no longer the
-        controller.
-        """
-        return self.uncommitted_changes.was_abandoned(position)
+    def why_abandoned(self, position: i64) -> str:
+        return self.uncommitted_changes.why_abandoned(position)
 
     def retry_waiting(self) -> None:
         """Retry all commands that are waiting for another node. Called when a node becomes
@@ -326,6 +324,9 @@ class ClusterGateway(ClusterApi):
     def delete_queue(self, queue: Queue) -> i64:
         """Ask the controller to delete a queue, and return the journal position to wait for."""
         return self.deletions.request(queue)
+
+    def delete_empty_queue(self, queue: Queue) -> i64:
+        return self.deletions.request_if_empty(queue)
 
     def is_being_deleted(self, queue: Queue) -> bool:
         """Return whether a request to delete this queue is pending."""
@@ -489,6 +490,8 @@ class ClusterGateway(ClusterApi):
         self.forwarding.tick(now)
         self.commit_checks.tick()
         self.capacity_checks.tick(now)
+        for position in self.deletions.cancel_outdated():
+            self.uncommitted_changes.abandon(position, position, LEADER_CHANGED)
         self.deletions.tick()
         self.lost_writes.tick()
         self.sessions.reservations.tick(now)

@@ -339,13 +339,18 @@ class Broker:
         self.dead_letters.check_capacity(queue)
         return count
 
-    def delete_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
-        """Delete a queue with its bindings, messages and consumers.
+    def delete_queue(
+        self, vhost: VirtualHost, queue: Queue, *, if_empty: bool = False
+    ) -> tuple[int, int]:
+        """Delete a queue with its bindings, messages and consumers. With `if_empty`, this node
+        leads the queue and has found it empty, and the queue must stay so until it is deleted.
 
         Return the number of ready, blocked and delayed messages and waiting dead letters, and the
         journal position to wait for.
         """
         cluster = self.cluster
+        if cluster is not None and if_empty:
+            return 0, int(cluster.delete_empty_queue(queue))
         if cluster is not None and not cluster.is_controller():
             count = int(queue.waiting_count()) + self.dead_letters.count_to_delete(queue)
             return count, int(cluster.delete_queue(queue))

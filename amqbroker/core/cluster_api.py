@@ -112,8 +112,8 @@ class ClusterApi(Forwarder):
         """Return whether this node has lost contact with the cluster, so that clients must wait."""
         raise NotImplementedError
 
-    def is_change_abandoned(self, position: i64) -> bool:
-        """Return whether the definition change at this journal position may have been lost."""
+    def why_abandoned(self, position: i64) -> str:
+        """Return why the definition change at this journal position may have been lost, or ""."""
         raise NotImplementedError
 
     def is_up(self, node: str) -> bool:
@@ -193,6 +193,12 @@ class ClusterApi(Forwarder):
 
     def delete_queue(self, queue: Queue) -> i64:
         """Ask the controller to delete a queue, and return the journal position to wait for."""
+        raise NotImplementedError
+
+    def delete_empty_queue(self, queue: Queue) -> i64:
+        """Close an empty queue that this node leads, ask the controller to delete it, and return
+        the journal position to wait for.
+        """
         raise NotImplementedError
 
     def is_being_deleted(self, queue: Queue) -> bool:

@@ -19,6 +19,7 @@ from amqbroker.management.errors import (
     NOT_FOUND,
     REFUSED,
     ManagementError,
+    leader_changed_error,
     refused_error,
 )
 from amqbroker.management.listing import connection_pid
@@ -27,8 +28,9 @@ from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.hidden_headers import without_hidden_headers
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.states import has_waiting_dead_letters
+from amqbroker.queues.states import is_empty
 from amqbroker.sessions.client import Client
 from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header
 
@@ -59,6 +61,14 @@ def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
     return queue
 
 
+def check_is_leader(queue: Queue) -> None:
+    """Raise a temporary `ManagementError` unless this node serves the queue. A command can reach
+    a node just before or after its term as the leader.
+    """
+    if queue.role == REMOTE_LEADER:
+        raise leader_changed_error(queue.name)
+
+
 def purge_queue(broker: Broker, vhost: str, name: str) -> int:
     """Purge a queue as queue.purge does, and return how many messages were deleted."""
     queue = find_queue(broker, vhost, name)
@@ -66,6 +76,7 @@ def purge_queue(broker: Broker, vhost: str, name: str) -> int:
         refuse_on_stream(queue, vhost, "queue.purge")
     except AmqpError as error:
         raise refused_error(error) from None
+    check_is_leader(queue)
     if broker.cluster is not None:
         broker.cluster.flush_changes()
     return broker.purge_queue(queue)
@@ -80,13 +91,13 @@ def delete_queue(
     """
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
-    if if_empty and (
-        queue.unclaimed_count() + queue.retrying_count() > 0 or has_waiting_dead_letters(queue)
-    ):
+    if if_empty or if_unused:
+        check_is_leader(queue)
+    if if_empty and not is_empty(queue):
         raise ManagementError(REFUSED, f"{resource} is not empty")
     if if_unused and queue.consumers.all:
         raise ManagementError(REFUSED, f"{resource} has consumers")
-    return broker.delete_queue(broker.vhosts[vhost], queue)
+    return broker.delete_queue(broker.vhosts[vhost], queue, if_empty=if_empty)
 
 
 def close_connection(broker: Broker, connection: str, reason: str) -> None:

@@ -9,14 +9,13 @@ from amqbroker import log
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.management.actions import find_queue
+from amqbroker.management.actions import check_is_leader, find_queue
 from amqbroker.management.columns import Column
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
     NOT_FOUND,
     REFUSED,
     ManagementError,
-    leader_changed_error,
 )
 from amqbroker.management.listing import ListingSpec
 from amqbroker.management.lookup import check_name
@@ -32,8 +31,7 @@ def find_stream(broker: Broker, vhost: str, name: str) -> Stream:
     if queue.stream is None:
         text = f"{queue_resource(name, vhost)} is not a stream, so it has no offsets"
         raise ManagementError(BAD_ARGUMENT, text)
-    if queue.role == REMOTE_LEADER:
-        raise leader_changed_error(name)
+    check_is_leader(queue)
     return queue.stream
 
 

@@ -54,7 +54,9 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
         return delays.enqueue(queue, message)
     if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message):
         return queue.deduplication.confirm_position()
-    if flags & CAPACITY_CHECKED == 0 and _refuses_arrival(queue, message, flags):
+    if (flags & CAPACITY_CHECKED == 0 or queue.is_closed) and _refuses_arrival(
+        queue, message, flags
+    ):
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if _refuses_arrival(queue, message, flags):
@@ -99,8 +101,10 @@ def refuses_publish(queue: Queue, message: Message) -> bool:
 
 def refuses(queue: Queue, message: Message, extra_count: i64, extra_bytes: i64) -> bool:
     """Return whether the ready messages and these extra ones leave no room for a message, and the
-    overflow mode rejects it.
+    overflow mode rejects it. A closed queue has no room.
     """
+    if queue.is_closed:
+        return True
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return False
@@ -151,6 +155,8 @@ def _committed_bytes(queue: Queue) -> i64:
 
 def has_capacity_for(queue: Queue, messages: list[Message], are_published: bool) -> bool:
     """Return whether the queue would accept all of these publishes or dead letters in sequence."""
+    if queue.is_closed:
+        return False
     rules = queue.rules
     if rules.overflow == DROP_HEAD:
         return True

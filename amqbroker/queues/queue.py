@@ -83,6 +83,7 @@ class Queue:
         "has_hidden_headers",
         "id",
         "idle_timeout",
+        "is_closed",
         "is_delay_queue",
         "is_delivering",
         "is_scheduled",
@@ -133,6 +134,8 @@ class Queue:
         self.rules = Rules(arguments)
         # True for the internal queues that store the messages of a delayed exchange (delays.py).
         self.is_delay_queue = False
+        # Whether the queue refuses all messages, because it is being deleted as empty.
+        self.is_closed = False
         self.deleted = False
 
         # The id of the node that leads the queue; empty outside a cluster.
@@ -254,6 +257,11 @@ class Queue:
         )
         for line in self.lines():
             line.stores_transient = stores_transient
+
+    def set_closed(self, is_closed: bool) -> None:
+        """Start or stop refusing all messages."""
+        self.is_closed = is_closed
+        self.needs_message_checks = True
 
     def enable_expiry_checks(self) -> None:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""

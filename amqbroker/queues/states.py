@@ -56,6 +56,14 @@ def held_count(queue: Queue) -> int:
     return int(queue.waiting_count() + queue.unacked_messages()) + count_in(queue, DEAD_LETTERING)
 
 
+def is_empty(queue: Queue) -> bool:
+    """Return whether `if-empty` allows the queue's deletion. As in RabbitMQ, unacknowledged
+    messages do not count.
+    """
+    queue.catch_up()
+    return queue.waiting_count() == 0 and not has_waiting_dead_letters(queue)
+
+
 def has_waiting_dead_letters(queue: Queue) -> bool:
     """Return whether deleting the queue could lose dead letters that it is meant to keep."""
     rules = queue.rules

@@ -29,7 +29,7 @@ from amqbroker.auth.logins import PasswordCheck
 from amqbroker.core.broker import Broker
 from amqbroker.core.verification import VerificationRead
 from amqbroker.core.work import TurnExhausted
-from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError, DiskError, DiskFullError
+from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import FileRead
 from amqbroker.server.authentication import repeat_until_authorized, run_check
@@ -79,8 +79,9 @@ async def wait_until_durable(
         check_journal(node)
         await wait_turn()
     gateway = node.broker.cluster
-    if gateway is not None and gateway.is_change_abandoned(position):
-        raise ChangeAbandonedError(CONTROLLER_CHANGED)
+    reason = "" if gateway is None else gateway.why_abandoned(position)
+    if reason:
+        raise ChangeAbandonedError(reason)
 
 
 @final

@@ -37,7 +37,7 @@ from amqbroker.queues.arguments import (
 )
 from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.states import has_waiting_dead_letters
+from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access
 from amqbroker.sessions.authorization import authorization_of
@@ -296,17 +296,19 @@ def delete(channel: Channel, frame: Frame) -> None:
         return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()
-    if method.if_empty and (queue.waiting_count() > 0 or has_waiting_dead_letters(queue)):
+    if method.if_empty and not is_empty(queue):
         raise precondition_failed(f"{resource} not empty")
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")
     client = channel.client
     cluster = client.broker.cluster
-    if cluster is None or cluster.is_controller():
+    # The condition could fail in a later turn, after some of the bindings have been removed.
+    is_conditional = method.if_empty or method.if_unused
+    if not is_conditional and (cluster is None or cluster.is_controller()):
         vhost.unbind_queue_batch(queue)
     client.cancel_notifier.defer()
     try:
-        count, position = client.broker.delete_queue(vhost, queue)
+        count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)
         if method.nowait:
             channel.wait_until_replicated(position)
         else:

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from functools import cache, partial
 
 from amqbroker.cluster import broker, failover
-from amqbroker.cluster.clients import forwarding, uncommitted
+from amqbroker.cluster.clients import deleted_queues, forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
@@ -16,6 +16,7 @@ from amqbroker.core import dead_lettering
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
+from amqbroker.queues.queue import Queue
 from amqbroker.sessions import transactions
 from tests.sim import local_clients, members, messages, mixed
 from tests.sim.bad_disks import breaks as disk_breaks
@@ -248,7 +249,7 @@ def _return_unmarked(patch):
 
 
 def _promise_uncommitted(patch):
-    patch(uncommitted.UncommittedChanges, "abandon", lambda self, first: None)
+    patch(uncommitted.UncommittedChanges, "abandon", lambda self, first, last, reason: None)
 
 
 def _lose_a_turn(patch):
@@ -345,6 +346,16 @@ def _trust_deleted_target(patch):
     patch(dead_lettering.DeadLettering, "_settle_source", settle)
 
 
+def _keep_empty_queue_open(patch):
+    """A queue accepts publishes between the `if-empty` check and its deletion."""
+    patch(Queue, "set_closed", lambda self, is_closed: None)
+
+
+def _forget_closed_queues(patch):
+    """A publish that arrives after an `if-empty` deletion is dropped and confirmed."""
+    patch(deleted_queues.DeletedQueues, "was_closed", lambda self, queue_id: False)
+
+
 BREAKS = {
     "controller-counts-late": _counts_late(election),
     "controller-adds-behind": _controller_adds_behind,
@@ -381,6 +392,8 @@ BREAKS = {
     "omit-unsettled": _omit_unsettled,
     "drop-unroutable": _drop_unroutable,
     "trust-deleted-target": _trust_deleted_target,
+    "keep-empty-queue-open": _keep_empty_queue_open,
+    "forget-closed-queues": _forget_closed_queues,
     **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
@@ -401,6 +414,8 @@ PARTS = {
     "two-of-a-key": "groups",
     "drop-unroutable": "dead-letters",
     "trust-deleted-target": "dead-letters",
+    "keep-empty-queue-open": "conditional-deletions",
+    "forget-closed-queues": "conditional-deletions",
 }
 
 

@@ -43,6 +43,8 @@ SEEDS = {
     "omit-unsettled": 3,
     "drop-unroutable": 0,
     "trust-deleted-target": 0,
+    "keep-empty-queue-open": 0,
+    "forget-closed-queues": 0,
     "slow-delays-all": 0,
     "slow-ack-ignores-mirrors": 0,
     "slow-ack-ignores-leader": 0,

@@ -10,6 +10,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.clients.deleted_queues import DeletedQueues
 from amqbroker.cluster.clients.outgoing import (
     BUFFERED_BYTES_MAX,
     OLDEST,
@@ -28,7 +29,6 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
-from amqbroker.core.delay_queues import is_shared
 from amqbroker.message import Message
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
@@ -82,7 +82,7 @@ class Forwarding(ReplicaCountListener):
         # Whether any publish has to be resent at the next tick.
         self._needs_resend = False
         self._incoming_by_node: dict[str, IncomingPublishes] = {}
-        self._highest_deleted_id: i64 = 0
+        self._deleted_queues = DeletedQueues()
         # Set only while publishes are acknowledged and confirmed queue by queue.
         self.queue_acks: QueueAcks | None = None
         # The ids of the local clients that are paused until their stalled publishes are stored.
@@ -157,21 +157,36 @@ class Forwarding(ReplicaCountListener):
         for buffer in self._buffers.values():
             for pending in buffer.take_publishes(queues):
                 if pending.queue.deleted:
-                    if pending.is_detached and pending.publisher is not None:
-                        pending.publisher.on_accepted(pending.sequence)
-                    continue
-                moved.setdefault(pending.queue.leader, []).append(pending)
+                    self._end_unacknowledged(pending)
+                else:
+                    moved.setdefault(pending.queue.leader, []).append(pending)
         for node, publishes in moved.items():
             self._buffer_for(node).adopt_publishes(publishes)
             self.resend(node)
 
+    def _end_unacknowledged(self, pending: PendingPublish) -> None:
+        """Answer a publish whose queue was deleted before any leader acknowledged it.
+
+        A durable queue may have been deleted as empty, so its publish is refused. A transient queue
+        is deleted whenever its node fails, and RabbitMQ confirms such publishes.
+        """
+        if pending.publisher is None:
+            return
+        if pending.queue.durable:
+            record(pending.queue, reasons.REFUSED, 1)
+            self._refuse(pending)
+        else:
+            record(pending.queue, reasons.QUEUE_DELETED, 1)
+            if pending.is_detached:
+                pending.publisher.on_accepted(pending.sequence)
+
     def forget(self, queue: Queue) -> None:
         """Discard the forwarding state of a deleted queue, and stop holding back its confirms."""
-        if is_shared(queue.name):
-            self._highest_deleted_id = max(self._highest_deleted_id, queue.id)
+        self._deleted_queues.add(queue)
         for node, buffer in self._buffers.items():
             self.set_too_few_replicas(node, queue.id, has_few=False)
             buffer.forget(queue.id)
+            self._needs_resend = self._needs_resend or buffer.has_unsent(queue.id)
         for incoming in self._incoming_by_node.values():
             incoming.started_queues.pop(queue.id, None)
 
@@ -210,6 +225,9 @@ class Forwarding(ReplicaCountListener):
         if not self._needs_resend:
             return
         self._needs_resend = False
+        deleted = self._deleted_queues_without_leader()
+        if deleted:
+            self.leaders_changed(deleted)
         for node, buffer in self._buffers.items():
             for pending in buffer.publishes:
                 if pending.publisher is None and pending.queue.role != REMOTE_LEADER:
@@ -225,6 +243,16 @@ class Forwarding(ReplicaCountListener):
                 pending.sent_position > self._broker.journal.position
                 for pending in buffer.publishes
             )
+
+    def _deleted_queues_without_leader(self) -> dict[int, Queue]:
+        """Return the deleted queues that have unsent publishes and no leader to answer them."""
+        return {
+            int(pending.queue.id): pending.queue
+            for node, buffer in self._buffers.items()
+            if self._nodes.connection_to(node) is None
+            for pending in buffer.publishes
+            if pending.queue.deleted and pending.sent_position == UNSENT
+        }
 
     def acknowledge(self, node: str, position: i64) -> None:
         """Drop the publishes sent to `node` at or before journal `position`, which `node` has
@@ -427,10 +455,7 @@ class Forwarding(ReplicaCountListener):
         incoming.last_message = publish.message
         queue = self._broker.queues_by_id.get(publish.queue_id)
         if queue is None:
-            # Publishes in flight to a deleted queue are dropped. The sender of a dead letter must
-            # first learn of the deletion, because it may have to keep the dead letter.
-            if self._may_be_new(publish.queue_id) or publish.flags & IGNORE_LIMITS != 0:
-                self._send_integers(node, protocol.RESEND_REQUIRED, publish.queue_id)
+            self._answer_for_missing_queue(node, publish)
             return
         started = incoming.started_queues
         if publish.flags & OLDEST != 0:
@@ -447,11 +472,23 @@ class Forwarding(ReplicaCountListener):
         else:
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
 
-    def _may_be_new(self, queue_id: i64) -> bool:
-        """Return whether an unknown queue may be one whose declaration the sender has applied
-        before this node. Ids increase, and declarations are applied in order.
-        """
-        return queue_id > self._highest_deleted_id
+    def _answer_for_missing_queue(self, node: str, publish: ForwardedPublish) -> None:
+        """Refuse, drop or ask again for a publish to a queue that this node does not have."""
+        queue_id, totals = publish.queue_id, self._broker.turn.ledger.totals
+        is_dead_letter = publish.flags & IGNORE_LIMITS != 0
+        if self._deleted_queues.was_closed(queue_id) and not is_dead_letter:
+            totals.add(reasons.REFUSED, 1)
+            self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue_id)
+        elif (
+            is_dead_letter
+            or publish.flags & RESENT != 0
+            or self._deleted_queues.may_be_new(queue_id)
+        ):
+            # The sender decides once it knows of the deletion. It may have to keep a dead letter,
+            # and an earlier leader may have closed the queue.
+            self._send_integers(node, protocol.RESEND_REQUIRED, queue_id)
+        else:
+            totals.add(reasons.QUEUE_DELETED, 1)
 
     def replica_count_changed(self, queue: Queue, *, has_few: bool) -> None:
         """Notify all nodes, including the local node, whether a locally led queue has too few
@@ -507,6 +544,9 @@ class Forwarding(ReplicaCountListener):
         led = self._queue_leaders.queues.get(queue.id)
         if not is_new and self._publish_numbers.has_received(queue.id, source, number):
             return _handle_duplicate(led)
+        if queue.is_closed:
+            record(queue, reasons.REFUSED, 1)
+            return REFUSED
         if led is not None and flags & IGNORE_LIMITS == 0:
             if (
                 flags & RESENT != 0

@@ -1,56 +1,56 @@
-"""Handles definition changes that were still uncommitted when this node lost the controller role.
+"""Handles definition changes that may never take effect, and must not be reported as successful.
 
-The new controller may not have these changes, so they must not be reported as successful.
+A change is abandoned if it is uncommitted when this node loses the controller role. The deletion of
+an empty queue is also abandoned if the queue gets a new leader first (definitions/deletions.py).
 """
 
 from __future__ import annotations
 
-from typing import final
+from collections import deque
+from typing import Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.core.broker import Broker
-from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.sessions.client import Client
+
+# The commands that wait for an abandoned change end within moments, so few records are needed.
+RECORDS_MAX: Final = 1000
 
 
 @final
 class UncommittedChanges:
-    """Tracks the definition changes that were uncommitted when this node last lost the controller
-    role.
-    """
+    """Tracks the most recently abandoned definition changes."""
 
     def __init__(self, broker: Broker, sessions: RemoteSessions) -> None:
         self._broker = broker
         self._sessions = sessions
-        self._first_position: i64 = 0
-        self._last_position: i64 = -1
+        # (first journal position, last journal position, reason)
+        self._abandoned: deque[tuple[int, int, str]] = deque(maxlen=RECORDS_MAX)
 
-    def abandon(self, first: i64) -> None:
-        """Close the clients that are waiting for definition changes at journal position `first` or
-        later.
+    def abandon(self, first: i64, last: i64, reason: str) -> None:
+        """Close the clients that are waiting for definition changes at the journal positions from
+        `first` to `last`.
 
-        A client of another node instead retries with the new controller, unless closing its local
-        proxy would lose consumers or messages.
+        A client of another node instead retries its command, unless closing its local proxy would
+        lose consumers or messages.
         """
-        broker = self._broker
-        self._first_position = first
-        self._last_position = broker.journal.position
-        for channel in [
-            each for each in broker.channels_awaiting_journal if each.waiting_position >= first
-        ]:
+        self._abandoned.append((int(first), int(last), reason))
+        waiting = self._broker.channels_awaiting_journal
+        for channel in [each for each in waiting if first <= each.waiting_position <= last]:
             client = channel.client
             if client.proxy_for and not _is_consuming(client):
                 self._sessions.abort_proxy(client)
             elif not client.is_closing():
-                client.force_close(CONTROLLER_CHANGED)
+                client.force_close(reason)
 
-    def was_abandoned(self, position: i64) -> bool:
-        """Return whether the definition change at journal `position` was uncommitted when this node
-        lost the controller role.
-        """
-        return self._first_position <= position <= self._last_position
+    def why_abandoned(self, position: i64) -> str:
+        """Return why the definition change at journal `position` was abandoned, or ""."""
+        for first, last, reason in self._abandoned:
+            if first <= position <= last:
+                return reason
+        return ""
 
 
 def _is_consuming(client: Client) -> bool:

@@ -1,9 +1,15 @@
-"""Queue deletion requests. Only the controller can delete a queue, by deleting its definition."""
+"""Queue deletion requests. Only the controller can delete a queue, by deleting its definition.
+
+A deletion with `if-empty` must not take a confirmed message with it. The leader therefore closes
+the queue when it finds it empty, and a closed queue refuses all messages. Only that leader knows
+that the queue is closed, so its request is valid only during its term.
+"""
 
 from __future__ import annotations
 
 from collections import deque
-from typing import final
+from collections.abc import Callable
+from typing import Final, final
 
 from mypy_extensions import i64
 
@@ -12,17 +18,22 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
+from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
+
+# The term of an unconditional request.
+ANY_TERM: Final = -1
 
 
 @final
 class DeletionRequest:
     """A pending request to delete a queue. `connection` carried the request, or is None."""
 
-    __slots__ = ("connection", "position", "queue_id", "sent_position")
+    __slots__ = ("connection", "position", "queue_id", "sent_position", "term")
 
-    def __init__(self, queue_id: i64, position: i64) -> None:
+    def __init__(self, queue_id: i64, term: i64, position: i64) -> None:
         self.queue_id: i64 = queue_id
+        self.term: i64 = term
         self.position: i64 = position
         self.connection: PeerLink | None = None
         self.sent_position: i64 = position
@@ -38,15 +49,28 @@ class Deletions:
     not the controller also acknowledges the packet.
     """
 
-    def __init__(self, broker: Broker, nodes: Nodes) -> None:
+    def __init__(
+        self, broker: Broker, nodes: Nodes, latest_placement: Callable[[Queue], Placement | None]
+    ) -> None:
         self._broker = broker
         self._nodes = nodes
+        self._latest_placement = latest_placement
         self._requests: deque[DeletionRequest] = deque()
 
     def request(self, queue: Queue) -> i64:
         """Request the deletion of a queue, and return the journal position to wait for."""
+        return self._request(queue, ANY_TERM)
+
+    def request_if_empty(self, queue: Queue) -> i64:
+        """Close an empty queue that this node leads, request its deletion, and return the journal
+        position to wait for.
+        """
+        queue.set_closed(True)
+        return self._request(queue, 0 if queue.placement is None else queue.placement.term)
+
+    def _request(self, queue: Queue, term: i64) -> i64:
         position = self._broker.journal.position
-        request = DeletionRequest(queue.id, position)
+        request = DeletionRequest(queue.id, term, position)
         self._requests.append(request)
         self._send(request)
         return position
@@ -76,6 +100,17 @@ class Deletions:
                 return
             self._requests.popleft()
 
+    def cancel_outdated(self) -> list[int]:
+        """Cancel the requests whose term has ended, and return their journal positions."""
+        positions: list[int] = []
+        for each in [request for request in self._requests if request.term != ANY_TERM]:
+            queue = self._broker.queues_by_id.get(each.queue_id)
+            if queue is not None and not _is_valid(queue.placement, self._nodes.own_id, each.term):
+                queue.set_closed(False)
+                self._requests.remove(each)
+                positions.append(int(each.position))
+        return positions
+
     def resend_requests(self) -> None:
         """Resend all pending requests to the new controller."""
         for each in self._requests:
@@ -97,20 +132,32 @@ class Deletions:
             ):
                 self._send(each)
 
-    def on_delete_request(self, _node: str, unpacker: Unpacker) -> None:
+    def on_delete_request(self, node: str, unpacker: Unpacker) -> None:
         """Handle another node's request to delete a queue."""
-        self._delete(unpacker.number())
+        queue_id = unpacker.number()
+        self._delete(queue_id, node, unpacker.number() if unpacker.has_more() else ANY_TERM)
 
-    def _delete(self, queue_id: i64) -> None:
-        """Delete a queue, if this node is the controller."""
+    def _delete(self, queue_id: i64, node: str, term: i64) -> None:
+        """Delete a queue at the request of `node`, if this node is the controller."""
         queue = self._broker.queues_by_id.get(queue_id)
-        if queue is not None and queue.vhost is not None and self._nodes.is_controller:
+        if queue is None or queue.vhost is None or not self._nodes.is_controller:
+            return
+        if _is_valid(self._latest_placement(queue), node, term):
             self._broker.drop_queue(self._broker.vhosts[queue.vhost.name], queue)
 
     def _send(self, request: DeletionRequest) -> None:
         request.sent_position = self._broker.journal.position
         request.connection = self._nodes.connection_to(self._nodes.election.controller())
         if self._nodes.is_controller:
-            self._delete(request.queue_id)
+            self._delete(request.queue_id, self._nodes.own_id, request.term)
         elif request.connection is not None:
-            request.connection.send(protocol.DELETE_REQUEST, pack_integers(request.queue_id))
+            request.connection.send(
+                protocol.DELETE_REQUEST, pack_integers(request.queue_id, request.term)
+            )
+
+
+def _is_valid(placement: Placement | None, node: str, term: i64) -> bool:
+    """Return whether a request is unconditional, or `node` still leads the queue in that term."""
+    if term == ANY_TERM or placement is None:
+        return True
+    return placement.leader == node and placement.term == term

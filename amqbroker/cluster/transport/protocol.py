@@ -43,7 +43,8 @@ STORED: Final = 4
 COMMITTED: Final = 5
 # Notifies the controller that a member has applied a change. Field: definitions version.
 APPLIED: Final = 6
-# Asks the controller to delete a queue (definitions/deletions.py). Field: queue id.
+# Asks the controller to delete a queue (definitions/deletions.py). Fields: queue id, and the leader
+# term in which the request is valid or -1. Release 0.4.0 neither sends nor reads the term.
 DELETE_REQUEST: Final = 8
 
 # Node status, broadcast without involving the controller (membership/status.py).

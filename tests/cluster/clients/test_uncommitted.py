@@ -32,8 +32,8 @@ def test_replaced_controller_acknowledges_no_changes(node):
     position = broker(cluster, "a").journal.position
     replace_controller(cluster)
     # Administrators ask for a position.
-    assert others.is_change_abandoned(position)
-    assert not others.is_change_abandoned(broker(cluster, "a").journal.position + 1)
+    assert others.why_abandoned(position)
+    assert not others.why_abandoned(broker(cluster, "a").journal.position + 1)
     if node == "c":
         ch.expect(Queue.DeclareOk)
     else:

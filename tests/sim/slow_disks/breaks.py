@@ -1,7 +1,7 @@
 """Deliberate violations of the rules for slow disks, each of which a run must detect."""
 
 from amqbroker.cluster import gateway
-from amqbroker.cluster.clients import definition_waits, forwarding, queue_acks
+from amqbroker.cluster.clients import definition_waits, deleted_queues, forwarding, queue_acks
 from amqbroker.cluster.membership import slow_disks
 from amqbroker.cluster.replication import leader
 from amqbroker.core.cluster_api import POSITION_MAX
@@ -60,7 +60,7 @@ def _ignore_definitions(patch):
 
 def _drop_early_publish(patch):
     """A leader takes every unknown queue for a deleted one."""
-    patch(forwarding.Forwarding, "_may_be_new", lambda self, queue_id: False)
+    patch(deleted_queues.DeletedQueues, "may_be_new", lambda self, queue_id: False)
 
 
 def _never_probe(patch):
