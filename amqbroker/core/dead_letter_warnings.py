@@ -1,4 +1,5 @@
-"""The log lines that explain why dead letters wait or skip a target. Each is logged once.
+"""The log lines that explain why dead letters wait or skip a target. Each is logged once,
+and at a bounded rate.
 
 The counts of dropped dead letters are logged by queues/drops.py.
 """
@@ -9,6 +10,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker import log
 from amqbroker.core.names import queue_resource
+from amqbroker.queues.drops import LineBudget
 from amqbroker.queues.rules import DROP_HEAD
 
 if TYPE_CHECKING:
@@ -25,11 +27,11 @@ class DeadLetterWarnings:
 
     def __init__(self) -> None:
         self._logged: dict[str, bool] = {}
+        self._budget = LineBudget()
 
     def target_refuses(self, queue: Queue, target: Queue) -> None:
         """Warn that a queue's dead letters wait for a target."""
-        key = f"{queue.id} {target.id}"
-        if self._is_new(key):
+        if self._is_due(queue, str(target.id)):
             queue.turn.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because {_resource(target)} is full "
@@ -39,7 +41,7 @@ class DeadLetterWarnings:
 
     def no_route(self, queue: Queue, keys: list[str]) -> None:
         """Warn that a queue's dead letters wait for a route."""
-        if self._is_new(f"{queue.id} unroutable"):
+        if self._is_due(queue, "unroutable"):
             queue.turn.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because exchange "
@@ -51,7 +53,7 @@ class DeadLetterWarnings:
         """Warn if a queue that asks for `at-least-once` has lost a message to its length limit."""
         rules = queue.rules
         is_surprising = rules.keeps_dead_letters and rules.overflow == DROP_HEAD
-        if is_surprising and self._is_new(f"{queue.id} overflow"):
+        if is_surprising and self._is_due(queue, "overflow"):
             queue.turn.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are dropped despite at-least-once, because "
@@ -62,7 +64,7 @@ class DeadLetterWarnings:
     def cycle(self, queue: Queue, letter: DeadLetter, target: Queue) -> None:
         """Warn that a target gets no copy of a dead letter that has died there before."""
         path = ", ".join([target.name, *letter.deaths.queues()])
-        if self._is_new(f"{queue.id} cycle {path}"):
+        if self._is_due(queue, f"cycle {path}"):
             queue.turn.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are not sent to queue '{target.name}', "
@@ -72,8 +74,9 @@ class DeadLetterWarnings:
                 "dead_letters.published_history to ignored",
             )
 
-    def _is_new(self, key: str) -> bool:
-        if key in self._logged:
+    def _is_due(self, queue: Queue, subject: str) -> bool:
+        key = f"{queue.id} {subject}"
+        if key in self._logged or not self._budget.try_spend(queue.turn.now):
             return False
         if len(self._logged) >= WARNINGS_MAX:
             self._logged = {}

@@ -1,6 +1,7 @@
 """Held and skipped dead letters are logged once, with the reason."""
 
-from tests.support.queues.dead_letters import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
+from amqbroker.queues.drops import LINES_PER_MINUTE_MAX
+from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
 
 
 def warnings(node):
@@ -12,6 +13,15 @@ def test_a_missing_dead_letter_route_is_logged_once(node, ch):
     reject(ch, BODIES)
     (line,) = warnings(node)
     assert "are held, because exchange 'dlx' routes them to no queue" in line
+
+
+def test_warnings_about_many_queues_are_limited(node, ch):
+    for number in range(LINES_PER_MINUTE_MAX + 5):
+        arguments = {**AT_LEAST_ONCE, "x-message-ttl": 0}
+        ch.declare_queue(f"q{number}", durable=True, arguments=arguments)
+        ch.publish(b"expires", key=f"q{number}")
+    node.advance(1.0)
+    assert len(warnings(node)) == LINES_PER_MINUTE_MAX
 
 
 def test_a_full_dead_letter_target_is_logged_once(node, ch):

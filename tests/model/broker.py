@@ -274,7 +274,8 @@ class Broker:
     def _try_again(self, view):
         """Retry one refused dead letter. Return whether one arrived."""
         firsts = {letter.target: letter for letter in reversed(self.letters) if letter.target}
-        for target, letter in firsts.items():
+        for target, first in firsts.items():
+            letter = self._next_in_line(first, view)
             if not target.deleted and target.refuses(letter.content):
                 letter.refused_at = self.now
                 if target.must_refuse(letter.content):
@@ -283,6 +284,18 @@ class Broker:
             if is_due or self._has_left(letter, target, view):
                 return self._arrive(letter, target)
         return False
+
+    def _next_in_line(self, first, view):
+        """Return the dead letter that the target of `first` takes next. A restart hides the order
+        between two source queues if the witness already has one of their dead letters.
+        """
+        waiting = [each for each in self.letters if each.target is first.target]
+        heads = {each.source: each for each in reversed(waiting)}.values()
+        for other in heads if view.holds_back(first) else ():
+            is_unordered = first.message.was_witnessed or other.message.was_witnessed
+            if is_unordered and not other.source.deleted and not view.holds_back(other):
+                return other
+        return first
 
     def _has_left(self, letter, target, view):
         """Return whether the node has put a dead letter into its target."""
@@ -302,7 +315,7 @@ class Broker:
         letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
         # The witness gets no second copy if the source queue's checkpoint has recorded the first.
         unseen = next((each for each in new if each.message.was_witnessed), None)
-        if unseen is not None and (letter is None or self.order.deviates()):
+        if unseen is not None and (letter is None or self._goes_first(unseen, letter)):
             letter = unseen
         elif letter is None:
             return False
@@ -320,6 +333,13 @@ class Broker:
         letter.message.has_slot = False
         self.letters.sort(key=lambda each: each is letter)  # after those refused earlier
         return True
+
+    def _goes_first(self, unseen, seen):
+        """Return whether a dead letter that the witness missed precedes one that it received. The
+        default is the order of their deaths, because a wrong guess may show only in a later step.
+        """
+        died_earlier = self.letters.index(unseen) < self.letters.index(seen)
+        return died_earlier != self.order.deviates()
 
     def _is_refused(self, letter, target, view):
         is_behind_others = any(each.target is target for each in self.letters)
