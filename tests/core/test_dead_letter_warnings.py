@@ -1,7 +1,7 @@
 """Held and skipped dead letters are logged once, with the reason."""
 
 from amqbroker.queues.drops import LINES_PER_MINUTE_MAX
-from tests.core.at_least_once import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
+from tests.support.queues.dead_letters import AT_LEAST_ONCE, BODIES, FULL, add_target, reject
 
 
 def warnings(node):

@@ -287,11 +287,11 @@ class Broker:
 
     def _next_in_line(self, first, view):
         """Return the dead letter that the target of `first` takes next. A restart hides the order
-        between two source queues if the witness already has one of their dead letters.
+        between the dead letters that the witness already has and the others.
         """
         waiting = [each for each in self.letters if each.target is first.target]
-        heads = {each.source: each for each in reversed(waiting)}.values()
-        for other in heads if view.holds_back(first) else ():
+        heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
+        for other in heads.values() if view.holds_back(first) else ():
             is_unordered = first.message.was_witnessed or other.message.was_witnessed
             if is_unordered and not other.source.deleted and not view.holds_back(other):
                 return other

@@ -6,9 +6,9 @@ its queue from being deleted.
 
 from pamqp.commands import Basic, Confirm, Queue
 
-from tests.semantics.peer import Message
 from tests.sim.parts import Part
 from tests.sim.transactions import PERSISTENT, Caller
+from tests.support.peer import Message
 
 QUEUE_TYPES = ("quorum", "quorum", "classic")
 

@@ -6,9 +6,10 @@ from pamqp.commands import Basic, Channel, Connection, Queue
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
 from amqbroker.queues import reasons
-from tests.cluster import at_rest
-from tests.cluster.nodes import MemoryCluster
-from tests.cluster.test_sessions import PERSISTENT, broker, channel, queue
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
 
 QUORUM = {"x-queue-type": "quorum"}
 every_queue_kind = pytest.mark.parametrize(
