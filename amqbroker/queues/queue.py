@@ -134,7 +134,6 @@ class Queue:
         self.rules = Rules(arguments)
         # True for the internal queues that store the messages of a delayed exchange (delays.py).
         self.is_delay_queue = False
-        # Whether the queue refuses all messages, because it is being deleted as empty.
         self.is_closed = False
         self.deleted = False
 
@@ -181,8 +180,7 @@ class Queue:
         self.is_suspended = False
         # Whether any message may have a header that clients must not see (hidden_headers.py).
         self.has_hidden_headers = self.rules.has_link_ids
-        # Whether deliveries may need their headers rewritten, to remove hidden headers or add the
-        # delivery count.
+        # Whether deliveries may need hidden headers removed, or the delivery count added.
         self.rewrites_headers = self.rules.counts_deliveries or self.has_hidden_headers
 
     @property
@@ -259,7 +257,7 @@ class Queue:
             line.stores_transient = stores_transient
 
     def set_closed(self, is_closed: bool) -> None:
-        """Start or stop refusing all messages."""
+        """Start or stop refusing all messages, which protects a deletion with `if-empty`."""
         self.is_closed = is_closed
         self.needs_message_checks = True
 

@@ -9,9 +9,9 @@ from amqbroker.queues import reasons
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM
 from tests.support.messages import PERSISTENT
 
-QUORUM = {"x-queue-type": "quorum"}
 every_queue_kind = pytest.mark.parametrize(
     ("durable", "arguments"), [(True, QUORUM), (True, {}), (False, {})]
 )

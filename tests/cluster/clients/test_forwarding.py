@@ -103,7 +103,7 @@ def test_a_publish_to_a_queue_that_was_deleted_meanwhile_is_confirmed():
     assert answers(ch) == [("Ack", 1)]
 
 
-def test_a_publish_is_confirmed_if_its_queue_is_deleted_while_the_leader_changes():
+def test_a_publish_is_nacked_if_its_queue_is_deleted_while_the_leader_changes():
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, "c")
@@ -115,7 +115,7 @@ def test_a_publish_is_confirmed_if_its_queue_is_deleted_while_the_leader_changes
     controller.cluster.placements.force_leader(found, "a")
     controller.delete_queue(controller.vhosts["/"], found)
     cluster.advance(5.0)
-    assert answers(ch) == [("Ack", 1)]
+    assert answers(ch) == [("Nack", 1)]
 
 
 def test_a_node_that_does_not_know_the_members_yet_refuses_no_publish():

@@ -1,7 +1,7 @@
 """A slow disk delays only the confirms of the queues that it holds."""
 
 import pytest
-from pamqp.commands import Exchange, Queue, Tx
+from pamqp.commands import Basic, Exchange, Queue, Tx
 
 from amqbroker.management.policies import set_policy
 from tests.sim.slow_disks import scripted_confirms
@@ -125,7 +125,7 @@ def test_a_publish_is_answered_if_its_new_queue_is_deleted_before_the_leader_kno
     cluster.advance(0.3)
     cluster.slow_disks = set()
     cluster.advance(0.5)
-    assert confirmed(ch) == [1]
+    assert ch.expect(Basic.Nack).delivery_tag == 1
     assert home.cluster.forwarding.acked_up_to() == -1
 
 
