@@ -25,7 +25,7 @@ decimals = st.builds(
     st.integers(-(2**31), 2**31 - 1),
     st.integers(0, 20),
 )
-# What pamqp can write as well: floats of 32 bits, no octets that are not text.
+# Values that pamqp can also encode: 32-bit floats, and only UTF-8 long strings.
 plain_values: st.SearchStrategy[FieldValue] = (
     st.none()
     | st.booleans()

@@ -13,7 +13,7 @@ PLAIN = b"\x01at\x01"
 
 
 @pytest.mark.parametrize("entry", [LATIN_1, b"\x01aF" + sized(LATIN_1), nested(5000)])
-def test_an_odd_header_is_valid_once_escaped_and_comes_back_unchanged(entry):
+def test_an_unusual_header_is_valid_once_escaped_and_round_trips(entry):
     header = header_with(PLAIN + entry + PLAIN)
     escaped = escape_headers(header, True)
     check_properties(escaped)
@@ -22,19 +22,19 @@ def test_an_odd_header_is_valid_once_escaped_and_comes_back_unchanged(entry):
     assert headers_of(header)["a"] is True
 
 
-def test_only_a_link_may_nest_without_a_limit():
+def test_only_a_shovel_or_federation_link_may_exceed_the_nesting_limit():
     with pytest.raises(AmqpError, match="nested deeper"):
         escape_headers(header_with(nested(100)), False)
 
 
 @pytest.mark.parametrize("value", [b"", b"\xff", LATIN_1 + b"!", b"\x02CCt\x01"])
-def test_a_header_that_only_looks_escaped_stays_as_it_is(value):
+def test_a_header_that_only_looks_escaped_is_left_unchanged(value):
     header = header_with(ENTRY_PREFIX + sized(value))
     assert unescape_headers(header) == header
 
 
 @given(st.binary(max_size=30))
-def test_any_table_is_either_refused_or_restored(entries):
+def test_any_header_table_is_either_refused_or_round_trips(entries):
     header = header_with(entries)
     try:
         escaped = escape_headers(header, True)

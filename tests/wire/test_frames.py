@@ -7,7 +7,7 @@ from pamqp import commands, constants, heartbeat
 from amqbroker.wire import frames
 
 
-def test_frame_types_and_sizes() -> None:
+def test_frame_types_and_sizes_match_pamqp() -> None:
     assert frames.METHOD == constants.FRAME_METHOD
     assert frames.HEADER == constants.FRAME_HEADER
     assert frames.BODY == constants.FRAME_BODY
@@ -17,7 +17,7 @@ def test_frame_types_and_sizes() -> None:
     assert frames.FRAME_SIZE_MIN == constants.FRAME_MIN_SIZE
 
 
-def test_method_numbers() -> None:
+def test_method_ids_match_pamqp() -> None:
     assert commands.Basic.Publish.index == frames.BASIC_PUBLISH
     assert commands.Basic.Return.index == frames.BASIC_RETURN
     assert commands.Basic.Deliver.index == frames.BASIC_DELIVER
@@ -26,5 +26,5 @@ def test_method_numbers() -> None:
     assert commands.Basic.Nack.index == frames.BASIC_NACK
 
 
-def test_the_heartbeat() -> None:
+def test_the_heartbeat_frame_matches_pamqp() -> None:
     assert heartbeat.Heartbeat().marshal() == frames.HEARTBEAT_FRAME

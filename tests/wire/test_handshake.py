@@ -30,7 +30,7 @@ def make(channel_max: int = 2047, frame_max: int = 131072, heartbeat_s: int = 60
 
 
 def tuning(channel_max: int = 2047, frame_max: int = 131072) -> Handshake:
-    """A handshake that waits for tune-ok."""
+    """Return a handshake that is waiting for tune-ok."""
     handshake = make(channel_max, frame_max)
     handshake.receive_header(PROTOCOL_HEADER)
     handshake.start_ok_received(methods.ConnectionStartOk())
@@ -42,13 +42,13 @@ def introduction(properties: FieldTable) -> ClientHello:
     return ClientHello(methods.ConnectionStartOk(client_properties=properties))
 
 
-def test_the_encoded_start_follows_the_cluster_name() -> None:
+def test_the_encoded_connection_start_has_the_current_cluster_name() -> None:
     handshake = make()
     for name in ("old", "old", "new"):
         assert handshake.encoded_start(name) == methods.encode_method(0, handshake.start(name))
 
 
-def test_the_whole_way() -> None:
+def test_a_complete_handshake_passes_through_every_state() -> None:
     handshake = make()
     assert handshake.state_name() == "pre_init"
     assert handshake.receive_header(PROTOCOL_HEADER).verdict == ACCEPTED
@@ -70,7 +70,7 @@ def test_the_whole_way() -> None:
         handshake.open_received(methods.ConnectionOpen())
 
 
-def test_the_header_in_single_octets_and_with_more_behind() -> None:
+def test_the_protocol_header_can_arrive_bytewise_with_trailing_data() -> None:
     handshake = make()
     for octet in PROTOCOL_HEADER[:-1]:
         assert handshake.receive_header(bytes([octet])).verdict == MORE
@@ -78,7 +78,7 @@ def test_the_header_in_single_octets_and_with_more_behind() -> None:
     assert (verdict.verdict, verdict.rest) == (ACCEPTED, b"more")
 
 
-def test_0_9_is_accepted_as_0_9_1() -> None:
+def test_the_amqp_0_9_protocol_header_is_accepted() -> None:
     assert check_header(b"AMQP\x01\x01\x00\x09").verdict == ACCEPTED
 
 
@@ -98,14 +98,16 @@ def test_0_9_is_accepted_as_0_9_1() -> None:
         (b"MQTT\x00\x04\x02\x00", r"not AMQP, it began with b'MQTT"),
     ],
 )
-def test_anything_else_is_answered_with_our_header(octets: bytes, diagnosis: str) -> None:
+def test_a_foreign_protocol_is_diagnosed_and_answered_with_the_amqp_header(
+    octets: bytes, diagnosis: str
+) -> None:
     handshake = make()
     verdict = handshake.receive_header(octets)
     assert (verdict.verdict, verdict.reply) == (REFUSED, b"AMQP\x00\x00\x09\x01")
     assert re.search(diagnosis, verdict.diagnosis)
 
 
-def test_server_properties_are_rabbitmqs_in_order() -> None:
+def test_server_properties_match_rabbitmq_in_names_and_order() -> None:
     properties = server_properties("RabbitMQ", "3.13.7", "a cluster", {})
     assert list(properties) == [
         "capabilities",
@@ -127,14 +129,14 @@ def test_configured_server_properties_override_and_stay_sorted() -> None:
     assert properties["aaa"] == "b"
 
 
-def test_a_response_that_is_not_text_comes_as_it_was() -> None:
+def test_a_non_utf8_sasl_response_is_preserved() -> None:
     start_ok = methods.ConnectionStartOk(response="\x00u\x00\udcff\u00e9")
     read = methods.decode_method(methods.encode_method(0, start_ok)[7:-1])
     assert isinstance(read, methods.ConnectionStartOk)
     assert ClientHello(read).response == b"\x00u\x00\xff\xc3\xa9"
 
 
-def test_a_client_introduces_itself() -> None:
+def test_client_properties_and_capabilities_are_parsed() -> None:
     found = introduction(
         {
             "capabilities": {
@@ -163,7 +165,7 @@ def test_a_client_introduces_itself() -> None:
         {"capabilities": {"consumer_cancel_notify": 1, "connection.blocked": "true"}},
     ],
 )
-def test_a_client_that_says_nothing_of_use(properties: FieldTable) -> None:
+def test_missing_or_mistyped_client_properties_get_defaults(properties: FieldTable) -> None:
     found = introduction(properties)
     assert found.connection_name == ""
     assert not found.consumer_cancel_notify
@@ -171,7 +173,7 @@ def test_a_client_that_says_nothing_of_use(properties: FieldTable) -> None:
     assert not found.authentication_failure_close
 
 
-def test_an_unknown_mechanism_is_503() -> None:
+def test_an_unknown_mechanism_is_refused_with_503() -> None:
     handshake = make()
     handshake.receive_header(PROTOCOL_HEADER)
     with pytest.raises(ConnectionException, match="unknown authentication mechanism 'X'") as caught:
@@ -202,7 +204,9 @@ def test_an_unknown_mechanism_is_503() -> None:
         ),
     ],
 )
-def test_limits_over_the_offer_are_530(channel_max: int, frame_max: int, text: str) -> None:
+def test_tune_ok_values_outside_the_offer_are_refused_with_530(
+    channel_max: int, frame_max: int, text: str
+) -> None:
     with pytest.raises(ConnectionException) as caught:
         tuning().tune_ok_received(methods.ConnectionTuneOk(channel_max, frame_max, 0))
     assert caught.value.code == NOT_ALLOWED
@@ -211,14 +215,14 @@ def test_limits_over_the_offer_are_530(channel_max: int, frame_max: int, text: s
 
 
 @pytest.mark.parametrize(("channel_max", "frame_max"), [(0, 0), (65535, 4096), (1, 2**32 - 1)])
-def test_an_offer_without_limits_takes_everything(channel_max: int, frame_max: int) -> None:
+def test_an_unlimited_offer_accepts_any_tune_ok_values(channel_max: int, frame_max: int) -> None:
     frame = methods.ConnectionTuneOk(channel_max, frame_max, 65535)
     limits = tuning(channel_max=0, frame_max=0).tune_ok_received(frame)
     assert (limits.channel_max, limits.frame_max) == (channel_max, frame_max)
     assert limits.heartbeat_s == 65535
 
 
-def test_a_method_out_of_order_is_504_and_names_the_state() -> None:
+def test_an_out_of_order_method_is_refused_with_504_and_the_state_name() -> None:
     handshake = make()
     handshake.receive_header(PROTOCOL_HEADER)
     with pytest.raises(ConnectionException) as caught:
@@ -239,7 +243,7 @@ def test_a_method_out_of_order_is_504_and_names_the_state() -> None:
         handshake.tune_ok_received(methods.ConnectionTuneOk(1, 4096, 0))
 
 
-def test_the_text_of_a_refused_login_is_rabbitmqs() -> None:
+def test_the_login_refusal_text_matches_rabbitmq() -> None:
     assert login_refused("PLAIN").reply_text == (
         "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. "
         "For details see the broker logfile."

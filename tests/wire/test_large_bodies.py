@@ -20,12 +20,12 @@ def make(message_size_max: int = 1 << 20) -> Parser:
 
 
 def message_of(*frames: bytes, body_size: int) -> bytes:
-    """A publish with its content."""
+    """Return the frames of a publish with the given body frames."""
     return publish() + content_header(size=body_size) + b"".join(frames)
 
 
 def read(parser: Parser, stream: bytes, cuts: list[int]) -> list[object]:
-    """The commands of a stream that comes in these pieces."""
+    """Feed a stream to the parser, split at `cuts`, and return the commands."""
     ends = [*cuts, len(stream)]
     pieces = [stream[begin:end] for begin, end in zip([0, *cuts], ends, strict=True)]
     return [command for piece in pieces for command in parser.receive(piece)]
@@ -33,7 +33,7 @@ def read(parser: Parser, stream: bytes, cuts: list[int]) -> list[object]:
 
 @pytest.mark.parametrize("max_size", [1 << 20, 1])
 @pytest.mark.parametrize("sizes", [(SIZE,), (SIZE, SIZE, 5), (5, SIZE), (SIZE, 5, SIZE)])
-def test_a_body_in_any_pieces(sizes: tuple[int, ...], max_size: int) -> None:
+def test_a_large_body_is_reassembled_from_any_chunks(sizes: tuple[int, ...], max_size: int) -> None:
     body = OCTETS[: sum(sizes)]
     frames, begin = [], 0
     for size in sizes:
@@ -55,7 +55,7 @@ def test_a_body_in_any_pieces(sizes: tuple[int, ...], max_size: int) -> None:
 
 
 @pytest.mark.parametrize("missing", [0, 1, 50, SIZE - 30])
-def test_the_end_of_a_large_frame_is_checked(missing: int) -> None:
+def test_the_end_marker_of_a_large_frame_is_checked(missing: int) -> None:
     parser = make()
     stream = message_of(frame_of(3, 1, OCTETS[:SIZE]), body_size=SIZE)[:-1] + b"\xcd"
     assert read(parser, stream, [len(stream) - 1 - missing]) == []
@@ -66,7 +66,7 @@ def test_the_end_of_a_large_frame_is_checked(missing: int) -> None:
     assert "{invalid_frame_end_marker,205}" in parser.error.reply_text
 
 
-def test_a_channel_that_is_closed_in_the_middle_of_a_large_frame() -> None:
+def test_closing_a_channel_in_the_middle_of_a_large_frame_keeps_the_framing() -> None:
     parser = make()
     stream = message_of(frame_of(3, 1, OCTETS[:SIZE]), body_size=SIZE)
     parser.receive(stream[:-50])

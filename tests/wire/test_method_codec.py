@@ -17,12 +17,12 @@ pytestmark = pytest.mark.filterwarnings("ignore:This command is deprecated")
 
 
 def payload_of(octets: bytes) -> bytes:
-    """A frame without its envelope."""
+    """Return a frame's payload."""
     return octets[7:-1]
 
 
 @given(method_frames, CHANNELS)
-def test_pamqp_reads_what_is_written(made: Frame, channel: int) -> None:
+def test_pamqp_decodes_every_encoded_method(made: Frame, channel: int) -> None:
     consumed, number, read = frame.unmarshal(encode_method(channel, made) + b"more")
     assert isinstance(read, Frame)
     assert consumed == len(encode_method(channel, made))
@@ -30,14 +30,14 @@ def test_pamqp_reads_what_is_written(made: Frame, channel: int) -> None:
 
 
 @given(method_frames)
-def test_what_pamqp_writes_is_read(made: Frame) -> None:
+def test_every_method_encoded_by_pamqp_is_decoded(made: Frame) -> None:
     read = decode_method(payload_of(frame.marshal(made, 1)))
     assert type(read) is type(made)
     assert values_of(read) == values_of(made)
 
 
 @given(method_frames, st.data())
-def test_cut_short_anywhere_is_502(made: Frame, data: st.DataObject) -> None:
+def test_a_truncated_method_is_refused_with_502(made: Frame, data: st.DataObject) -> None:
     payload = payload_of(encode_method(1, made))
     cut = data.draw(st.integers(0, len(payload) - 1))
     with pytest.raises(ConnectionException) as caught:
@@ -48,13 +48,13 @@ def test_cut_short_anywhere_is_502(made: Frame, data: st.DataObject) -> None:
 
 
 @given(method_frames, st.binary(min_size=1, max_size=4))
-def test_octets_after_the_last_argument_are_502(made: Frame, more: bytes) -> None:
+def test_bytes_after_the_last_argument_are_refused(made: Frame, more: bytes) -> None:
     with pytest.raises(ConnectionException, match="after the last argument"):
         decode_method(payload_of(encode_method(1, made)) + more)
 
 
 @given(method_frames, st.data())
-def test_a_lying_octet_is_read_or_refused_but_never_breaks(
+def test_a_method_with_a_corrupted_byte_is_decoded_or_cleanly_refused(
     made: Frame, data: st.DataObject
 ) -> None:
     payload = bytearray(payload_of(encode_method(1, made)))
@@ -68,7 +68,7 @@ def test_a_lying_octet_is_read_or_refused_but_never_breaks(
 
 
 @pytest.mark.parametrize("index", [0x000A00FF, 0x00640001, 0xFFFFFFFF, 0])
-def test_an_unknown_method_is_503_and_named(index: int) -> None:
+def test_an_unknown_method_is_refused_with_503_and_its_ids(index: int) -> None:
     with pytest.raises(ConnectionException) as caught:
         decode_method(index.to_bytes(4, "big"))
     assert caught.value.code == COMMAND_INVALID
@@ -77,7 +77,7 @@ def test_an_unknown_method_is_503_and_named(index: int) -> None:
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x00\x0a\x00"])
-def test_a_frame_without_a_method_is_502(payload: bytes) -> None:
+def test_a_frame_too_short_for_a_method_id_is_refused(payload: bytes) -> None:
     with pytest.raises(ConnectionException, match="too short for class and method"):
         decode_method(payload)
 
@@ -85,7 +85,7 @@ def test_a_frame_without_a_method_is_502(payload: bytes) -> None:
 @pytest.mark.parametrize(
     "name", ["a\nb", "\u00e9\u4e2d", "~!$%&*(){}[]|\\\"'<>?", "q" * 255, "\x00"]
 )
-def test_names_that_pamqp_refuses_pass_both_ways(name: str) -> None:
+def test_names_that_pamqp_refuses_round_trip(name: str) -> None:
     made = methods.QueueDeclare(ticket=7, queue=name)
     read = decode_method(payload_of(encode_method(1, made)))
     assert isinstance(read, methods.QueueDeclare)
@@ -94,13 +94,13 @@ def test_names_that_pamqp_refuses_pass_both_ways(name: str) -> None:
     assert isinstance(decode_method(payload_of(encode_method(1, reply))), methods.QueueDeclareOk)
 
 
-def test_a_name_that_is_not_utf8_is_502() -> None:
+def test_a_name_that_is_not_utf8_is_refused() -> None:
     payload = payload_of(encode_method(1, methods.QueueDelete(queue="ab"))).replace(b"ab", b"\xc3(")
     with pytest.raises(ConnectionException, match="not UTF-8"):
         decode_method(payload)
 
 
-def test_a_long_string_that_is_not_utf8_passes_both_ways() -> None:
+def test_a_long_string_that_is_not_utf8_round_trips() -> None:
     start_ok = methods.ConnectionStartOk(response="ab")
     payload = payload_of(encode_method(0, start_ok)).replace(b"ab", b"\xc3(")
     read = decode_method(payload)
@@ -109,12 +109,12 @@ def test_a_long_string_that_is_not_utf8_passes_both_ways() -> None:
     assert payload_of(encode_method(0, read)) == payload
 
 
-def test_a_name_over_255_bytes_is_the_brokers_mistake() -> None:
+def test_encoding_a_name_over_255_bytes_raises_value_error() -> None:
     with pytest.raises(ValueError, match="longer than 255"):
         encode_method(1, methods.QueueDelete(queue="\u00e9" * 128))
 
 
-def test_bits_share_an_octet_in_order() -> None:
+def test_consecutive_bit_fields_are_packed_into_one_byte() -> None:
     octets = encode_method(1, methods.QueueDeclare(durable=True, nowait=True))
     # class, method, ticket, empty name, bits, empty table
     assert payload_of(octets) == b"\x00\x32\x00\x0a\x00\x00\x00\x12\x00\x00\x00\x00"

@@ -12,7 +12,7 @@ from amqbroker.wire.methods import decode_method, encode_method
 pytestmark = pytest.mark.filterwarnings("ignore:This command is deprecated")
 
 
-def test_every_method_of_pamqp_has_a_name_here() -> None:
+def test_every_pamqp_method_has_a_matching_class() -> None:
     here = {each.index: each for each in methods.ALL}
     for index, theirs in commands.INDEX_MAPPING.items():
         assert issubclass(here[index], theirs)
@@ -38,17 +38,17 @@ def test_every_method_of_pamqp_has_a_name_here() -> None:
         (methods.ConfirmSelectOk, 85, 11),
     ],
 )
-def test_the_numbers_of_the_extensions(
+def test_extension_methods_have_the_correct_class_and_method_ids(
     frame_class: type[Frame], class_id: int, method_id: int
 ) -> None:
     assert frame_class.index == class_id << 16 | method_id
 
 
-def test_channel_open_ok_is_empty_as_rabbitmqs() -> None:
+def test_channel_open_ok_has_an_empty_channel_id_as_in_rabbitmq() -> None:
     assert encode_method(1, methods.ChannelOpenOk())[7:-1] == b"\x00\x14\x00\x0b\x00\x00\x00\x00"
 
 
-def test_access_request_is_read_and_answered() -> None:
+def test_access_request_and_its_reply_have_the_correct_encoding() -> None:
     octets = encode_method(1, methods.AccessRequest(realm="/data", exclusive=True, passive=False))
     assert octets[7:-1] == b"\x00\x1e\x00\x0a\x05/data\x1d"
     read = decode_method(octets[7:-1])
@@ -58,7 +58,7 @@ def test_access_request_is_read_and_answered() -> None:
     assert answer[7:-1] == b"\x00\x1e\x00\x0b\x00\x01"
 
 
-def test_methods_are_named_as_the_specification_does() -> None:
+def test_method_names_follow_the_specification() -> None:
     for each in methods.ALL:
         name = methods.method_name(each.index >> 16, each.index & 0xFFFF)
         assert str(each.__doc__).startswith(f"{name}: ")

@@ -17,14 +17,14 @@ def test_a_new_outbox_is_empty() -> None:
     assert outbox.take() == []
 
 
-# Short, or so long that the buffer has to grow.
+# Each write is either short, or long enough to make the buffer grow.
 writes = st.binary(min_size=1, max_size=9).flatmap(
     lambda octets: st.sampled_from((octets, octets * POOL_THRESHOLD_BYTES))
 )
 
 
 @given(st.lists(st.lists(st.tuples(st.booleans(), writes))))
-def test_everything_comes_out_once_and_in_order(
+def test_take_returns_all_written_data_once_and_in_order(
     rounds: list[list[tuple[bool, bytes]]],
 ) -> None:
     outbox = Outbox([])
@@ -44,7 +44,7 @@ def test_everything_comes_out_once_and_in_order(
         assert outbox.size() == 0
 
 
-def test_outboxes_share_the_buffers_that_have_grown() -> None:
+def test_outboxes_share_a_pool_of_grown_buffers() -> None:
     message = Message(1, b"\x00\x01q", 0, bytes(14), bytes(range(250)) * 4, False)
     grown: list[BytesWriter] = []
     first, second, single = Outbox(grown), Outbox(grown), Outbox([])

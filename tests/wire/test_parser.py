@@ -23,7 +23,7 @@ def content_body(octets: bytes = b"abc", channel: int = 1) -> bytes:
 
 
 def error_of(*frames: bytes) -> AmqpError:
-    """The error that these frames end with; it stays, and no command is read after it."""
+    """Return the error that the frames cause, and assert that the parser stops there."""
     parser = make()
     parser.receive(b"".join(frames))
     error = parser.error
@@ -47,7 +47,7 @@ def test_messages_with_the_same_properties_share_their_header() -> None:
     assert fifth == first
 
 
-def test_a_publish_keeps_what_came_as_it_came() -> None:
+def test_a_publish_keeps_its_address_flags_and_header_as_received() -> None:
     parser = make()
     method = encode_method(
         7, methods.BasicPublish(exchange="ex", routing_key="rk", mandatory=True, immediate=True)
@@ -68,7 +68,7 @@ def test_an_empty_body_completes_the_message_at_its_header() -> None:
     assert message.body == b""
 
 
-def test_channels_interleave() -> None:
+def test_frames_of_different_channels_can_interleave() -> None:
     parser = make()
     found = parser.receive(
         publish(1)
@@ -89,20 +89,20 @@ def test_channels_interleave() -> None:
     assert (first.channel, first.body, second.channel, second.body) == (1, b"abc", 2, b"xyz")
 
 
-def test_other_methods_come_decoded() -> None:
+def test_methods_other_than_publish_and_ack_are_decoded_into_frames() -> None:
     (found,) = make().receive(encode_method(5, methods.QueueDeclare(queue="q")))
     assert isinstance(found, Method)
     assert isinstance(found.frame, methods.QueueDeclare)
     assert (found.channel, found.frame.queue) == (5, "q")
 
 
-def test_commands_before_an_error_are_kept() -> None:
+def test_commands_before_an_error_are_still_returned() -> None:
     parser = make()
     assert len(parser.receive(HEARTBEAT + publish() + content_header(size=0) + b"\x09" * 20)) == 1
     assert parser.error is not None
 
 
-def test_a_forgotten_channel_may_start_anew() -> None:
+def test_forget_channel_discards_a_partial_message() -> None:
     parser = make()
     parser.receive(publish() + content_header() + content_body(b"a"))
     parser.forget_channel(1)
@@ -111,7 +111,7 @@ def test_a_forgotten_channel_may_start_anew() -> None:
     assert message.body == b"bc"
 
 
-def test_a_message_over_the_limit_comes_without_its_body() -> None:
+def test_an_oversized_message_is_returned_without_its_body() -> None:
     parser = make(message_size_max=2)
     (message,) = parser.receive(publish() + content_header(size=3) + content_body(b"abc"))
     assert isinstance(message, Message)
@@ -135,14 +135,14 @@ def test_a_frame_may_be_eight_octets_longer_than_negotiated() -> None:
     )
 
 
-def test_a_frame_too_large_is_refused_at_its_size() -> None:
+def test_an_oversized_frame_is_refused_as_soon_as_its_size_is_read() -> None:
     parser = make(4096)
     parser.receive(b"\x01\x00\x01\xff\xff\xff\xff")
     assert parser.error is not None
     assert "frame_too_large,4294967295" in parser.error.reply_text
 
 
-def test_no_limit_on_frames() -> None:
+def test_a_frame_max_of_zero_allows_any_frame_size() -> None:
     parser = make(0)
     octets = b"a" * 200_000
     (message,) = parser.receive(
@@ -208,25 +208,27 @@ def test_no_limit_on_frames() -> None:
         (frame_of(1, 1, b"\x00\x3c\x00\x50" + bytes(8)), SYNTAX_ERROR, "basic.ack of 12 bytes"),
     ],
 )
-def test_wrong_frames(octets: bytes, code: int, text: str) -> None:
+def test_invalid_frames_are_refused_with_rabbitmqs_codes_and_texts(
+    octets: bytes, code: int, text: str
+) -> None:
     error = error_of(octets)
     assert error.code == code
     assert text in error.reply_text
 
 
-def test_the_octets_of_a_bad_frame_are_shown_in_the_text() -> None:
+def test_a_frame_error_shows_the_first_bytes_of_the_frame() -> None:
     error = error_of(frame_of(9, 1, bytes(range(3))))
     assert error.reply_text == "FRAME_ERROR - type 9, all octets = <<0,1,2>>: unknown_frame"
     error = error_of(frame_of(9, 1, bytes(range(17))))
     assert "type 9, first 16 octets = <<0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15>>" in error.reply_text
 
 
-def test_the_method_to_blame_is_named() -> None:
+def test_a_frame_sequence_error_names_the_method_that_caused_it() -> None:
     error = error_of(publish() + publish())
     assert (error.class_id, error.method_id) == (60, 40)
 
 
-def test_an_error_in_the_middle_of_single_octets() -> None:
+def test_bytewise_input_raises_its_error_only_at_the_end_of_the_bad_frame() -> None:
     parser = make()
     octets = publish() + content_body()
     for number, octet in enumerate(octets):
@@ -258,7 +260,7 @@ def test_only_the_close_handshake_is_read_after_an_error(cut: int) -> None:
     "rubbish",
     [HEARTBEAT[:-1] + b"\x00", b"\x01\x00\x00\x00\x01\x00\x00", frame_of(1, 0, CLOSE[7:-2])],
 )
-def test_nothing_is_read_after_a_stream_is_lost(rubbish: bytes) -> None:
+def test_nothing_is_parsed_after_framing_is_lost(rubbish: bytes) -> None:
     parser = make()
     parser.receive(publish() + publish() + rubbish + CLOSE)
     parser.receive(CLOSE)
@@ -268,7 +270,7 @@ def test_nothing_is_read_after_a_stream_is_lost(rubbish: bytes) -> None:
     assert parser.error.code == UNEXPECTED_FRAME
 
 
-def test_a_large_frame_is_announced() -> None:
+def test_awaits_large_frame_is_true_while_a_large_frame_is_incomplete() -> None:
     parser = make(0)
     parser.receive(publish() + content_header(size=LARGE_FRAME_BYTES))
     assert not parser.awaits_large_frame()

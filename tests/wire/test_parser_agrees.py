@@ -22,7 +22,7 @@ def short_string(text: str) -> bytes:
 
 
 def as_pamqp_reads(stream: bytes) -> list[tuple[object, ...]]:
-    """The commands in a stream, content assembled for each channel."""
+    """Decode a stream with pamqp, and assemble the content of each channel."""
     found: list[tuple[object, ...]] = []
     publishes: dict[int, commands.Basic.Publish] = {}
     headers: dict[int, tuple[bytes, header.ContentHeader]] = {}
@@ -86,7 +86,7 @@ def as_the_parser_reads(chunks: list[bytes]) -> list[tuple[object, ...]]:
 
 
 @given(st.data())
-def test_any_conversation_in_any_chunks(data: st.DataObject) -> None:
+def test_the_parser_agrees_with_pamqp_on_any_stream_in_any_chunks(data: st.DataObject) -> None:
     stream = data.draw(conversations())
     chunks = data.draw(chunked(stream))
     assert as_the_parser_reads(chunks) == as_pamqp_reads(stream)

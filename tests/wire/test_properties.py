@@ -39,19 +39,19 @@ def header_of(made: commands.Basic.Properties, body_size: int = 7) -> bytes:
 
 
 def raw(flags: int, octets: bytes) -> bytes:
-    """A header with these flags and property octets, right or wrong."""
+    """Return a content header with the given flags and property bytes, valid or not."""
     return b"\x00\x3c\x00\x00" + bytes(8) + flags.to_bytes(2, "big") + octets
 
 
 def with_values(made: commands.Basic.Properties, **values: object) -> bytes:
-    """The header that pamqp makes of the properties with some changed."""
+    """Change some of the properties, and return the header that pamqp encodes."""
     for name, value in values.items():
         setattr(made, name, value)
     return header_of(made)
 
 
 @given(properties)
-def test_every_property_is_found_where_pamqp_put_it(made: commands.Basic.Properties) -> None:
+def test_every_property_encoded_by_pamqp_is_read_in_place(made: commands.Basic.Properties) -> None:
     octets = header_of(made)
     assert is_persistent(octets) is (made.delivery_mode == 2)
     assert subject.priority_of(octets) == (made.priority or 0)
@@ -62,7 +62,9 @@ def test_every_property_is_found_where_pamqp_put_it(made: commands.Basic.Propert
 
 
 @given(properties)
-def test_properties_as_text(made: commands.Basic.Properties) -> None:
+def test_property_as_text_returns_ids_and_timestamps_as_strings(
+    made: commands.Basic.Properties,
+) -> None:
     octets = header_of(made)
     for name in ("message_id", "correlation_id", "app_id"):
         assert subject.property_as_text(octets, name) == (getattr(made, name) or None)
@@ -72,7 +74,9 @@ def test_properties_as_text(made: commands.Basic.Properties) -> None:
 
 
 @given(properties)
-def test_all_properties_at_once(made: commands.Basic.Properties) -> None:
+def test_decode_properties_returns_every_property_that_is_set(
+    made: commands.Basic.Properties,
+) -> None:
     expected: FieldTable = {
         "type" if name == "message_type" else name: value
         for name, value in made
@@ -85,13 +89,13 @@ def test_all_properties_at_once(made: commands.Basic.Properties) -> None:
 
 
 @given(properties.filter(lambda made: made.headers is None))
-def test_a_made_header_is_pamqps(made: commands.Basic.Properties) -> None:
+def test_encode_header_produces_the_same_bytes_as_pamqp(made: commands.Basic.Properties) -> None:
     octets = header_of(made)
     assert subject.encode_header(7, subject.decode_properties(octets)) == octets
 
 
 @given(properties, st.data())
-def test_a_header_that_is_cut_short_is_refused(
+def test_a_truncated_content_header_is_refused(
     made: commands.Basic.Properties, data: st.DataObject
 ) -> None:
     octets = header_of(made)
@@ -104,7 +108,7 @@ def test_a_header_that_is_cut_short_is_refused(
 
 
 @given(properties, st.data())
-def test_what_passes_the_check_never_fails_later(
+def test_a_header_that_passes_validation_can_always_be_read_and_edited(
     made: commands.Basic.Properties, data: st.DataObject
 ) -> None:
     octets = bytearray(header_of(made))
@@ -144,7 +148,7 @@ def test_what_passes_the_check_never_fails_later(
         (0x0001, b""),
     ],
 )
-def test_malformed_properties_are_502(flags: int, octets: bytes) -> None:
+def test_malformed_properties_are_refused_with_502(flags: int, octets: bytes) -> None:
     with pytest.raises(ConnectionException) as caught:
         subject.check_properties(raw(flags, octets))
     assert caught.value.code == SYNTAX_ERROR
@@ -156,7 +160,7 @@ def test_only_delivery_mode_2_is_persistent(mode: int, persistent: bool) -> None
     assert is_persistent(octets) is persistent
 
 
-def test_text_that_is_not_utf8_passes_and_is_shown() -> None:
+def test_a_non_utf8_property_is_accepted_and_decoded_with_replacements() -> None:
     octets = raw(subject.USER_ID, b"\x02a\xff")
     assert is_persistent(octets) is False
     assert subject.property_text(octets, subject.USER_ID) == "a\ufffd"
@@ -164,7 +168,7 @@ def test_text_that_is_not_utf8_passes_and_is_shown() -> None:
 
 
 @given(properties, st.none() | pamqp_tables.filter(bool))
-def test_other_headers_leave_the_rest(
+def test_replacing_the_headers_keeps_the_other_properties(
     made: commands.Basic.Properties, table: FieldTable | None
 ) -> None:
     changed = subject.with_headers(header_of(made), table)
@@ -174,19 +178,23 @@ def test_other_headers_leave_the_rest(
 
 
 @given(properties, names.filter(bool))
-def test_another_reply_to_leaves_the_rest(made: commands.Basic.Properties, text: str) -> None:
+def test_replacing_reply_to_keeps_the_other_properties(
+    made: commands.Basic.Properties, text: str
+) -> None:
     octets = header_of(made)
     assert subject.with_reply_to(octets, text) == with_values(made, reply_to=text)
 
 
 @given(properties, st.sampled_from(sorted(TEXTS)))
-def test_a_property_taken_away_leaves_the_rest(made: commands.Basic.Properties, name: str) -> None:
+def test_removing_a_property_keeps_the_others(made: commands.Basic.Properties, name: str) -> None:
     changed = subject.without_property(header_of(made), TEXTS[name])
     assert changed == with_values(made, **{name: None})
 
 
 @given(all_tables, st.dictionaries(keys, st.integers(0, 9), max_size=3), st.data())
-def test_edited_headers(table: FieldTable, changes: FieldTable, data: st.DataObject) -> None:
+def test_with_edited_headers_adds_replaces_and_removes_entries(
+    table: FieldTable, changes: FieldTable, data: st.DataObject
+) -> None:
     removed = data.draw(st.lists(st.sampled_from(sorted(table)))) if table else []
     octets = subject.encode_header(0, {"content_type": "a", "headers": table, "priority": 3})
     changed = subject.with_edited_headers(octets, changes, removed)
@@ -196,14 +204,14 @@ def test_edited_headers(table: FieldTable, changes: FieldTable, data: st.DataObj
     assert is_persistent(changed) is False
 
 
-def test_headers_that_are_not_edited_keep_their_octets() -> None:
+def test_unedited_headers_keep_their_original_encoding() -> None:
     small = b"\x01nb\x05"
     octets = raw(subject.HEADERS, len(small).to_bytes(4, "big") + small)
     changed = subject.with_edited_headers(octets, {"a": True}, [])
     assert changed == raw(subject.HEADERS, b"\x00\x00\x00\x08\x01at\x01" + small)
 
 
-def test_headers_are_edited_where_there_were_none() -> None:
+def test_editing_headers_creates_a_missing_headers_table() -> None:
     changed = subject.with_edited_headers(raw(0, b""), {"a": True}, ["b"])
     assert subject.headers_of(changed) == {"a": True}
 
@@ -215,7 +223,7 @@ def test_headers_are_edited_where_there_were_none() -> None:
         (LateTimestamp(2**64 - 1), b"\xff" * 8),
     ],
 )
-def test_timestamps(moment: FieldValue, octets: bytes) -> None:
+def test_timestamps_round_trip_as_64_bit_seconds(moment: FieldValue, octets: bytes) -> None:
     made = subject.encode_header(0, {"timestamp": moment})
     assert made == raw(subject.TIMESTAMP, octets)
     assert subject.decode_properties(made) == {"timestamp": moment}
@@ -233,13 +241,17 @@ def test_timestamps(moment: FieldValue, octets: bytes) -> None:
         ({"timestamp": "now"}, TypeError),
     ],
 )
-def test_a_wrong_property_is_the_callers_mistake(wrong: FieldTable, error: type[Exception]) -> None:
+def test_encoding_an_invalid_property_raises_a_value_or_type_error(
+    wrong: FieldTable, error: type[Exception]
+) -> None:
     with pytest.raises(error):
         subject.encode_header(0, wrong)
 
 
 @given(all_tables, st.lists(keys, max_size=3))
-def test_headers_to_the_end(table: FieldTable, moved: list[str]) -> None:
+def test_with_last_entries_moves_the_named_headers_to_the_end(
+    table: FieldTable, moved: list[str]
+) -> None:
     octets = subject.encode_header(0, {"headers": table, "priority": 3})
     changed = subject.with_last_entries(octets, [*moved, *list(table)[:1]])
     headers = subject.headers_of(changed)
@@ -251,7 +263,7 @@ def test_headers_to_the_end(table: FieldTable, moved: list[str]) -> None:
 
 
 @given(all_tables, keys)
-def test_finding_a_header(table: FieldTable, key: str) -> None:
+def test_find_header_returns_the_offset_of_a_headers_value(table: FieldTable, key: str) -> None:
     octets = subject.encode_header(0, {"content_type": "a", "headers": table})
     for name in table:
         position = int(subject.find_header(octets, name))
@@ -275,7 +287,7 @@ def test_finding_a_header(table: FieldTable, key: str) -> None:
         ({"expiration": str(TIME_MS_MAX + 1)}, subject.NEEDS_CHECKS),
     ],
 )
-def test_validation_notes_the_properties_that_need_checks(properties, traits):
+def test_validation_flags_the_properties_that_need_further_checks(properties, traits):
     assert subject.check_properties(subject.encode_header(0, properties)) == traits
 
 
@@ -287,7 +299,7 @@ def test_expiration_is_read_as_a_number(text):
 
 @pytest.mark.parametrize("value", [None, "a long value after the name"])
 @pytest.mark.parametrize("length", range(1, 19))
-def test_invalid_utf8_is_found_at_every_position_of_a_name(length, value):
+def test_invalid_utf8_is_detected_at_every_position_of_a_header_name(length, value):
     header = subject.encode_header(0, {"headers": {"n" * length: value}})
     start = header.index(b"n")
     for position in range(start, start + length):

@@ -10,7 +10,7 @@ HEADER = b"\0\x3c\0\0" + (5).to_bytes(8, "big") + b"\0\0"
 EMPTY = b"\0\x3c\0\0" + bytes(8) + b"\0\0"
 
 
-def test_deliveries_answers_and_methods_come_back_in_order():
+def test_deliveries_get_oks_and_other_methods_are_parsed_in_order():
     outbox = Outbox([])
     message = Message(1, b"\x01e\x03key", 0, HEADER, b"hello", False)
     empty = Message(1, b"\0\x01q", 0, EMPTY, b"", False)

@@ -24,7 +24,7 @@ from tests.support.strategies import all_tables, pamqp_tables
 
 
 def table_of(entry: bytes) -> bytes:
-    """A table with one entry `k`, its value given with the type octet."""
+    """Return a table with the single key `k`, and the given type byte and value."""
     octets = b"\x01k" + entry
     return len(octets).to_bytes(4, "big") + octets
 
@@ -61,14 +61,14 @@ def table_of(entry: bytes) -> bytes:
         (b"V", None),
     ],
 )
-def test_every_type_is_read(entry: bytes, value: FieldValue) -> None:
+def test_every_field_type_is_decoded(entry: bytes, value: FieldValue) -> None:
     found = decode_table(table_of(entry))["k"]
     assert found == value
     assert type(found) is type(value)
 
 
 @pytest.mark.parametrize("kind", [kind for kind in range(256) if kind not in b"tbBsuIilLfdDSxTFAV"])
-def test_other_types_are_refused(kind: int) -> None:
+def test_unknown_field_types_are_refused(kind: int) -> None:
     with pytest.raises(ConnectionException, match="unknown type code"):
         decode_table(table_of(bytes([kind]) + b"\x00" * 8))
 
@@ -89,12 +89,12 @@ def test_other_types_are_refused(kind: int) -> None:
         ([True, {"a": None}], b"A\x00\x00\x00\x0at\x01F\x00\x00\x00\x03\x01aV"),
     ],
 )
-def test_every_value_is_written_as_one_type(value: FieldValue, entry: bytes) -> None:
+def test_each_python_type_is_encoded_as_one_field_type(value: FieldValue, entry: bytes) -> None:
     assert encode_table({"k": value}) == table_of(entry)
 
 
 @given(all_tables)
-def test_a_table_survives_both_ways(table: FieldTable) -> None:
+def test_a_table_round_trips_through_its_encoding(table: FieldTable) -> None:
     octets = encode_table(table)
     assert decode_table(octets) == table
     assert list(decode_table(octets)) == list(table)
@@ -102,18 +102,18 @@ def test_a_table_survives_both_ways(table: FieldTable) -> None:
 
 
 @given(pamqp_tables)
-def test_pamqp_reads_the_same(table: FieldTable) -> None:
+def test_pamqp_decodes_every_encoded_table(table: FieldTable) -> None:
     octets = encode_table(table)
     assert decode.field_table(octets) == (len(octets), table)
 
 
 @given(pamqp_tables)
-def test_what_pamqp_writes_is_read(table: FieldTable) -> None:
+def test_every_table_encoded_by_pamqp_is_decoded(table: FieldTable) -> None:
     assert decode_table(encode.field_table(table)) == table
 
 
 @given(all_tables.filter(bool), st.data())
-def test_a_table_that_is_cut_short_is_refused(table: FieldTable, data: st.DataObject) -> None:
+def test_a_truncated_table_is_refused(table: FieldTable, data: st.DataObject) -> None:
     octets = encode_table(table)
     cut = data.draw(st.integers(0, len(octets) - 1))
     with pytest.raises(ConnectionException) as caught:
@@ -122,7 +122,7 @@ def test_a_table_that_is_cut_short_is_refused(table: FieldTable, data: st.DataOb
 
 
 @given(all_tables, st.data())
-def test_a_lying_octet_is_read_or_refused_but_never_breaks(
+def test_a_table_with_a_corrupted_byte_is_decoded_or_cleanly_refused(
     table: FieldTable, data: st.DataObject
 ) -> None:
     octets = bytearray(encode_table(table))
@@ -137,7 +137,7 @@ def test_a_lying_octet_is_read_or_refused_but_never_breaks(
     assert written == encode_table(decode_table(written))
 
 
-def test_a_value_may_not_reach_over_the_end_of_its_table() -> None:
+def test_a_value_that_extends_past_its_table_is_refused() -> None:
     inner = b"\x01kS\x00\x00\x00\x02a"
     octets = len(inner).to_bytes(4, "big") + inner + b"bcd"
     with pytest.raises(ConnectionException, match="a value is truncated"):
@@ -160,7 +160,7 @@ def test_the_first_of_two_equal_keys_wins() -> None:
 
 
 @pytest.mark.parametrize("kind", [b"A", b"F"])
-def test_nesting_has_a_limit(kind: bytes) -> None:
+def test_nesting_beyond_the_depth_limit_is_refused(kind: bytes) -> None:
     def nested(depth: int) -> bytes:
         octets = b"\x00\x00\x00\x00"
         for _ in range(depth):
@@ -189,18 +189,18 @@ def test_the_deepest_table_of_a_peer_can_be_wrapped_by_the_broker(depth: int) ->
     assert decode_table(encode_table(table)) == table
 
 
-def test_a_table_may_begin_anywhere() -> None:
+def test_a_table_can_be_decoded_at_any_offset() -> None:
     assert decode_table(b"abc" + table_of(b"V") + b"def", 3) == {"k": None}
 
 
 @pytest.mark.parametrize(
     "value", [2**64, -(2**63) - 1, Decimal("NaN"), Decimal(2**31), Decimal("1E-256")]
 )
-def test_numbers_out_of_range_are_the_callers_mistake(value: FieldValue) -> None:
+def test_encoding_an_out_of_range_number_raises_value_error(value: FieldValue) -> None:
     with pytest.raises(ValueError, match=r"range|cannot hold"):
         encode_table({"k": value})
 
 
-def test_a_key_over_255_bytes_is_the_callers_mistake() -> None:
+def test_encoding_a_key_over_255_bytes_raises_value_error() -> None:
     with pytest.raises(ValueError, match="255 bytes"):
         encode_table({"k" * 256: None})

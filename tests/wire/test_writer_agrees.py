@@ -24,7 +24,7 @@ payload_sizes = st.integers(1, 300)
 
 @st.composite
 def messages(draw: st.DrawFn) -> tuple[Message, str, str, commands.Basic.Properties]:
-    """A message, and the exchange, routing key and properties that are in it."""
+    """Generate a message, with its exchange, routing key and properties."""
     exchange, routing_key = draw(names), draw(names)
     made = draw(properties)
     octets = draw(st.binary(max_size=400))
@@ -50,7 +50,7 @@ def check_content(
     made: commands.Basic.Properties,
     payload_size_max: int,
 ) -> None:
-    """The header frame and the body frames after a method."""
+    """Assert that the header and body frames contain the message."""
     assert [number for number, _ in frames] == [channel] * len(frames)
     content = frames[0][1]
     assert isinstance(content, header.ContentHeader)
@@ -66,7 +66,7 @@ def check_content(
 
 
 @given(messages(), CHANNELS, names, tags, st.booleans(), payload_sizes)
-def test_deliver(
+def test_pamqp_decodes_a_written_basic_deliver(
     made: tuple[Message, str, str, commands.Basic.Properties],
     channel: int,
     consumer_tag: str,
@@ -88,7 +88,7 @@ def test_deliver(
 
 
 @given(messages(), CHANNELS, tags, st.booleans(), st.integers(0, 2**31 - 1), payload_sizes)
-def test_get_ok(
+def test_pamqp_decodes_a_written_basic_get_ok(
     made: tuple[Message, str, str, commands.Basic.Properties],
     channel: int,
     tag: int,
@@ -109,7 +109,7 @@ def test_get_ok(
 
 
 @given(messages(), CHANNELS, payload_sizes)
-def test_return(
+def test_pamqp_decodes_a_written_basic_return(
     made: tuple[Message, str, str, commands.Basic.Properties], channel: int, size: int
 ) -> None:
     message, exchange, routing_key, properties_of = made
@@ -124,7 +124,7 @@ def test_return(
 
 
 @given(CHANNELS, tags, st.booleans())
-def test_ack_and_nack(channel: int, tag: int, multiple: bool) -> None:
+def test_pamqp_decodes_a_written_ack_and_nack(channel: int, tag: int, multiple: bool) -> None:
     out = Outbox([])
     write_ack(out, channel, tag, multiple)
     write_nack(out, channel, tag, multiple)
