@@ -29,7 +29,7 @@ def test_a_repeated_message_is_confirmed_and_dropped(ch, node):
     assert node.queue("source").deduplication.count() == 0
 
 
-def test_both_ends_keep_their_ids_through_a_crash(ch, node):
+def test_source_and_destination_keep_their_link_ids_through_a_crash(ch, node):
     declare(ch, "source", "q")
     ch.fill("source", b"1", properties=PERSISTENT)
     send(ch, "q", *take(node.channel(), "source"))
@@ -63,7 +63,7 @@ def test_a_message_can_pass_through_a_queue_twice(ch, node):
     assert ch.get_bodies("a") == [b"1"]
 
 
-def test_copies_in_two_queues_have_different_ids(ch, node):
+def test_copies_in_two_queues_have_different_link_ids(ch, node):
     declare(ch, "source", "a", "b")
     ch.fill("source", b"1")
     messages = take(node.channel(), "source")
@@ -72,7 +72,7 @@ def test_copies_in_two_queues_have_different_ids(ch, node):
     assert ids(take(node.channel(), "a")) != ids(take(node.channel(), "b"))
 
 
-def test_dead_letters_and_moved_messages_get_new_ids(ch, node):
+def test_dead_letters_and_moved_messages_get_new_link_ids(ch, node):
     declare(ch, "source", "dead")
     declare(ch, "q", **TO_DEAD)
     ch.fill("source", b"1")
@@ -145,7 +145,7 @@ def test_a_policy_adds_ids_and_they_stay_hidden_after_it_is_cleared(ch, node):
     assert [ch.must_get("q").properties.headers for _ in range(2)] == [None, None]
 
 
-def test_mirrors_have_the_ids_of_both_ends():
+def test_link_ids_of_source_and_destination_survive_a_failover():
     cluster = MemoryCluster()
     ch = channel(cluster, "b")
     declare(ch, "q", **{"x-queue-type": "quorum"})

@@ -189,7 +189,7 @@ def test_a_forward_clock_jump_shortens_retry_delays_by_the_same_amount(node, ch)
     assert queue.ready_count() == 1
 
 
-def test_a_delayed_message_expires_behind_one_that_does_not(node, ch):
+def test_a_delayed_message_expires_even_behind_a_message_without_a_ttl(node, ch):
     ch.declare_queue("q", arguments={**WAITING, "x-delayed-retry-type": "failed"})
     ch.publish(b"stays", key="q")
     ch.publish(b"expires", key="q", properties=Basic.Properties(expiration="500"))

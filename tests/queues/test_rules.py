@@ -90,7 +90,7 @@ def test_a_policy_cannot_set_drop_head_on_a_queue_with_groups() -> None:
     assert (rules.overflow, rules.group_limit) == (REJECT_PUBLISH, 3)
 
 
-def test_the_overflow_of_a_policy_wins_only_on_a_quorum_queue() -> None:
+def test_an_overflow_policy_overrides_the_argument_only_on_a_quorum_queue() -> None:
     rejects = Policy("p", "", ALL, 0, {"overflow": "reject-publish"})
     drops = Policy("p", "", ALL, 0, {"overflow": "drop-head"})
     silent = Policy("p", "", ALL, 0, {"max-length": 1})

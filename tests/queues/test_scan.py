@@ -50,7 +50,7 @@ def test_a_move_takes_ready_blocked_and_delayed_messages_in_order(make_node):
 
 
 @pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
-def test_messages_that_are_not_selected_keep_their_state_and_their_delay(make_node):
+def test_a_move_leaves_the_state_and_delay_of_unselected_messages_unchanged(make_node):
     node = make_node()
     ch = fail_first_of_each_group(node)
     finish(node, begin(node, "q", "other", headers={"customer": "b"}))
@@ -61,7 +61,7 @@ def test_messages_that_are_not_selected_keep_their_state_and_their_delay(make_no
     assert ch.get_bodies("q") == [b"a1", b"a2", b"c1"]
 
 
-def test_a_refused_message_keeps_its_delay_and_is_tried_again(node):
+def test_a_move_retries_a_refused_message_and_keeps_its_delay(node):
     ch = fail_first_of_each_group(node, **{"x-max-length": 1, "x-overflow": "reject-publish"})
     move = begin(node, "q", "other")
     assert carry_out(node, move) == 4

@@ -76,7 +76,7 @@ def assert_stalled_commit_fails(cluster, node, commits_in_stall):
 
 @both_ways
 @pytest.mark.parametrize("answer", ["ack", "reject", "close"])
-def test_a_late_answer_after_a_failover_does_not_release_the_group(homes, answer):
+def test_settling_a_revoked_delivery_after_a_failover_keeps_its_group_blocked(homes, answer):
     cluster = start(GROUPS | TIMEOUT)
     late, late_tag = take(cluster, homes[0])
     cluster.advance(9.5)

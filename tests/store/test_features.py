@@ -27,14 +27,14 @@ def store_with_streams() -> Store:
     return store
 
 
-def test_a_directory_without_features_keeps_version_3() -> None:
+def test_a_directory_without_feature_flags_keeps_format_version_3() -> None:
     store = Store(FakeDisk())
     store.publish(b"message", 1)
     store.commit()
     assert set(versions(store.disk).values()) == {3}
 
 
-def test_a_new_feature_starts_a_file_of_version_4() -> None:
+def test_a_new_feature_flag_starts_a_file_of_format_version_4() -> None:
     store = store_with_streams()
     store.commit()
     assert versions(store.disk) == {journal_name(1): 3, journal_name(2): 4, MARK_NAME: 4}

@@ -66,7 +66,7 @@ def test_only_a_growing_file_may_be_longer_than_expected():
         assert "too long" in problem_of(new_check(), FILE + bytes(9), piece_bytes)
 
 
-def test_an_intact_file_with_another_number_is_rejected():
+def test_an_intact_file_with_the_wrong_file_number_is_rejected():
     assert problem_of(new_check(number=8), FILE) == "the file has been replaced by another"
 
 

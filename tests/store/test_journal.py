@@ -118,7 +118,7 @@ def test_a_fully_settled_batch_is_confirmed_without_a_write() -> None:
     assert not journal.due(0.0)
 
 
-def test_a_settle_of_a_written_entry_is_written_as_a_range() -> None:
+def test_settlements_of_written_entries_are_recorded_as_ranges() -> None:
     journal = Journal()
     log = journal.open_queue(1)
     entries = [append(log) for _ in range(5)]

@@ -67,14 +67,14 @@ def test_a_failing_read_does_not_keep_other_readers_waiting(node, memory):
     assert failing.drain() == list(range(COUNT))
 
 
-def test_an_evicted_reader_skips_only_the_damaged_block(node, memory):
+def test_a_reader_whose_buffer_is_evicted_skips_only_the_damaged_block(node, memory):
     memory.bytes_max = 0
     node._disk.segments[node.queue("s").stream.storage.segments()[0].name][5 * SIZE] ^= 1
     assert Reader(node.channel(), prefetch=1).drain() == [*range(4), *range(8, COUNT)]
     assert len([line for line in node.log_lines if "skips the messages" in line]) == 1
 
 
-def test_lowering_the_memory_limit_evicts_idle_pieces(node, memory):
+def test_lowering_the_memory_limit_evicts_idle_read_buffers(node, memory):
     for _ in range(3):
         Reader(node.channel(), prefetch=1)
     assert memory.bytes == BUDGET

@@ -22,14 +22,14 @@ def names(node):
     return [(row.name, row.offset, row.lag, row.consumers) for row in rows]
 
 
-def test_names_are_listed_with_their_lag_and_consumers(node, stream):
+def test_named_offsets_are_listed_with_their_lag_and_consumers(node, stream):
     Reader(node.channel(), arguments=BILLING).ch.ack(2, multiple=True)
     Reader(node.channel(), arguments=BILLING)
     stream.set_named_offset("audit", 5)
     assert names(node) == [("audit", 5, 0, 0), ("billing", 2, 3, 2)]
 
 
-def test_an_operator_rewinds_and_deletes_an_unused_name(node, stream):
+def test_an_operator_can_rewind_and_delete_an_unused_named_offset(node, stream):
     reader = Reader(node.channel(), arguments=BILLING)
     reader.drain()
     with pytest.raises(StreamError, match="is in use"):
@@ -50,12 +50,12 @@ def test_an_operator_rewinds_and_deletes_an_unused_name(node, stream):
 
 
 @pytest.mark.parametrize(("name", "offset"), [("", 0), ("n" * 256, 0), ("n", -1), ("n", 6)])
-def test_an_invalid_name_or_offset_is_refused(stream, name, offset):
+def test_an_invalid_consumer_name_or_offset_is_refused(stream, name, offset):
     with pytest.raises(StreamError, match="must"):
         stream.set_named_offset(name, offset)
 
 
-def test_a_name_above_the_limit_is_refused(node, stream):
+def test_the_number_of_named_offsets_per_stream_is_limited(node, stream):
     for number in range(NAMES_MAX):
         stream.set_named_offset(str(number), 0)
     ch = node.channel()
@@ -65,7 +65,7 @@ def test_a_name_above_the_limit_is_refused(node, stream):
     assert Reader(ch, arguments={"x-stream-consumer-name": "7"}).numbers() == list(range(5))
 
 
-def test_a_new_name_cannot_start_far_beyond_the_end(node, stream):
+def test_a_new_named_offset_cannot_start_far_beyond_the_end_of_the_stream(node, stream):
     ch = node.channel()
     ch.qos(1)
     arguments = {**BILLING, "x-stream-offset": 1_700_000_000}
@@ -74,7 +74,7 @@ def test_a_new_name_cannot_start_far_beyond_the_end(node, stream):
     assert Reader(node.channel(), arguments=BILLING).numbers() == list(range(5))
 
 
-def test_the_first_consumer_of_a_name_starts_once_the_name_is_on_disk(node, stream):
+def test_consume_ok_waits_until_a_new_named_offset_is_durable(node, stream):
     channels = [node.channel(), node.channel()]
     node.disk_is_slow = True
     for ch in channels:
@@ -96,7 +96,7 @@ def test_a_clean_stop_saves_the_newest_acknowledgements(node, stream):
     assert names(node) == [("billing", 4, 1, 0)]
 
 
-def test_a_transaction_advances_a_name_only_together_with_its_publishes(node, stream):
+def test_a_commit_advances_a_named_offset_atomically_with_its_publishes(node, stream):
     ch = Reader(node.channel(), arguments=BILLING).ch
     declare(ch, name="results")
     ch.call(Tx.Select(), Tx.SelectOk)
@@ -189,7 +189,7 @@ def flags(reader):
     return [(int(each.body), each.redelivered) for each in reader.messages]
 
 
-def test_a_cancelled_consumer_loses_its_name_once_it_stops_settling(node, stream):
+def test_a_standby_takes_over_once_a_cancelled_consumer_stops_acking(node, stream):
     old = Reader(node.channel(), arguments=BILLING, prefetch=3)
     new = Reader(node.channel(), arguments=BILLING)
     old.receive()
@@ -202,7 +202,7 @@ def test_a_cancelled_consumer_loses_its_name_once_it_stops_settling(node, stream
     assert flags(new) == [(1, True), (2, True), (3, False), (4, False)]
 
 
-def test_repeats_are_marked_after_several_takeovers_and_a_rewind(node, stream):
+def test_redeliveries_are_flagged_after_several_takeovers_and_a_rewind(node, stream):
     for prefetch in (3, 1):
         Reader(node.channel(), arguments=BILLING, prefetch=prefetch).ch.peer.drop()
     node.run()
@@ -211,7 +211,7 @@ def test_repeats_are_marked_after_several_takeovers_and_a_rewind(node, stream):
     assert flags(reader) == [(1, True), (2, True), (3, False), (4, False)]
 
 
-def test_new_messages_are_not_marked_after_a_rewind_from_beyond_the_end(node, stream):
+def test_a_rewind_from_beyond_the_end_does_not_flag_new_messages_redelivered(node, stream):
     Reader(node.channel(), 100, BILLING).ch.close()
     stream.set_named_offset("billing", 5)
     publish(node.channel(), [5])
@@ -219,7 +219,7 @@ def test_new_messages_are_not_marked_after_a_rewind_from_beyond_the_end(node, st
 
 
 @pytest.mark.parametrize(("clean", "marked"), [(True, 2), (False, 5)])
-def test_repeats_are_marked_after_a_restart(node, stream, clean, marked):
+def test_redeliveries_are_flagged_after_a_restart(node, stream, clean, marked):
     Reader(node.channel(), arguments=BILLING, prefetch=2).receive()
     node.restart(clean=clean)
     publish(node.channel(), [5])

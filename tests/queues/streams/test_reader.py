@@ -64,7 +64,7 @@ def test_a_consumer_at_the_end_of_the_stream_needs_no_disk_read(node, stream):
     assert reader.numbers() == list(range(30))
 
 
-def test_a_start_opens_no_segment(node, stream):
+def test_startup_reads_no_stream_segment(node, stream):
     node._disk.read_at = None
     node.restart(clean=False)
     stream = node.queue("s").stream

@@ -14,7 +14,7 @@ def ch(node):
     return node.channel()
 
 
-def test_a_segment_is_removed_only_if_the_rest_reaches_the_size_limit(node, ch):
+def test_a_segment_is_removed_only_if_the_remaining_data_reaches_the_limit(node, ch):
     publish(declare(ch), range(60), SIZE)
     stream = node.queue("s").stream
     second = stream.storage.segments()[1].first_offset
@@ -51,7 +51,7 @@ def test_offsets_continue_after_all_messages_were_removed(node, ch, arguments):
     assert reader.offsets() == [30]
 
 
-def test_uncommitted_messages_stay_and_do_not_count(node, ch):
+def test_retention_ignores_uncommitted_messages(node, ch):
     publish(declare(ch, {"x-max-length-bytes": 2 * SIZE}), range(2), SIZE)
     node.disk_is_slow = True
     publish(ch, range(2, 6), SIZE)
@@ -63,7 +63,7 @@ def test_uncommitted_messages_stay_and_do_not_count(node, ch):
 
 
 @pytest.mark.parametrize("is_reading", [False, True])
-def test_an_overtaken_consumer_continues_with_the_oldest_message(node, ch, is_reading):
+def test_a_consumer_overtaken_by_retention_continues_with_the_oldest_message(node, ch, is_reading):
     publish(declare(ch), range(60), SIZE)
     node.disk_is_slow = is_reading
     reader = Reader(node.channel(), prefetch=1)
@@ -76,7 +76,7 @@ def test_an_overtaken_consumer_continues_with_the_oldest_message(node, ch, is_re
     assert f"stream 's': consumer '{reader.tag}' missed {missed} messages" in line
 
 
-def test_a_name_that_was_overtaken_while_unused_is_reported(node, ch):
+def test_an_unused_named_offset_overtaken_by_retention_is_logged(node, ch):
     Reader(declare(node.channel()), arguments=BILLING).ch.close()
     publish(ch, range(5), SIZE)
     limit(node, {"max-length-bytes": 2 * SIZE})
@@ -86,7 +86,7 @@ def test_a_name_that_was_overtaken_while_unused_is_reported(node, ch):
     assert "consumer 'billing' missed 3 messages" in line
 
 
-def test_requeued_messages_that_were_removed_do_not_hold_back_their_name(node, ch):
+def test_a_named_offset_advances_past_requeued_messages_removed_by_retention(node, ch):
     publish(declare(ch), range(3), SIZE)
     reader = Reader(node.channel(), arguments=BILLING)
     limit(node, {"max-length-bytes": SIZE})

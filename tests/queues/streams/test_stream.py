@@ -34,7 +34,7 @@ def test_a_message_is_delivered_once_it_is_on_disk(node):
     assert (reader.numbers(), node.queue("s").stream.last_offset()) == ([0], 0)
 
 
-def test_arrival_times_do_not_follow_a_small_step_back(node):
+def test_timestamps_do_not_decrease_after_a_small_backward_clock_step(node):
     ch = declare(node.channel())
     publish(ch, [0])
     node.clock_set_s = -50.0
@@ -63,7 +63,7 @@ def test_a_paused_stream_delivers_nothing(node):
     assert reader.numbers() == [0]
 
 
-def test_a_consumer_timeout_passes_the_turn_to_the_next_consumer(node):
+def test_a_consumer_timeout_activates_the_standby_consumer(node):
     publish(declare(node.channel(), {"x-consumer-timeout": 5000}), [0])
     Reader(node.channel(), arguments=BILLING)
     standby = Reader(node.channel(), arguments=BILLING)
@@ -71,14 +71,14 @@ def test_a_consumer_timeout_passes_the_turn_to_the_next_consumer(node):
     assert standby.numbers() == [0]
 
 
-def test_all_messages_count_as_ready(node):
+def test_delivered_stream_messages_still_count_as_ready(node):
     publish(declare(node.channel()), range(5))
     Reader(node.channel(), prefetch=2)
     counts = node.node.counts()
     assert (counts.ready, counts.unacked) == (5, 0)
 
 
-def test_operators_cannot_take_messages_out_of_a_stream(node):
+def test_a_stream_refuses_purges_and_leases(node):
     declare(node.channel())
     with pytest.raises(ManagementError, match="purge not supported by stream queues"):
         purge_queue(node.broker, "/", "s")
@@ -113,7 +113,7 @@ def test_only_links_receive_the_link_ids_of_a_stream(node):
         assert ("x-link-id" in message.headers, message.headers[OFFSET]) == (is_link, 0)
 
 
-def test_the_first_stream_marks_the_data_directory():
+def test_the_first_stream_sets_a_feature_flag_in_the_data_directory():
     node = PowerCutNode(Random(0))
     declare(declare(node.channel()), name="second")
     assert len([line for line in node.log_lines if "can no longer open it" in line]) == 1
@@ -146,7 +146,7 @@ def test_idle_streams_do_not_keep_journal_files(node):
     assert Reader(node.channel(), name="long").numbers() == list(range(SEGMENT_MESSAGES_MIN))
 
 
-def test_a_torn_batch_leaves_no_gap_where_messages_went_straight_to_a_segment(node):
+def test_a_torn_batch_leaves_no_offset_gap_after_a_direct_page_out(node):
     ch = declare(node.channel())
     node.disk_is_slow = True
     publish(ch, [0])

@@ -26,7 +26,7 @@ class SegmentStore(Store):
 
     @property
     def backlog(self) -> Backlog:
-        """The log of queue 1."""
+        """The backlog of queue 1."""
         return self.log.backlog
 
     def put(self, *numbers: int, transient: bool = False) -> list[Entry]:
