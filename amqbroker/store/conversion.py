@@ -15,7 +15,7 @@ from typing import NoReturn, final
 from amqbroker.errors import DiskError
 from amqbroker.store.blocks import BlockReader
 from amqbroker.store.directory import read_directory
-from amqbroker.store.disk import Disk
+from amqbroker.store.disk import Disk, write_and_close
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.keyring import OVERHEAD_BYTES, Keyring, file_cipher
 from amqbroker.store.mark import MARK_NAME, Mark
@@ -176,11 +176,7 @@ class Conversion:
 def write_file(disk: Disk, name: str, chunks: list[bytes]) -> None:
     """Create and sync a file."""
     file = disk.create(name)
-    try:
-        file.write(chunks)
-        file.sync()
-    finally:
-        file.close()
+    write_and_close(file, chunks)
 
 
 def _overhead(keyring: Keyring | None) -> int:

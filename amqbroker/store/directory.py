@@ -35,7 +35,7 @@ from contextlib import suppress
 from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
-from amqbroker.store.disk import Disk, DiskFile
+from amqbroker.store.disk import Disk, DiskFile, write_and_close
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
 from amqbroker.store.journal_appender import JournalAppender
@@ -341,11 +341,7 @@ class JournalFiles:
         disk = self._disk
         file = disk.create(SNAPSHOT_NEW_NAME)
         self._undo_log.append((SNAPSHOT_NEW_NAME, 0))
-        try:
-            file.write([snapshot])
-            file.sync()
-        finally:
-            file.close()
+        write_and_close(file, [snapshot])
         disk.rename(SNAPSHOT_NEW_NAME, SNAPSHOT_NAME)
         self._undo_log.pop()
         self._sync_directory()
@@ -424,11 +420,7 @@ def write_mark(disk: Disk, mark: Mark) -> None:
     if MARK_NEW_NAME in disk.list_names():
         disk.delete(MARK_NEW_NAME)
     file = disk.create(MARK_NEW_NAME)
-    try:
-        file.write([mark.encode()])
-        file.sync()
-    finally:
-        file.close()
+    write_and_close(file, [mark.encode()])
     disk.rename(MARK_NEW_NAME, MARK_NAME)
     disk.sync_directory()
 

@@ -93,3 +93,12 @@ class Disk(Protocol):
 
     def free_bytes(self) -> int:
         """Return the free disk space."""
+
+
+def write_and_close(file: DiskFile, chunks: list[bytes]) -> None:
+    """Write and sync a file. Close it even if that fails."""
+    try:
+        file.write(chunks)
+        file.sync()
+    finally:
+        file.close()

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import final
 
 from amqbroker.errors import DiskError, DiskFullError
-from amqbroker.store.disk import Disk
+from amqbroker.store.disk import Disk, write_and_close
 from amqbroker.store.records import (
     SNAPSHOT_COPY_NAME,
     SNAPSHOT_MAGIC,
@@ -117,11 +117,7 @@ def try_write_snapshot(disk: Disk, name: str, snapshot: bytes) -> bool:
     """
     try:
         file = disk.create(SNAPSHOT_NEW_NAME)
-        try:
-            file.write([snapshot])
-            file.sync()
-        finally:
-            file.close()
+        write_and_close(file, [snapshot])
         disk.rename(SNAPSHOT_NEW_NAME, name)
     except DiskFullError:
         if SNAPSHOT_NEW_NAME in disk.list_names():
