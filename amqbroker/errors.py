@@ -171,9 +171,9 @@ def not_allowed(explanation: str) -> ConnectionException:
     return ConnectionException(NOT_ALLOWED, explanation)
 
 
-def not_implemented(explanation: str) -> ConnectionException:
+def not_implemented(explanation: str, plain: str = "") -> ConnectionException:
     """Return a 540 error: a feature that RabbitMQ does not implement either."""
-    return ConnectionException(NOT_IMPLEMENTED, explanation)
+    return ConnectionException(NOT_IMPLEMENTED, explanation, plain=plain)
 
 
 # The error texts for a definition change that may have been lost in a failover.

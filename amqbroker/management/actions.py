@@ -73,7 +73,7 @@ def purge_queue(broker: Broker, vhost: str, name: str) -> int:
     """Purge a queue as queue.purge does, and return how many messages were deleted."""
     queue = find_queue(broker, vhost, name)
     try:
-        refuse_on_stream(queue, vhost, "queue.purge")
+        refuse_on_stream(queue, vhost, "queue.purge", "purge")
     except AmqpError as error:
         raise refused_error(error) from None
     check_is_leader(queue)

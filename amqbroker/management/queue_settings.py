@@ -79,8 +79,8 @@ def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) 
     for key, option in ARGUMENTS.items():
         if not option.changeable and arguments.get(key) != before.get(key):
             text = (
-                f"{key} of {resource} cannot change: declare another queue, bind it, and move "
-                "the messages there"
+                f"cannot change {key} of {resource}: it is fixed when the queue is declared. "
+                "Declare another queue, bind it, and move the messages there"
             )
             raise ManagementError(REFUSED, text)
     return arguments

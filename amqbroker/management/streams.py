@@ -49,7 +49,7 @@ def set_offset(
         position = stream.set_named_offset(consumer_name, number)
     except StreamError as error:
         raise _refusal(vhost, name, error) from None
-    _log_change(broker, vhost, name, f"the name '{consumer_name}' continues at offset {number}")
+    _log_change(broker, vhost, name, f"consumer '{consumer_name}' will resume at offset {number}")
     return number, position
 
 

@@ -203,7 +203,7 @@ def get(channel: Channel, frame: Frame) -> None:
     access.check(client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(client, queue, vhost.name)
-    refuse_on_stream(queue, vhost.name, "basic.get")
+    refuse_on_stream(queue, vhost.name, "basic.get", "get messages from")
     require_leader(queue)
     if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
         return

@@ -264,7 +264,7 @@ def purge(channel: Channel, frame: Frame) -> None:
     access.check(channel.client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
     access.check_owner(channel.client, queue, vhost.name)
-    refuse_on_stream(queue, vhost.name, "queue.purge")
+    refuse_on_stream(queue, vhost.name, "queue.purge", "purge")
     require_leader(queue)
     if defer_until_committed(channel, queue, frame):
         return

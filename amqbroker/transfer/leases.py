@@ -86,7 +86,7 @@ class Leases(ExternalHolder):
         """
         if queue.owner != 0:
             raise locked_error(queue.name, vhost.name)
-        refuse_on_stream(queue, vhost.name, "leasing")
+        refuse_on_stream(queue, vhost.name, "leasing", "lease messages from")
         require_leader(queue)
         if queue.consumers.has_exclusive():
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")

@@ -328,7 +328,7 @@ def test_only_one_of_the_consumers_goes_on_and_then_all_do(bench):
 @pytest.mark.parametrize(
     ("declared", "changes", "refusal"),
     [
-        ({}, {"x-max-priority": 3}, "x-max-priority of queue 'q' in vhost '/' cannot change"),
+        ({}, {"x-max-priority": 3}, "cannot change x-max-priority of queue 'q' in vhost '/'"),
         ({}, {"x-max-lenght": 3}, "unknown argument 'x-max-lenght'; did you mean 'x-max-length'?"),
         ({}, {"x-max-length": -3}, "invalid arg 'x-max-length' for queue 'q' in vhost '/'"),
         ({}, {"x-max-length": 2**70}, "x-max-length: not a 64-bit integer"),

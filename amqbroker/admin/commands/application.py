@@ -24,7 +24,7 @@ def add_application_commands(commands: Commands, application: Application) -> No
 
     async def stop_app() -> Result:
         # The response is written before the broker begins to stop.
-        logger.info("stopping the broker on the stop_app command; the process keeps running")
+        logger.info("stopping the broker: requested by `ctl stop_app`; the process keeps running")
         application.pause()
         return {}
 
@@ -60,7 +60,7 @@ def commands_while_stopped(application: Application) -> Commands:
         return {}
 
     async def shutdown() -> Result:
-        logger.info("shutting down on the shutdown command")
+        logger.info("shutting down: requested by `ctl shutdown`")
         application.request_exit()
         return {}
 

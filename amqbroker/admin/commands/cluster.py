@@ -271,7 +271,7 @@ class ClusterCommands:
         queues = self._runner.administer(take_over)
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             await self._runner.wait_turn()
-            # The report tells returning nodes which of their messages this node lacks.
+            # Wait for the report from which returning nodes learn what this node lacks.
             while not (gateway.is_controller() and gateway.replica_states.has_reported()):
                 await self._runner.wait_turn()
         if not gateway.is_controller():
@@ -317,7 +317,7 @@ def refused_publishes_warning(broker: Broker, node: str) -> str:
         return ""
     return (
         f"While this node is alone, {' and '.join(affected)} refuse publishes, because a confirm "
-        "needs more than one copy. To change that, start another node, remove the absent nodes "
+        "needs a second replica. To change that, start another node, remove the absent nodes "
         "with `amqbroker ctl forget_cluster_node NODE`, or give the queues a policy with "
         '`"min-in-sync": 1`. A `min-in-sync` that a policy sets still applies after nodes are '
         "removed"

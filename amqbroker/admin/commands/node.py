@@ -150,7 +150,7 @@ class NodeCommands:
 
     async def shutdown(self) -> Result:
         """Stop the broker as SIGTERM does. The response is sent before shutdown begins."""
-        logger.info("shutting down on the shutdown command")
+        logger.info("shutting down: requested by `ctl shutdown`")
         self._request_stop()
         return {}
 

@@ -210,9 +210,11 @@ _change_command(
 )
 _change_command(
     "set_user_limits",
-    "Set a user's connection and channel limits. LIMITS is a JSON object, such as "
-    '\'{"max-connections": 10, "max-channels": 100}\'.',
-    "limits of user '{name}' set",
+    "Set a user's connection, channel and publish rate limits. LIMITS is a JSON object, such as "
+    '\'{"max-connections": 10, "max-publish-rate": 500}\'. The keys are max-connections, '
+    "max-channels, max-publish-rate (messages per second) and max-publish-byte-rate (bytes per "
+    "second).",
+    "set the limits of user '{name}'",
     USER,
     LIMITS,
 )
@@ -300,7 +302,7 @@ _change_command(
     "set_vhost_limits",
     "Set a virtual host's limits. LIMITS is a JSON object, such as "
     '\'{"max-connections": 100, "max-queues": 1000}\'.',
-    "limits of vhost '{name}' set",
+    "set the limits of vhost '{name}'",
     VHOST_AS_NAME_OPTION,
     LIMITS,
 )

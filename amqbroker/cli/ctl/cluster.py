@@ -10,7 +10,7 @@ from amqbroker.cli.client import EXIT_UNAVAILABLE, request
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.critical_queues import CLASSIC, QUORUM, find_critical_queues, is_only_node
 from amqbroker.cli.ctl.command import ctl_command
-from amqbroker.cli.output import print_info, print_rows, wants_json
+from amqbroker.cli.output import print_info, print_rows, wants_json, wants_table
 
 MEMBER_COLUMNS: Final = (
     *("name", "address", "running", "controller", "draining", "leads", "lacking", "alarms"),
@@ -37,6 +37,10 @@ def cluster_status() -> None:
         alarms += ["replaced"] if member.get("replaced") else []
         alarms += ["plaintext"] if member.get("plaintext") else []
         rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
+    if not status["node"] and wants_table():
+        draining = ", and is draining" if status["state"] == "draining" else ""
+        print_info(f"this broker is not in a cluster{draining}")
+        return
     if not wants_json():
         print_info(f"node '{status['node']}' is {status['state']}")
         if status.get("waiting"):
@@ -137,7 +141,7 @@ def _check_no_critical_queues(kind: str) -> None:
         if not coordinator_answers:
             reason = "ZooKeeper is unavailable, so they cannot fail over"
         lines = [
-            each["readable_name"] + (" has its only copy here" if each["only_copy"] else "")
+            each["readable_name"] + (" has its only replica here" if each["only_copy"] else "")
             for each in queues
         ]
         fail(EXIT_UNAVAILABLE, f"{len(lines)} {kind} queues need this node: {reason}", *lines)

@@ -85,7 +85,8 @@ def _print_move_result(result: Response) -> None:
     moved, skipped = (int(str(result.get(name, 0))) for name in ("messages", "skipped"))
     print_info(f"{format_count(moved, 'message')} moved")
     if skipped:
-        print_info(f"{format_count(skipped, 'message')} skipped: source queue unknown")
+        reason = "only a dead letter whose original queue exists can be returned"
+        print_info(f"skipped {format_count(skipped, 'message')}: {reason}")
     if result.get("warning"):
         click.echo(f"warning: {result['warning']}", err=True)
 

@@ -33,8 +33,11 @@ def purge_queue(vhost: str, name: str) -> None:
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def retry_now(vhost: str, name: str) -> None:
     """Retry a queue's delayed messages immediately."""
-    result = request("retry_now", vhost=vhost, name=name)
-    print_info(f"{_format_message_count(result.get('messages'))} released for a retry")
+    count = request("retry_now", vhost=vhost, name=name).get("messages")
+    if count == 0:
+        print_info("no messages are waiting for a retry")
+    else:
+        print_info(f"{_format_message_count(count)} released for a retry")
 
 
 @ctl_command()
@@ -92,7 +95,7 @@ def resume_queue(vhost: str, name: str) -> None:
 def delete_queue(vhost: str, if_empty: bool, if_unused: bool, name: str) -> None:
     """Delete a queue with its messages and bindings."""
     result = request("delete_queue", vhost=vhost, name=name, if_empty=if_empty, if_unused=if_unused)
-    print_info(f"queue deleted, with {_format_message_count(result.get('messages'))}")
+    print_info(f"queue '{name}' deleted; it held {_format_message_count(result.get('messages'))}")
 
 
 def _format_message_count(count: object) -> str:

@@ -36,7 +36,7 @@ def _parse_offset(_context: click.Context, _parameter: click.Parameter, text: st
 @click.argument("name")
 @click.argument("offset", callback=_parse_offset)
 def set_stream_offset(vhost: str, stream: str, name: str, offset: int | str) -> None:
-    """Set the offset at which a consumer name continues.
+    """Set the offset at which a named consumer resumes.
 
     OFFSET is a number, first (the oldest message) or next (skip all stored messages). Stop the
     consumers that use the name before you run this command.
@@ -44,7 +44,7 @@ def set_stream_offset(vhost: str, stream: str, name: str, offset: int | str) -> 
     result = request(
         "set_stream_offset", vhost=vhost, name=stream, consumer_name=name, offset=offset
     )
-    print_info(f"'{name}' continues at offset {result['offset']}")
+    print_info(f"consumer '{name}' will resume at offset {result['offset']}")
 
 
 @ctl_command()

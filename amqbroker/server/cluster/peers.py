@@ -285,9 +285,7 @@ class Peers:
             if len(self._last_refusals) > REFUSED_HOSTS_MAX:
                 self._last_refusals.clear()
             self._last_refusals[host] = reason
-            logger.warning(
-                "refused a connection between nodes with %s: %s", connection.address, reason
-            )
+            logger.warning("refused a cluster connection with %s: %s", connection.address, reason)
 
 
 def _host_of(connection: PeerConnection) -> str:

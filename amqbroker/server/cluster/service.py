@@ -270,8 +270,9 @@ class ClusterService:
         found = [KeyReader(key).name() for key, _ in config_differences(self._runner.node.broker)]
         if found:
             logger.warning(
-                "the configuration file differs from the cluster in these users and virtual hosts: "
-                "%s. The cluster's settings are used. `amqbroker ctl reload` applies the file",
+                "these users and virtual hosts differ between the configuration file and the "
+                "cluster: %s. The cluster's settings are used. `amqbroker ctl reload` applies the "
+                "file",
                 ", ".join(found),
             )
 

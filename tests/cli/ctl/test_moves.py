@@ -39,7 +39,10 @@ def test_dead_letters_go_back(running: Broker) -> None:
     assert (count(running, "first"), count(running, "second")) == (1, 0)
     invoke(running, "delete_queue", "second")
     done = invoke(running, "move_messages", "dead", "--back")
-    assert done.stdout == "1 message moved\n2 messages skipped: source queue unknown\n"
+    assert done.stdout == (
+        "1 message moved\n"
+        "skipped 2 messages: only a dead letter whose original queue exists can be returned\n"
+    )
 
 
 def test_messages_move_to_another_queue(running: Broker) -> None:

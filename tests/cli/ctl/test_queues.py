@@ -39,6 +39,15 @@ def test_a_queue_in_use_is_paused_and_changed(running: Broker) -> None:
     assert invoke(running, "pause_queue", "nothing").exit_code == 69
 
 
+def test_retry_now_says_that_nothing_is_waiting(running: Broker) -> None:
+    assert invoke(running, "retry_now", "q").stdout == "no messages are waiting for a retry\n"
+
+
+def test_cluster_status_says_that_a_single_broker_is_in_no_cluster(running: Broker) -> None:
+    assert invoke(running, "cluster_status").stdout == "this broker is not in a cluster\n"
+    assert json.loads(invoke(running, "cluster_status", "--json").stdout) == []
+
+
 def test_purge_and_delete(running: Broker) -> None:
     invoke(running, "publish", "q", "m")
     refusal = invoke(running, "delete_queue", "q", "--if-empty")
@@ -46,7 +55,7 @@ def test_purge_and_delete(running: Broker) -> None:
     assert refusal.stderr == "amqbroker: queue 'q' in vhost '/' is not empty\n"
     assert invoke(running, "purge_queue", "q").stdout == "1 message dropped\n"
     assert invoke(running, "delete_queue", "q", "-e", "-u").stdout == (
-        "queue deleted, with 0 messages\n"
+        "queue 'q' deleted; it held 0 messages\n"
     )
     assert invoke(running, "purge_queue", "q").exit_code == 69
 

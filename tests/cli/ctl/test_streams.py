@@ -32,7 +32,7 @@ def rows(running, *words):
 
 
 def test_offsets_are_set_listed_and_deleted(running):
-    assert "continues at offset 7" in invoke(running, "set_stream_offset", "log", "a", "7").output
+    assert "will resume at offset 7" in invoke(running, "set_stream_offset", "log", "a", "7").output
     assert "at offset 10" in invoke(running, "set_stream_offset", "log", "b", "next").output
     assert invoke(running, "delete_stream_offset", "log", "b").exit_code == 0
     listed = [{"stream": "log", "name": "a", "offset": 7, "lag": 3, "consumers": 0}]
@@ -43,8 +43,8 @@ def test_offsets_are_set_listed_and_deleted(running):
         (("set_stream_offset", "log", "", "0"), "must have a name"),
         (("delete_stream_offset", "log", "b"), "no offset for the name 'b'"),
         (("list_stream_offsets", "unknown"), "there is no queue 'unknown'"),
-        (("get", "log"), "not supported by stream"),
-        (("purge_queue", "log"), "not supported by stream"),
+        (("get", "log"), "cannot get messages from 'log': it is a stream"),
+        (("purge_queue", "log"), "cannot purge 'log': it is a stream"),
     ):
         result = invoke(running, *words)
         assert (result.exit_code != 0, reason in result.output) == (True, True), result.output

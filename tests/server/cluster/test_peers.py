@@ -134,7 +134,7 @@ def test_a_node_with_another_secret_has_one_line(caplog):
             assert not second.cluster.connections
 
     run(test)
-    assert all("refused a connection between nodes with 127.0.0.1:" in m for m in caplog.messages)
+    assert all("refused a cluster connection with 127.0.0.1:" in m for m in caplog.messages)
     assert any("its cluster.secret differs from this node's" in m for m in caplog.messages)
 
 

@@ -547,7 +547,7 @@ def test_random_bytes_on_the_port_for_nodes(pair, watched, sent, why):
         stranger = Stranger(pair)
         stranger.socket.sendall(data)
         assert stranger.is_dropped()
-    watched.expect_log(f"refused a connection between nodes with 127.0.0.1:.*: {why}", start)
+    watched.expect_log(f"refused a cluster connection with 127.0.0.1:.*: {why}", start)
 
 
 def test_a_node_that_dies_in_the_middle_of_a_message(pair, watched):
@@ -606,7 +606,7 @@ def test_a_node_names_the_queues_that_depend_on_it_or_on_others(cluster):
     ch.declare_queue("alone", durable=True)
     ch.declare_queue("orders", durable=True, arguments=QUORUM)
     said = run(first, "check_if_node_is_mirror_sync_critical", code=69)
-    assert "queue 'alone' in vhost '/' has its only copy here" in said
+    assert "queue 'alone' in vhost '/' has its only replica here" in said
     run(second, "check_if_node_is_mirror_sync_critical")
     waited = invoke(str(first.data_dir), "-t", "1", "await_online_synchronized_mirror")
     assert waited.exit_code == 0, waited.output
