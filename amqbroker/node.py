@@ -388,7 +388,7 @@ class Node:
             )
         history, wall_ms = turn.wall_clock.history, turn.wall_ms()
         if self._broker.cluster is not None:
-            # A mirror stores the stamps of other nodes, which must not go unnoticed at a step.
+            # Count the current time as stamped, because a mirror stores the stamps of other nodes.
             wall_ms = turn.wall_clock.stamp_ms(now)
         if history.observe(wall_ms, now) or step != 0:
             for queue in self._broker.all_queues():

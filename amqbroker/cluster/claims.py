@@ -148,8 +148,8 @@ class Claims:
     ) -> None:
         """Keep a client's settlement until the queue's leader acknowledges it.
 
-        This method sends the settlement only if the current leader has no delivery tag for the
-        message. Otherwise the client's remote session has already sent the settlement.
+        If the current leader has a delivery tag for the message, the client's remote session has
+        already sent the settlement. If it has none, as after a failover, this method sends it.
         """
         queue = entry.line.queue
         position = self._send_position_for(queue)

@@ -107,8 +107,8 @@ class Cluster:
     def has_foreign_definitions(self, register: Register) -> bool:
         """Return whether this node has definitions that did not come from the given cluster.
 
-        For a node without a saved register. Damage may have destroyed a member's id too, and then
-        only its name identifies it.
+        This is asked only if the node has no saved register. Damage may also have destroyed the
+        node's id, in which case it is recognised by its name.
         """
         own = self.election.own_member
         if register.lists_node(own.id) or not self._definitions.snapshot():

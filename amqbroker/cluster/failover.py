@@ -84,7 +84,7 @@ class Failover:
         assert before is None or before.term <= placement.term, "the term decreased"
         is_new_term = before is not None and placement.term > before.term
         if queue.stream is not None and placement.eligible:
-            # Readers stay below the checkpoint from now on.
+            # With one replica in sync, readers stop at the checkpoint, so bring it up to date.
             queue.stream.flush()
         queue.placement = placement
         queue.leader = placement.leader

@@ -386,7 +386,7 @@ class DeadLettering(TimerTarget):
             taken.extend(_take_letters(letters, queue))
             if not letters:
                 del self.blocked_letters[target_id]
-        # The dead letters that were behind them may fit.
+        # The dead letters that waited behind the removed ones may fit now.
         self.should_retry = self.should_retry or bool(taken)
         return taken
 

@@ -1,7 +1,7 @@
-"""The rights of a user whose request is still at work: a waiting `get`, a lease or a move.
+"""The rights of a user whose request is still running: a waiting `get`, a lease or a move.
 
-Such work has no connection that the broker could close. It therefore checks repeatedly that its
-user still exists and has its permissions, and that the user's token has not expired.
+Such a request has no connection that the broker could close. It therefore checks repeatedly that
+its user still exists and has its permissions, and that the user's token has not expired.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ def restore_messages(
         if line.log is not None:
             line.next_index = line.offered_index = line.log.next_index
         if queue.stream is None:
-            trust_stored_deadline(queue, _latest_deadline(line, entries), is_copy=False)
+            trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)
             restore_ready(line, entries)
         else:
             # Another replica supplies the lost messages, so their offsets must not be skipped.

@@ -62,7 +62,7 @@ class FailedRoute:
         """Return whether routing one of the dead letters again could have another result."""
         rules = queue.rules
         if rules.dead_letter_exchange is None:
-            # The policy may only be absent while it is being replaced.
+            # Keep waiting: the policy may be absent only because it is being replaced.
             return False
         if (
             not rules.keeps_dead_letters
@@ -164,7 +164,7 @@ class KeptLetters(WaitingMessages):
             del self._routes_by_identity[route.identity()]
 
     def add_to(self, checkpoint: DeadLetterCheckpoint, count_max: i64) -> None:
-        """Record the reasons of up to `count_max` dead letters."""
+        """Add up to `count_max` dead letters to a checkpoint, with the reasons for their deaths."""
         for entry in self.entries.first_n(count_max):
             checkpoint.add(DIED, entry, self._routes[entry.delivery_tag].reason)
 

@@ -60,7 +60,7 @@ class Verifier(TimerTarget):
         self.pass_interval_s = PASS_INTERVAL_S
         self.read_bytes_max: i64 = READ_BYTES_MAX
         self.verified_bytes = 0
-        # The time at which the reads so far no longer exceed the rate.
+        # The time by which the configured rate allows all the reads made so far.
         self._rested_at = broker.now
         self._timer: Timer | None = None
         self._is_reading = False

@@ -62,8 +62,9 @@ DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
 class Route:
     """The cached target queues for one combination of exchange and routing key (an address).
 
-    If `by_headers` is set, `queues` cannot be used and each message must be routed individually. If
-    `is_reply` is set, the routing key is a direct reply-to address.
+    With `needs_per_message_routing`, `queues` cannot be used, because the result depends on each
+    message's headers or the message is traced. If `is_reply` is set, the routing key is a direct
+    reply-to address.
     """
 
     __slots__ = (
@@ -80,7 +81,7 @@ class Route:
         address: bytes,
         exchange: Exchange,
         queues: list[Queue],
-        by_headers: bool,
+        needs_per_message_routing: bool,
         is_reply: bool,
         routing_key: str | None = None,
     ):
@@ -88,7 +89,7 @@ class Route:
         self.exchange = exchange
         self._routing_key = routing_key
         self.queues = queues
-        self.needs_per_message_routing = by_headers
+        self.needs_per_message_routing = needs_per_message_routing
         self.is_reply = is_reply
 
     def routing_key(self) -> str:
@@ -504,17 +505,19 @@ class VirtualHost(QueueHost):
             exchange = self.exchange(decode_name(address[1:end]))
         key_class = exchange.key_class(address, end + 1)
         queues = None if key_class is None else self.class_routes.find(exchange, key_class)
-        by_headers = self.is_traced
+        needs_per_message_routing = self.is_traced
         is_cached = True
         if queues is None:
             result = self.find_queues(exchange, [decode_name(address[end + 1 :])], None)
             queues = list(result.queues.values())
-            by_headers = by_headers or result.depends_on_headers
+            needs_per_message_routing = needs_per_message_routing or result.depends_on_headers
             if key_class is not None and not result.is_indirect:
                 self.class_routes.add(exchange, key_class, queues)
         else:
             is_cached = len(self.routes) < CLASS_ROUTES_ADMITTED_MAX
-        route = Route(address, exchange, queues, by_headers, is_reply_address(address))
+        route = Route(
+            address, exchange, queues, needs_per_message_routing, is_reply_address(address)
+        )
         if is_cached:
             if len(self.routes) >= ROUTES_MAX:
                 self.routes = {}

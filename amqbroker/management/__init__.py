@@ -1,4 +1,6 @@
-"""Administrative operations on a running broker: users, policies, listings and definitions.
+"""The pure operations behind the commands of admin/: users, policies, listings and definitions.
+
+Despite its name, the `management` setting configures api/, not this package.
 
 The functions take the broker, return synchronously, and raise `ManagementError` for a refused
 request. Those that change something return the journal position at which the change is durable, or

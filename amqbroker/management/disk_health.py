@@ -1,4 +1,4 @@
-"""What operators are told about a node's disk: the figures for status and metrics, and findings."""
+"""The health of a node's disk, as reported in the status, the metrics and the findings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators are told about where messages went (queues/ledger.py)."""
+"""The ledgers (queues/ledger.py), in the form in which commands and the HTTP API report them."""
 
 from __future__ import annotations
 

@@ -97,14 +97,14 @@ class ClockHistory:
         self.trust(log_id, max(wall_ms, max(self.latest_ms, self.set_back_from_ms)) + ttl_ms)
 
     def trust_found(
-        self, log_id: i64, deadline_ms: i64, ttl_ms: i64, wall_ms: i64, *, is_copy: bool
+        self, log_id: i64, deadline_ms: i64, ttl_ms: i64, wall_ms: i64, *, is_from_peer: bool
     ) -> None:
-        """Trust a recovered or copied deadline that is too late for the current TTL.
+        """Trust a deadline, from disk or a peer, that is too late for the current TTL.
 
-        An older release may have lowered the TTL, or another node before this one had a replica. A
+        The TTL may have been lowered under an older release, or before this node had a replica. A
         recorded step explains only the deadlines that this node recovers from its own disk.
         """
-        is_explained = self.set_back_from_ms != 0 and not is_copy
+        is_explained = self.set_back_from_ms != 0 and not is_from_peer
         if not is_explained and deadline_ms - ttl_ms > wall_ms:
             self.trust(log_id, deadline_ms)
 
@@ -128,7 +128,7 @@ class ClockHistory:
         trusted = table["trusted"]
         assert isinstance(trusted, dict), trusted
         if self.set_back_from_ms != 0:
-            # Otherwise `trust_found` finds the deadlines that still exist.
+            # Without a step, `trust_found` rebuilds this table from the recovered deadlines.
             self._trusted_until = {int(key): _integer(value) for key, value in trusted.items()}
 
     def save(self, journal: Journal, wall_ms: i64, now: float, *, is_stopping: bool) -> None:

@@ -296,7 +296,7 @@ class Consumers:
         rivals = [each for each in self.all if each.link_name == name]
         holders = [each for each in rivals if each.unacked > 0] or rivals
         for each in rivals:
-            # With a single active consumer, a standby that is active would stop the queue.
+            # A single active consumer must not be a standby, or the queue would deliver nothing.
             each.is_standby = each is not holders[0] and not self.is_single_active
             if not each.is_standby:
                 each.unblock()

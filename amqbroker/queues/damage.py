@@ -67,7 +67,7 @@ class DiskDamage:
         self.has_lost_records = self.has_lost_records or other.has_lost_records
 
     def count_segment(self, segment: Segment) -> bool:
-        """Mark a segment as damaged, and return whether that is news."""
+        """Mark a segment as damaged, and return whether it was not marked before."""
         if segment.is_damaged:
             return False
         segment.is_damaged = True

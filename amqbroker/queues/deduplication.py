@@ -398,17 +398,17 @@ class DeduplicationCache(TimerTarget):
                 digest = body[offset + DIGEST_OFFSET : offset + RECORD_BYTES]
                 self._load_digest(digest, read_i64_be(body, offset))
                 offset += RECORD_BYTES
-        self._trust_loaded_deadlines(is_copy=False)
+        self._trust_loaded_deadlines(is_from_peer=False)
         self._evict_batch()
 
-    def _trust_loaded_deadlines(self, *, is_copy: bool) -> None:
+    def _trust_loaded_deadlines(self, *, is_from_peer: bool) -> None:
         queue = self._queue
         queue.turn.wall_clock.history.trust_found(
             -queue.id,
             self._unknown_types_until,
             queue.rules.cache_ttl_ms,
             queue.turn.wall_ms(),
-            is_copy=is_copy,
+            is_from_peer=is_from_peer,
         )
 
     def _load_digest(self, digest: bytes, deadline: i64) -> None:
@@ -678,7 +678,7 @@ class DeduplicationCache(TimerTarget):
                 self._pending_persistent.write(record)
                 self._schedule_write()
             offset += RECORD_BYTES
-        self._trust_loaded_deadlines(is_copy=True)
+        self._trust_loaded_deadlines(is_from_peer=True)
 
 
 def _is_exempt_from_deduplication(message: Message) -> bool:

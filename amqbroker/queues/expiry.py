@@ -68,13 +68,13 @@ def due_ms(queue: Queue, entry: QueueEntry) -> i64:
     return history.deadline_ms(entry.expires_at, ttl_ms, turn.wall_ms(), turn.now)
 
 
-def trust_stored_deadline(queue: Queue, expires_at: i64, *, is_copy: bool) -> None:
-    """Keep `due_ms` from shortening a recovered or copied deadline that came from a longer TTL."""
+def trust_stored_deadline(queue: Queue, expires_at: i64, *, is_from_peer: bool) -> None:
+    """Keep `due_ms` from shortening a deadline, from disk or a peer, that a longer TTL made."""
     if expires_at != 0:
         turn, ttl_ms = queue.turn, queue.rules.message_ttl_ms
         ttl_ms = 0 if ttl_ms == NO_LIMIT else ttl_ms
         turn.wall_clock.history.trust_found(
-            queue.id, expires_at, ttl_ms, turn.wall_ms(), is_copy=is_copy
+            queue.id, expires_at, ttl_ms, turn.wall_ms(), is_from_peer=is_from_peer
         )
 
 

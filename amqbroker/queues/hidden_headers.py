@@ -1,5 +1,5 @@
 """The headers that are stored with a message but hidden from clients: BCC, the link id, and
-the escaped form of odd headers.
+escaped headers (wire/escaped_headers.py).
 
 Searching every delivery for them would be slow. Code that adds a message to a queue therefore calls
 `Queue.enable_header_hiding` if the message may have a hidden header.

@@ -126,7 +126,7 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
         ledger._tally = Tally()
     ledger._tally.add(reason, count)
     if not (queue.is_delay_queue and reason is reasons.MOVED):
-        # A delayed message's hops are internal.
+        # Leaving an internal delay queue is not a removal from the node's point of view.
         turn.ledger.totals.add(reason, count)
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
     if is_unexpected and queue.vhost is not None:

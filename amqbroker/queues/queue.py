@@ -521,6 +521,17 @@ class Queue:
         """Run one pass of the delivery loop. Return whether work remains."""
         return self._deliver_ready() if self.stream is None else self.stream.deliver()
 
+    # An example of a pass. The queue has a length limit of 1 and holds m1, which has expired. In
+    # this turn, m2 to m6 have arrived. Consumer A has room for two messages, and B for one.
+    #
+    #     step                                       ready afterwards
+    #     `drop_expired` drops m1                    m2 m3 m4 m5 m6
+    #     m2 goes to A, m3 to B, and m4 to A         m5 m6
+    #     no consumer has room, so the loop ends     m5 m6
+    #     `drop_undelivered` applies the limit       m6
+    #
+    # The limit comes last, so that it drops no message that a consumer could have taken. A queue
+    # without expiry, limits or groups has no pruner, and performs only the two middle steps.
     def _deliver_ready(self) -> bool:
         line = self.line
         has_priorities = self.priority_lines is not None

@@ -452,7 +452,7 @@ def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) ->
     backlog = log.backlog if log is not None else None
     last = last_held
     if backlog is not None and backlog.segments:
-        # Even if clients hold all its messages, a rejected one must be read from it.
+        # Keep the backlog even if clients hold all its messages: a rejected one is read again.
         line.backlog = backlog
     if backlog is not None and backlog.unread > 0:
         line.ready.recover(backlog.unread, backlog.next_index)

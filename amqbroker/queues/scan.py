@@ -44,16 +44,18 @@ END: Final = 4
 @final
 class ScannedMessage:
     """A message that a scan has reached. `message` includes the body even if the entry is paged
-    out. `is_new` is False if the scan has visited it before.
+    out. `is_first_visit` is False if the scan has visited it before.
     """
 
     __slots__ = ("due_at", "entry", "is_first_visit", "message", "state")
 
-    def __init__(self, entry: QueueEntry, message: Message, state: str, is_new: bool) -> None:
+    def __init__(
+        self, entry: QueueEntry, message: Message, state: str, is_first_visit: bool
+    ) -> None:
         self.entry = entry
         self.message = message
         self.state = state
-        self.is_first_visit = is_new
+        self.is_first_visit = is_first_visit
         # If a delayed message was taken, the time at which its delay would have ended.
         self.due_at = 0.0
 
@@ -170,7 +172,7 @@ class QueueScan(ReadHandler):
             queue.wake()
 
     def is_head_known(self) -> bool:
-        """Return whether the scan can continue after returning HEAD."""
+        """Return whether the scan can continue after returning AWAITING_HEAD."""
         return not self._awaits_commit() and self._queue.first_line().is_head_loaded()
 
     def is_reading(self) -> bool:

@@ -149,9 +149,10 @@ class Channel(Holder):
         self.waiting_position: i64 = 0
         self.waiting_reply: bytes = b""
         self.committing = False
-        # The request that is waiting for a message while `waiting_position` is ON_DISK.
+        # The request that is waiting for a message while `waiting_position` is WAITING_FOR_DISK.
         self.waiting_get: WaitingGet | None = None
-        # The command that another node is executing while `waiting_position` is OTHER_NODE.
+        # The command that another node is executing while `waiting_position` is
+        # WAITING_FOR_OTHER_NODE.
         self.remote_command: RemoteCommand | None = None
         self.deferred_commands: list[object] = []
         self.deferred_bytes: i64 = 0
@@ -217,7 +218,8 @@ class Channel(Holder):
         On a proxy channel, an unknown name redirects the command to the controller instead, because
         this node may not have learned of the queue yet.
 
-        Only the links of administrators find delay queues, which a rollback has to empty.
+        An internal delay queue is found only for an administrator's link, because `ctl migrate
+        --rollback` empties it with a shovel.
         """
         if self.client.user.source == LINK_USER and (delayed := self.vhost.find_delay_queue(name)):
             return delayed

@@ -54,7 +54,7 @@ OVERHEAD_BYTES: Final = 200
 COMMANDS_PER_CHUNK_MAX: Final = 256
 # The input of a closed connection is parsed in pieces of this size.
 PARSE_BYTES: Final = 8192
-# The work that is spent on parsing at the moment when a connection closes.
+# The work units spent on parsing as soon as a connection closes. Later turns parse the rest.
 INITIAL_PARSE_WORK: Final = 2048
 # The work of parsing a piece, in addition to that of its commands.
 PIECE_PARSE_WORK: Final = 8
@@ -62,8 +62,8 @@ CHECK_INTERVAL_S: Final = 0.05
 # After a pause in reading, new input may have been waiting in the socket. It is dated to the start
 # of the pause until reading has continued for this many seconds.
 CATCH_UP_S: Final = 1.0
-# `ReadAhead.flush` gives up after this many attempts without progress, since the next command must
-# then be waiting for something other than the publish limit.
+# The number of attempts without progress after which `flush` stops. The next command is then
+# waiting for something other than the publish limit.
 FLUSH_ATTEMPTS_MAX: Final = 1024
 
 

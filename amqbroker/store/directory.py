@@ -308,7 +308,8 @@ class JournalFiles:
                 else:
                     disk.delete(name)
             except DiskError:
-                # A repair also deletes the files that have disappeared.
+                # A missing file is no error, because a repair also lists the files that have
+                # vanished.
                 if name in disk.list_names():
                     raise
             self._has_unsynced_delete = True

@@ -14,6 +14,18 @@ States of an entry:
 A WRITTEN entry that is superseded by new entries stays REPLACED until they are on disk (see
 replacing.py). A batch that contains a transaction is atomic.
 
+For example:
+
+    append m1 and m2    both return position 7
+    settle m1           it is still PENDING, so it is never written
+    take_batch          batch 7 holds m2
+    append m3           returns position 8, because batch 7 is in flight
+    synced(7)           m2 is durable, and can be confirmed
+    settle m2           it is WRITTEN, so its index joins the settled ranges
+    take_batch          batch 8 holds m3, and m2's range shares its sync
+    synced(8), settle m3
+    take_batch          batch 9 holds only m3's range, and is not synced
+
 Compaction lets old files be deleted. Long-lived entries move to their queue's segments (see
 backlog.py) or, if there are few, are rewritten to the current file (see rewriting.py).
 
@@ -576,7 +588,7 @@ class Journal:
         key = definition.key
         for index, (pending_key, _) in enumerate(self._pending_definitions):
             if pending_key == key:
-                # This value was encoded during the write, and would undo the update.
+                # The pending value was encoded during the write, so it is stale. Replace it.
                 value = definition.encode(int(self.synced_position))
                 self._pending_definitions[index] = (key, value)
         self.health.record_definition(key, self.definitions[key], value)

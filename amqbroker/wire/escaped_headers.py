@@ -35,7 +35,7 @@ VALUE_OFFSET: Final = 22
 
 
 def escape_headers(header: bytes, allows_any_depth: bool) -> bytes:
-    """Return a header that `check_properties` has refused, with its odd headers escaped.
+    """Escape the unsupported headers in a content header that `check_properties` has refused.
 
     Raises 502 if the headers table is malformed. The caller must check the result again.
     """

@@ -35,90 +35,93 @@ class _Unchecked:
 
 
 class ConnectionStart(commands.Connection.Start):
-    """connection.start: 10, 10."""
+    """connection.start (class 10, method 10)."""
 
 
 class ConnectionStartOk(commands.Connection.StartOk):
-    """connection.start-ok: 10, 11."""
+    """connection.start-ok (class 10, method 11)."""
 
 
 class ConnectionSecure(commands.Connection.Secure):
-    """connection.secure: 10, 20."""
+    """connection.secure (class 10, method 20)."""
 
 
 class ConnectionSecureOk(commands.Connection.SecureOk):
-    """connection.secure-ok: 10, 21."""
+    """connection.secure-ok (class 10, method 21)."""
 
 
 class ConnectionTune(commands.Connection.Tune):
-    """connection.tune: 10, 30."""
+    """connection.tune (class 10, method 30)."""
 
 
 class ConnectionTuneOk(commands.Connection.TuneOk):
-    """connection.tune-ok: 10, 31."""
+    """connection.tune-ok (class 10, method 31)."""
 
 
 class ConnectionOpen(_Unchecked, commands.Connection.Open):
-    """connection.open: 10, 40."""
+    """connection.open (class 10, method 40)."""
 
 
 class ConnectionOpenOk(_Unchecked, commands.Connection.OpenOk):
-    """connection.open-ok: 10, 41."""
+    """connection.open-ok (class 10, method 41)."""
 
 
 class ConnectionClose(commands.Connection.Close):
-    """connection.close: 10, 50."""
+    """connection.close (class 10, method 50)."""
 
 
 class ConnectionCloseOk(commands.Connection.CloseOk):
-    """connection.close-ok: 10, 51."""
+    """connection.close-ok (class 10, method 51)."""
 
 
 class ConnectionBlocked(commands.Connection.Blocked):
-    """connection.blocked: 10, 60."""
+    """connection.blocked (class 10, method 60)."""
 
 
 class ConnectionUnblocked(commands.Connection.Unblocked):
-    """connection.unblocked: 10, 61."""
+    """connection.unblocked (class 10, method 61)."""
 
 
 class ConnectionUpdateSecret(commands.Connection.UpdateSecret):
-    """connection.update-secret: 10, 70."""
+    """connection.update-secret (class 10, method 70)."""
 
 
 class ConnectionUpdateSecretOk(commands.Connection.UpdateSecretOk):
-    """connection.update-secret-ok: 10, 71."""
+    """connection.update-secret-ok (class 10, method 71)."""
 
 
 class ChannelOpen(_Unchecked, commands.Channel.Open):
-    """channel.open: 20, 10."""
+    """channel.open (class 20, method 10)."""
 
 
 class ChannelOpenOk(_Unchecked, commands.Channel.OpenOk):
-    """channel.open-ok: 20, 11. The reserved argument is "" as in RabbitMQ, not pamqp's "0"."""
+    """channel.open-ok (class 20, method 11).
+
+    The reserved argument is "" as in RabbitMQ, not pamqp's "0".
+    """
 
     def __init__(self, channel_id: str = "") -> None:
         super().__init__(channel_id)
 
 
 class ChannelFlow(commands.Channel.Flow):
-    """channel.flow: 20, 20."""
+    """channel.flow (class 20, method 20)."""
 
 
 class ChannelFlowOk(commands.Channel.FlowOk):
-    """channel.flow-ok: 20, 21."""
+    """channel.flow-ok (class 20, method 21)."""
 
 
 class ChannelClose(commands.Channel.Close):
-    """channel.close: 20, 40."""
+    """channel.close (class 20, method 40)."""
 
 
 class ChannelCloseOk(commands.Channel.CloseOk):
-    """channel.close-ok: 20, 41."""
+    """channel.close-ok (class 20, method 41)."""
 
 
 class AccessRequest(base.Frame):
-    """access.request: 30, 10. Removed in AMQP 0-9-1; RabbitMQ grants every ticket."""
+    """access.request (class 30, method 10). Removed in AMQP 0-9-1; RabbitMQ grants every ticket."""
 
     __slots__: ClassVar[list[str]] = [  # noqa: RUF023 - in wire order
         "realm",
@@ -160,7 +163,7 @@ class AccessRequest(base.Frame):
 
 
 class AccessRequestOk(base.Frame):
-    """access.request-ok: 30, 11."""
+    """access.request-ok (class 30, method 11)."""
 
     __slots__: ClassVar[list[str]] = ["ticket"]
 
@@ -176,179 +179,179 @@ class AccessRequestOk(base.Frame):
 
 
 class ExchangeDeclare(_Unchecked, commands.Exchange.Declare):
-    """exchange.declare: 40, 10."""
+    """exchange.declare (class 40, method 10)."""
 
 
 class ExchangeDeclareOk(commands.Exchange.DeclareOk):
-    """exchange.declare-ok: 40, 11."""
+    """exchange.declare-ok (class 40, method 11)."""
 
 
 class ExchangeDelete(_Unchecked, commands.Exchange.Delete):
-    """exchange.delete: 40, 20."""
+    """exchange.delete (class 40, method 20)."""
 
 
 class ExchangeDeleteOk(commands.Exchange.DeleteOk):
-    """exchange.delete-ok: 40, 21."""
+    """exchange.delete-ok (class 40, method 21)."""
 
 
 class ExchangeBind(_Unchecked, commands.Exchange.Bind):
-    """exchange.bind: 40, 30."""
+    """exchange.bind (class 40, method 30)."""
 
 
 class ExchangeBindOk(commands.Exchange.BindOk):
-    """exchange.bind-ok: 40, 31."""
+    """exchange.bind-ok (class 40, method 31)."""
 
 
 class ExchangeUnbind(_Unchecked, commands.Exchange.Unbind):
-    """exchange.unbind: 40, 40."""
+    """exchange.unbind (class 40, method 40)."""
 
 
 class ExchangeUnbindOk(commands.Exchange.UnbindOk):
-    """exchange.unbind-ok: 40, 51."""
+    """exchange.unbind-ok (class 40, method 51)."""
 
 
 class QueueDeclare(_Unchecked, commands.Queue.Declare):
-    """queue.declare: 50, 10."""
+    """queue.declare (class 50, method 10)."""
 
 
 class QueueDeclareOk(_Unchecked, commands.Queue.DeclareOk):
-    """queue.declare-ok: 50, 11."""
+    """queue.declare-ok (class 50, method 11)."""
 
 
 class QueueBind(_Unchecked, commands.Queue.Bind):
-    """queue.bind: 50, 20."""
+    """queue.bind (class 50, method 20)."""
 
 
 class QueueBindOk(commands.Queue.BindOk):
-    """queue.bind-ok: 50, 21."""
+    """queue.bind-ok (class 50, method 21)."""
 
 
 class QueuePurge(_Unchecked, commands.Queue.Purge):
-    """queue.purge: 50, 30."""
+    """queue.purge (class 50, method 30)."""
 
 
 class QueuePurgeOk(commands.Queue.PurgeOk):
-    """queue.purge-ok: 50, 31."""
+    """queue.purge-ok (class 50, method 31)."""
 
 
 class QueueDelete(_Unchecked, commands.Queue.Delete):
-    """queue.delete: 50, 40."""
+    """queue.delete (class 50, method 40)."""
 
 
 class QueueDeleteOk(commands.Queue.DeleteOk):
-    """queue.delete-ok: 50, 41."""
+    """queue.delete-ok (class 50, method 41)."""
 
 
 class QueueUnbind(_Unchecked, commands.Queue.Unbind):
-    """queue.unbind: 50, 50."""
+    """queue.unbind (class 50, method 50)."""
 
 
 class QueueUnbindOk(commands.Queue.UnbindOk):
-    """queue.unbind-ok: 50, 51."""
+    """queue.unbind-ok (class 50, method 51)."""
 
 
 class BasicQos(commands.Basic.Qos):
-    """basic.qos: 60, 10."""
+    """basic.qos (class 60, method 10)."""
 
 
 class BasicQosOk(commands.Basic.QosOk):
-    """basic.qos-ok: 60, 11."""
+    """basic.qos-ok (class 60, method 11)."""
 
 
 class BasicConsume(_Unchecked, commands.Basic.Consume):
-    """basic.consume: 60, 20."""
+    """basic.consume (class 60, method 20)."""
 
 
 class BasicConsumeOk(commands.Basic.ConsumeOk):
-    """basic.consume-ok: 60, 21."""
+    """basic.consume-ok (class 60, method 21)."""
 
 
 class BasicCancel(commands.Basic.Cancel):
-    """basic.cancel: 60, 30."""
+    """basic.cancel (class 60, method 30)."""
 
 
 class BasicCancelOk(commands.Basic.CancelOk):
-    """basic.cancel-ok: 60, 31."""
+    """basic.cancel-ok (class 60, method 31)."""
 
 
 class BasicPublish(_Unchecked, commands.Basic.Publish):
-    """basic.publish: 60, 40."""
+    """basic.publish (class 60, method 40)."""
 
 
 class BasicReturn(_Unchecked, commands.Basic.Return):
-    """basic.return: 60, 50."""
+    """basic.return (class 60, method 50)."""
 
 
 class BasicDeliver(_Unchecked, commands.Basic.Deliver):
-    """basic.deliver: 60, 60."""
+    """basic.deliver (class 60, method 60)."""
 
 
 class BasicGet(_Unchecked, commands.Basic.Get):
-    """basic.get: 60, 70."""
+    """basic.get (class 60, method 70)."""
 
 
 class BasicGetOk(_Unchecked, commands.Basic.GetOk):
-    """basic.get-ok: 60, 71."""
+    """basic.get-ok (class 60, method 71)."""
 
 
 class BasicGetEmpty(_Unchecked, commands.Basic.GetEmpty):
-    """basic.get-empty: 60, 72."""
+    """basic.get-empty (class 60, method 72)."""
 
 
 class BasicAck(commands.Basic.Ack):
-    """basic.ack: 60, 80."""
+    """basic.ack (class 60, method 80)."""
 
 
 class BasicReject(commands.Basic.Reject):
-    """basic.reject: 60, 90."""
+    """basic.reject (class 60, method 90)."""
 
 
 class BasicRecoverAsync(commands.Basic.RecoverAsync):
-    """basic.recover-async: 60, 100."""
+    """basic.recover-async (class 60, method 100)."""
 
 
 class BasicRecover(commands.Basic.Recover):
-    """basic.recover: 60, 110."""
+    """basic.recover (class 60, method 110)."""
 
 
 class BasicRecoverOk(commands.Basic.RecoverOk):
-    """basic.recover-ok: 60, 111."""
+    """basic.recover-ok (class 60, method 111)."""
 
 
 class BasicNack(commands.Basic.Nack):
-    """basic.nack: 60, 120."""
+    """basic.nack (class 60, method 120)."""
 
 
 class ConfirmSelect(commands.Confirm.Select):
-    """confirm.select: 85, 10."""
+    """confirm.select (class 85, method 10)."""
 
 
 class ConfirmSelectOk(commands.Confirm.SelectOk):
-    """confirm.select-ok: 85, 11."""
+    """confirm.select-ok (class 85, method 11)."""
 
 
 class TxSelect(commands.Tx.Select):
-    """tx.select: 90, 10."""
+    """tx.select (class 90, method 10)."""
 
 
 class TxSelectOk(commands.Tx.SelectOk):
-    """tx.select-ok: 90, 11."""
+    """tx.select-ok (class 90, method 11)."""
 
 
 class TxCommit(commands.Tx.Commit):
-    """tx.commit: 90, 20."""
+    """tx.commit (class 90, method 20)."""
 
 
 class TxCommitOk(commands.Tx.CommitOk):
-    """tx.commit-ok: 90, 21."""
+    """tx.commit-ok (class 90, method 21)."""
 
 
 class TxRollback(commands.Tx.Rollback):
-    """tx.rollback: 90, 30."""
+    """tx.rollback (class 90, method 30)."""
 
 
 class TxRollbackOk(commands.Tx.RollbackOk):
-    """tx.rollback-ok: 90, 31."""
+    """tx.rollback-ok (class 90, method 31)."""
 
 
 ALL: Final[tuple[type[base.Frame], ...]] = (

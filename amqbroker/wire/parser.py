@@ -464,7 +464,7 @@ class Parser:
             assembly.state = BODY_DUE
 
     def _escape(self, header: bytes) -> bytes:
-        """Escape the odd headers of a message. For a link, return b"" if they are malformed."""
+        """Escape a message's unsupported headers. For a link, return b"" if they are malformed."""
         if self.delivery_channel == 0:
             return escape_headers(header, False)
         try:

@@ -61,5 +61,5 @@ def test_access_request_and_its_reply_have_the_correct_encoding() -> None:
 def test_method_names_follow_the_specification() -> None:
     for each in methods.ALL:
         name = methods.method_name(each.index >> 16, each.index & 0xFFFF)
-        assert str(each.__doc__).startswith(f"{name}: ")
+        assert str(each.__doc__).startswith(f"{name} (class ")
     assert methods.method_name(0, 0) == ""

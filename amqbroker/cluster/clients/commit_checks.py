@@ -10,7 +10,7 @@ If a leader is unreachable or has been replaced, the commit is retried at the ne
 
 A request without a client is for dead letters (capacity_checks.py). If the queue has no room for
 even one of them, the leader replies a second time, with UNDECIDED, as soon as it has. Release 0.4
-neither sends nor heeds that reply.
+never sends that reply, and ignores it.
 """
 
 from __future__ import annotations

@@ -527,7 +527,8 @@ class Forwarding(ReplicaCountListener):
             del incoming.started_queues[publish.queue_id]
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
         elif publish.flags & (RESENT | IGNORE_LIMITS) != 0 and leaders.has_too_few_replicas(queue):
-            # The sender may have received the report of too few replicas before it sent this.
+            # Report the shortage again: the sender may have handled the first report before it
+            # sent this publish.
             self._send_integers(node, protocol.TOO_FEW_REPLICAS, queue.id, 1)
         elif self.queue_acks is not None:
             self.queue_acks.record(node, queue, number)

@@ -164,7 +164,7 @@ class PublishBuffer:
             self._first_attached_position = publish.position
 
     def _insert(self, publish: PendingPublish) -> None:
-        """Put a local publish before those that its admission caused, such as traces."""
+        """Insert a publish by its number, ahead of any traces that its admission has published."""
         place = len(self.publishes)
         while place > 0 and self.publishes[place - 1].number > publish.number:
             place -= 1

@@ -356,7 +356,8 @@ class DefinitionLog:
     def mark_diverged(self, committed: Version = DIVERGED) -> None:
         """Mark the local definitions as diverged, so that this node gets a snapshot.
 
-        They still include the `committed` version, which makes this node a witness for it.
+        They still include all changes up to version `committed`, so this node remains a witness
+        for that version (membership/witnesses.py).
         """
         self.committed_before_diverging = committed
         self._invalidate(DIVERGED)

@@ -121,7 +121,7 @@ class Election:
         self.witnesses = Witnesses(me.id)
         # The verdict (witnesses.py) on which this node last proposed itself as the controller.
         self.last_verdict = ELECT
-        # Whether that was a forced recovery in which this node knew every delivered stream offset.
+        # Whether that verdict was REPLACE, and this node knew every delivered stream offset.
         self.knows_all_offsets = False
         # Whether the node that it replaced merely had older definitions. That needs no disk fault:
         # a controller that fails can leave an uncommitted change which its successor never saw.
@@ -131,8 +131,7 @@ class Election:
         self.leaving_nodes: dict[str, bool] = {}
         self._register_read_at = -POLL_INTERVAL_S
         self._controller_verified_at = now
-        # The highest value that `last_controller_contact` has returned. It is kept because that
-        # method's result can decrease when this node is removed or changes role.
+        # The latest controller contact. Unlike `last_controller_contact`, it never decreases.
         self._last_contact_at = now
         self._proposed_at = now
         self._controller_vacant_since = -1.0
@@ -391,8 +390,8 @@ class Election:
         self._propose(proposal, now)
 
     def record_unshared_offsets(self) -> bool:
-        """Warn the witnesses of a lone controller, through the register, that its streams continue
-        without them. Return whether they may do so yet.
+        """Have the register record that this node, the only member, may deliver stream offsets
+        that its witnesses lack. Return whether it is recorded, so that delivery may begin.
         """
         register = self.register
         assert register is not None

@@ -5,8 +5,8 @@ Each node times its own journal writes, so a slow network or a busy process is n
     FAST --one write of 0.5 s--> SUSPECT --two writes of 1 s--> SLOW
 
 While any member's disk is not FAST, every node confirms publishes queue by queue
-(clients/queue_acks.py). So it does while a member is silent, because a node that writes on its
-event loop cannot report until the write ends. A SLOW node also leaves the in-sync sets that can
+(clients/queue_acks.py). The same applies while a member is silent, because a node that writes on
+its event loop cannot report until the write ends. A SLOW node also leaves the in-sync sets that can
 spare it (replication/leader.py).
 
 A disk is FAST again after 10 s without a long write. A SLOW disk may have nothing to write, so it

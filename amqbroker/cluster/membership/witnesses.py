@@ -58,7 +58,7 @@ class Witnesses:
         """Decide what this node may do, given that the cluster has no controller.
 
         `replaced` lists the nodes that have returned with an empty disk. They are not awaited.
-        They are no witnesses either, because the disk may merely not be mounted.
+        They do not count as witnesses either, because the disk may merely not be mounted.
         """
         self.awaited_nodes = None
         is_member, is_protected = self._own_id in register.members, _is_protected(register)
@@ -75,7 +75,8 @@ class Witnesses:
                 return WAIT
             is_newest = self._is_newest(register, witnesses)
             if is_member:
-                # It is enough to be as new as one witness, so a newer one has uncommitted changes.
+                # Being as new as one witness is enough: a newer witness only adds uncommitted
+                # changes.
                 has_witness = any(
                     version <= self.own_version and version[0] > 0 and node in witnesses
                     for node, version in self.peer_versions.items()

@@ -242,7 +242,8 @@ class CatchUp(Transfer):
     def may_end(self, position: i64) -> bool:
         """Return whether the mirror has stored all messages.
 
-        It then erases the record of its gap, which even a full disk accepts.
+        The catch-up must not end earlier. The mirror then deletes the record of its gap, and a
+        full disk would accept that deletion without the messages.
         """
         connection = self.mirror.connection
         if self._done_position == 0 and self.is_done():

@@ -217,7 +217,7 @@ class MirroredQueues:
             return
         if append.is_catch_up:
             replica.caught_up_to = append.index
-            trust_stored_deadline(replica.line.queue, append.expires_at, is_copy=True)
+            trust_stored_deadline(replica.line.queue, append.expires_at, is_from_peer=True)
         self._publish_numbers.record_replicated(
             append.queue_id,
             append.source_id,

@@ -117,8 +117,10 @@ class Placements:
             self._commits.propose(changes)
 
     def _keeps_offsets(self, queue: Queue, placement: Placement) -> bool:
-        """Return whether a stream's offsets stay consecutive, because this node replaces a lone
-        controller that could deliver only what a second replica had, or that shows no damage.
+        """Return whether a stream's offsets can stay consecutive after a forced recovery.
+
+        They can if this node replaces a lone controller that either shows no damage, or could
+        deliver only the messages that a second replica had.
         """
         election = self._nodes.election
         return election.knows_all_offsets and (
@@ -472,7 +474,7 @@ class Placements:
             self.rules_changed(queue)
             return None
         if self._is_damaged(changed.leader, queue):
-            # With fewer sources, the damaged leader may have to continue by force.
+            # Decide again: without another source, the damaged leader must continue as it is.
             self.rules_changed(queue)
         return changed
 
@@ -537,7 +539,7 @@ class Placements:
             # Keep the old in-sync replicas until the new replicas have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         if is_protected and len(in_sync) == 1:
-            # An eligible replica has the only other copy of the confirmed messages.
+            # Keep the eligible replicas: no other node has the confirmed messages.
             is_gone = self.succession.is_gone
             nodes += [each for each in placement.sources() if not (each in nodes or is_gone(each))]
         return nodes

@@ -53,7 +53,7 @@ REPAIRS_WITH_KEPT_FILES: Final = 3
 
 @final
 class Repair:
-    """One local replica that is in doubt or is catching up."""
+    """One local replica that is not trusted, or is catching up."""
 
     __slots__ = ("followed_term", "is_set_aside", "queue", "resume_position", "state")
 
@@ -126,7 +126,7 @@ class Repairs:
     # Changes of the placement.
 
     def queue_created(self, queue: Queue, from_snapshot: bool) -> None:
-        """Doubt a replica whose definition was not on disk when this node started."""
+        """Distrust a replica whose definition was not on disk when this node started."""
         placement = queue.placement
         if placement is None:
             return
@@ -137,7 +137,7 @@ class Repairs:
             self._doubt_after_restart(queue)
 
     def first_placement_applied(self, queue: Queue) -> None:
-        """Doubt a queue that was unreplicated according to the disk at startup."""
+        """Distrust the replica of a queue that the disk described as unreplicated at startup."""
         if not self._states.has_reported():
             self._doubt_after_restart(queue)
 
@@ -171,7 +171,7 @@ class Repairs:
                 queue=queue.name,
             )
         if queue.id in self.by_queue_id:
-            # The record must not be removed without the messages that follow its gaps.
+            # The record's deletion must reach the disk together with the messages after its gaps.
             self._broker.journal.make_atomic()
         self.forget(queue.id)
 
@@ -220,7 +220,7 @@ class Repairs:
         return found is None or found.resume_position <= journal.synced_position
 
     def catch_up_began(self, queue: Queue) -> None:
-        """Keep the state of a doubted replica from advancing before its catch-up is complete."""
+        """Keep the state of a distrusted replica from advancing before its catch-up is complete."""
         if queue.id in self.by_queue_id:
             self.gap_changed(queue)
 

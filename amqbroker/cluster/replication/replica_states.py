@@ -1,9 +1,9 @@
-"""What each node says about the replicas that it cannot vouch for.
+"""The reports in which each node lists its replicas that may be incomplete.
 
 A replica is trusted while its node keeps running, because the node knows what it has stored. After
-a restart it has only its disk's word, until a leader has brought it up to date. Nodes report such
-replicas to all peers, so that any of them can choose a leader as soon as it becomes the controller
-(succession.py).
+a restart the disk may have lost writes, so the replica is unverified until a leader has brought it
+up to date. Nodes report such replicas to all peers, so that any of them can choose a leader as soon
+as it becomes the controller (succession.py).
 
 A node sends its full list once on each connection, when it has the cluster's definitions, and then
 every change. A replica that is not in the list is trusted.

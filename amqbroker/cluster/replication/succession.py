@@ -118,7 +118,7 @@ class Succession:
             if self._nodes.is_member(node) and self._nodes.is_up(node):
                 state = self._states.state_of(node, queue.id)
                 if state is None or state.condition == TRUSTED:
-                    # The report is about to arrive.
+                    # The node is running, so its report will arrive shortly.
                     return None
                 reports[node] = state
             elif not self.is_gone(node):
@@ -144,7 +144,7 @@ class Succession:
     def _has_timed_out(self, queue: Queue) -> bool:
         election, now = self._nodes.election, self._broker.now
         if election.last_verdict == TAKE_OVER and len(self._nodes.members()) == 1:
-            # This node has already waited as long to become the controller.
+            # This node has already waited out the timeout before it became the controller.
             return True
         waited_s = now - self._waiting_since.setdefault(int(queue.id), now)
         return 0 < election.witnesses.timeout_s <= waited_s

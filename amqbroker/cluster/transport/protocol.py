@@ -126,7 +126,7 @@ IN_SYNC: Final = 39
 # Reports that the sender has lost its replica of a queue. Field: queue id. Sent only by and to
 # nodes older than 0.5.
 REPLICA_LOST: Final = 40
-# Reports the replicas that the sender cannot vouch for, to all nodes. Fields: repeated (queue id,
+# Reports the sender's replicas that may be incomplete, to all nodes. Fields: repeated (queue id,
 # state), as listed in replication/replica_states.py. Ignored by older nodes.
 REPLICA_STATES: Final = 55
 # Asks to reserve a stream's offsets below a limit. Fields: queue id, limit.

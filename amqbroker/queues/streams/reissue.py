@@ -66,6 +66,6 @@ class Reissue:
             return False
         self.reader.close()
         stream.storage.settle(self._first_index, self._last_index, reasons.MOVED)
-        # No crash may leave only some of the originals.
+        # Remove the originals atomically, so that a crash leaves all of them or none.
         stream.storage.journal().make_atomic()
         return True

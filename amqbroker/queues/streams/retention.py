@@ -63,7 +63,8 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
         time_ms = queue.turn.wall_clock.history.arrival_ms(time_ms, now_ms, queue.turn.now)
         follows_step = checkpoint.set_back_from_ms > 0 and offset >= checkpoint.set_back_offset
         if follows_step and checkpoint.set_back_from_ms <= now_ms + TOLERANCE_MS:
-            # The clock has returned, so the stamps that it made meanwhile may be too old.
+            # The clock is back where it was before the step, so the step was probably a mistake,
+            # and the stamps since then are too old.
             time_ms = max(time_ms, checkpoint.set_back_from_ms)
         is_excess = excess > 0 and size <= excess
         if offset >= end or not (is_excess or time_ms + lifetime_ms <= now_ms):

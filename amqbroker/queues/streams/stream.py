@@ -277,8 +277,8 @@ class Stream(TimerTarget):
         """Return the offset below which messages may be shown to clients."""
         queue = self._queue
         end = self.end_offset()
-        is_only_copy = queue.placement is not None and len(queue.placement.eligible) > 0
-        if queue.line.first_uncommitted_index == 0 or is_only_copy:
+        is_only_in_sync = queue.placement is not None and len(queue.placement.eligible) > 0
+        if queue.line.first_uncommitted_index == 0 or is_only_in_sync:
             # A replica that may lead next lacks the newest messages: a mirror of this new leader,
             # or an eligible replica, which takes over if this disk fails.
             end = min(end, self.checkpoint.committed_offset)
@@ -360,7 +360,7 @@ class Stream(TimerTarget):
         queue.is_delivering = True
         if self._reissue is not None and self._reissue.advance():
             self._reissue = None
-            # The copies repeat messages under new offsets.
+            # The reissued messages may already have been delivered under their old offsets.
             self.checkpoint.assume_delivered(self._next_offset)
             # A reader that is inside a segment would continue into the removed originals.
             self.cursors.close_readers()

@@ -249,7 +249,7 @@ class Peers:
             connection.drop()
         except Exception:
             logger.exception(
-                "an internal error closed a connection between nodes: please report this as a bug"
+                "an internal error closed a cluster connection: please report this as a bug"
             )
             connection.drop()
         if connection.peer_id not in self.cluster.connections:

@@ -101,7 +101,7 @@ class Relay:
         return paused + [
             link.status()
             for link in self._links.values()
-            if link.spec == current.get(link.spec.id) and self._belongs_here(link.spec)
+            if link.spec == current.get(link.spec.id) and self._runs_on_this_node(link.spec)
         ]
 
     def idle_status(self, spec: LinkSpec) -> LinkStatus:
@@ -282,7 +282,7 @@ class Relay:
         """Stop the links that should not run here, and start those that should."""
         for link_id, link in list(self._links.items()):
             spec = self._specs.get(link_id)
-            is_wanted = spec == link.spec and self._belongs_here(link.spec)
+            is_wanted = spec == link.spec and self._runs_on_this_node(link.spec)
             if link.phase != FINISHED:
                 if not is_wanted:
                     is_paused = spec is not None and spec.is_paused and not self._is_shutting_down
@@ -303,7 +303,7 @@ class Relay:
                     self._delete(link.spec)
         self.watchers = {}
         for link_id, spec in self._specs.items():
-            if link_id not in self._links and self._belongs_here(spec):
+            if link_id not in self._links and self._runs_on_this_node(spec):
                 self._links[link_id] = Link(self._transports, spec, self._wake)
                 self._links[link_id].wake()
         for link in self._links.values():
@@ -311,7 +311,7 @@ class Relay:
             if is_watching and (queue := local_queue(self._broker, link.spec.destination)):
                 self.watchers.setdefault(queue.id, []).append(link)
 
-    def _belongs_here(self, spec: LinkSpec) -> bool:
+    def _runs_on_this_node(self, spec: LinkSpec) -> bool:
         cluster = self._broker.cluster
         if spec.is_paused or spec.error or self._is_shutting_down:
             return False

@@ -36,8 +36,9 @@ PREFETCH_MAX: Final = 0xFFFF
 # The interval between checks of the source queue, while it is idle and while messages are moving.
 CHECK_INTERVAL_S: Final = 10.0
 BUSY_CHECK_INTERVAL_S: Final = 1.0
-# The time without a delivery after which none is on its way from an empty queue, and from any.
+# After this long without a delivery, none is on its way from a queue that is reported empty.
 EMPTY_QUIET_S: Final = 0.25
+# The same for any other queue.
 QUIET_S: Final = 2.0
 # A version 1 classic queue of RabbitMQ 3 stores its acks only after 200 ms without activity.
 REST_S: Final = 0.6
@@ -60,7 +61,7 @@ class Intake:
         self.subscription: Subscription | None = None
         # The number of ready messages at the last check. None for a stream.
         self.backlog: int | None = None
-        # Whether returning a message to the source does harm.
+        # Whether a requeue at the source costs a delivery attempt or changes the order.
         self.is_fragile = False
         self._broker = broker
         self._spec = spec
@@ -182,7 +183,8 @@ class Intake:
             room = rules.max_length - queue.ready_count()
         if rules.max_length_bytes != NO_LIMIT:
             free = rules.max_length_bytes - queue.ready_bytes()
-            # One message reveals the size, or that an empty queue can never accept it.
+            # Allow one message while their size is unknown. Also allow one if the queue is empty,
+            # so that a message that can never fit is refused instead of awaited.
             fitting = free // size if size else int(free > 0)
             room = min(room, max(fitting, int(queue.ready_count() == 0)))
         return max(room, 0)

@@ -140,7 +140,7 @@ class StreamPosition:
         return False
 
     def on_source_responded(self, now: float) -> None:
-        """Draw conclusions if a verification has had no delivery for some time."""
+        """Move a verification to its next step if nothing has been delivered for SILENCE_S."""
         if self._silent_since is None:
             self._silent_since = now
         if now - self._silent_since < SILENCE_S or self.must_resubscribe:

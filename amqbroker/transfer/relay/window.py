@@ -93,7 +93,7 @@ class Window:
         # A message that is too large or malformed. Neither that message nor any later one enters
         # the window, so none of them is acknowledged.
         self.unreadable: Delivery | None = None
-        # The number of deliveries so far, and of those that the source still awaits an ack for.
+        # The number of deliveries so far, and how many of them are still unacknowledged.
         self.received: i64 = 0
         self.unacknowledged: i64 = 0
         self.largest_body: i64 = 0

@@ -143,7 +143,7 @@ def test_who_sends_what_cannot_be_read_is_dropped(caplog):
         async with connected() as (first, second):
             for text, line in (
                 (b"bad", "it sent a malformed packet: no packet"),
-                (b"bug", "an internal error closed a connection between nodes"),
+                (b"bug", "an internal error closed a cluster connection"),
             ):
                 await until(lambda: are_linked(first, second))
                 before = second.cluster.connections["a"]
