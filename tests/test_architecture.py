@@ -195,6 +195,8 @@ TESTED_BY = {
     "queues/streams/subscription.py": "semantics/test_streams.py",
     "core/startup_damage.py": "management/test_disk_health.py",
     "core/scans.py": "core/test_verification.py",
+    "core/dead_letter_routes.py": "core/test_dead_lettering.py",
+    "core/pending_letters.py": "core/test_dead_lettering.py",
     "core/restore_messages.py": "core/test_recovery.py",
     "core/streams.py": "semantics/test_streams.py",
     "sessions/login.py": "sessions/test_renewal.py",

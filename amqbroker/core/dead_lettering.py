@@ -36,12 +36,11 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
+from amqbroker.core.dead_letter_routes import next_hop, route_letter, vhost_of, without_cycles
 from amqbroker.core.dead_letter_warnings import DeadLetterWarnings
-from amqbroker.core.delay_queues import delay_queue_for, is_shared
-from amqbroker.core.unroutable import record_unroutable
+from amqbroker.core.delay_queues import is_shared
+from amqbroker.core.pending_letters import OutgoingLetter, PendingDeadLetter
 from amqbroker.core.unroutable_letters import FailedRoute, UnroutableLetters
-from amqbroker.core.vhost import VirtualHost
-from amqbroker.exchanges.base import Exchange
 from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
@@ -53,7 +52,6 @@ from amqbroker.queues.dead_letter_checkpoint import (
     store_record,
 )
 from amqbroker.queues.dead_letters import DeadLetter, DeadLetterBuilder, Death
-from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
     DROP_REASONS,
@@ -66,23 +64,13 @@ from amqbroker.queues.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
-from amqbroker.queues.reasons import Reason
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
 from amqbroker.timers import TimerTarget
-from amqbroker.wire.addresses import (
-    BCC_FIELD,
-    CC_FIELD,
-    extra_routing_keys,
-    split_address,
-    without_bcc,
-)
 from amqbroker.wire.escaped_headers import may_have_escaped_headers
-from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -104,81 +92,6 @@ CHECKPOINT_UNROUTABLE_MAX: Final = 16_384
 # The kinds of timers.
 RETRY_TIMER: Final = 0
 CHECKPOINT_TIMER: Final = 1
-
-
-@final
-class PendingDeadLetter:
-    """A discarded entry, which stays in its source queue until all its dead letters are stored.
-
-    `copies_pending` is the number of dead letters that have not reached their target queue yet.
-    `position` is the journal position at which the enqueued dead letters are durable, or REMOVED
-    once the entry has left its source queue. `served` lists the queues that were given a copy, and
-    `served_earlier` the ids of those that got one before a restart or from another leader. If
-    there are none, the entry leaves its queue for `drop_reason`.
-    """
-
-    __slots__ = (
-        "copies_pending",
-        "drop_reason",
-        "entry",
-        "position",
-        "queue",
-        "reason",
-        "sent_letter_keys",
-        "served",
-        "served_earlier",
-    )
-
-    def __init__(self, queue: Queue, entry: QueueEntry, reason: int) -> None:
-        self.queue = queue
-        self.entry = entry
-        self.reason = reason
-        self.served: list[Queue] = []
-        restored = queue.ensure_dead_letters().restored
-        self.served_earlier = [] if restored is None else restored.values_of(COPIED, entry)
-        self.copies_pending: i64 = 1
-        self.drop_reason = reasons.NO_DEAD_LETTER_TARGET
-        self.position: i64 = 0
-        self.sent_letter_keys: list[tuple[int, int]] = []
-
-    def removal_reason(self) -> Reason:
-        """Return the reason under which the source queue's ledger counts the entry."""
-        if self.queue.is_delay_queue:
-            # The exchange counts a delayed message that turns out to be unroutable.
-            return reasons.MOVED
-        return reasons.DEAD_LETTERED if self.served or self.served_earlier else self.drop_reason
-
-    def must_be_kept(self) -> bool:
-        """Return whether the entry must stay in its source queue, because no queue has a copy.
-
-        A copy for another node does not count once its target is deleted: it may not have arrived.
-        """
-        queue = self.queue
-        if not queue.rules.keeps_dead_letters or queue.deleted or self.reason == MAXLEN:
-            return False
-        return not self.served_earlier and all(
-            target.deleted and target.role != SOLE_REPLICA for target in self.served
-        )
-
-
-@final
-class OutgoingLetter:
-    """One copy of a dead letter, addressed to the queue `target`.
-
-    If the queue rejects the copy, the copy is retried if `may_wait` is set and dropped otherwise.
-    `may_be_duplicate` is set if the queue may have received the copy before.
-    """
-
-    __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "target")
-
-    def __init__(
-        self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
-    ) -> None:
-        self.pending = pending
-        self.message = message
-        self.target = target
-        self.may_wait = may_wait
-        self.may_be_duplicate = False
 
 
 @final
@@ -478,13 +391,13 @@ class DeadLettering(TimerTarget):
             pending.drop_reason = DROP_REASONS[reason]
             self._copy_arrived(pending, 0)
             return 1
-        routed = self._route(queue, letter)
-        targets = routed if reason == REJECTED else _without_cycles(letter, routed)
+        routed = route_letter(self._broker, queue, letter)
+        targets = routed if reason == REJECTED else without_cycles(letter, routed)
         if len(targets) < len(routed):
             self._drop_cyclic(pending, letter, routed)
         if restored is not None:
             # The route may have gone since the dead letter began to wait for these targets.
-            awaited = restored.awaited_targets(pending.entry, _vhost_of(queue).queues)
+            awaited = restored.awaited_targets(pending.entry, vhost_of(queue).queues)
             targets = targets + [target for target in awaited if target not in targets]
         if not targets and pending.must_be_kept():
             cyclic = [target.name for target in routed]
@@ -499,8 +412,8 @@ class DeadLettering(TimerTarget):
         """
         pending, queue = refused.pending, refused.target
         letter = self._build(queue, refused.message, MAXLEN)
-        routed = [] if letter is None else self._route(queue, letter)
-        targets = [] if letter is None else _without_cycles(letter, routed)
+        routed = [] if letter is None else route_letter(self._broker, queue, letter)
+        targets = [] if letter is None else without_cycles(letter, routed)
         if not targets and pending.must_be_kept():
             self._warn_and_block(refused)
         elif letter is None:
@@ -555,64 +468,18 @@ class DeadLettering(TimerTarget):
 
     def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
         """Forward a message from a delay queue, without adding an `x-death` record."""
-        message, queues = self._next_hop(queue, message)
+        message, queues = next_hop(self._broker, queue, message)
         position: i64 = 0
         for target in queues:
             position = max(position, self._deliver(pending, message, target, True))
         self._copy_arrived(pending, position)
         return max(len(queues), 1)
 
-    def _next_hop(self, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
-        """Return the message to forward from a delay queue, and its next targets."""
-        vhost = _vhost_of(queue)
-        exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
-        if exchange is None or not exchange.delays:
-            return message, []
-        remaining_ms = remaining_delay_ms(message, self._broker.turn)
-        if remaining_ms > 0:
-            return message, [delay_queue_for(self._broker, vhost, exchange, remaining_ms)]
-        message = without_deadline_header(message)
-        return message, self._route_delayed(vhost, exchange, message)
-
-    def _route_delayed(
-        self, vhost: VirtualHost, exchange: Exchange, message: Message
-    ) -> list[Queue]:
-        header = message.header
-        bcc = extra_routing_keys(header, BCC_FIELD)
-        keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
-        header = without_bcc(header)
-        result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
-        queues = self._broker.target_queues(vhost, result)
-        if not queues:
-            record_unroutable(self._broker.turn, vhost, message, reasons.UNROUTABLE)
-        for queue in queues:
-            if bcc or may_have_hidden_headers(header):
-                queue.enable_header_hiding()
-            if flags_of(header) & EXPIRATION != 0:
-                queue.enable_expiry_checks()
-        return queues
-
-    def _route(self, queue: Queue, letter: DeadLetter) -> list[Queue]:
-        """Return the queues to which the dead-letter exchange of `queue` routes a dead letter."""
-        vhost = _vhost_of(queue)
-        exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
-        if exchange is None:
-            return []
-        message = letter.message
-        if len(letter.keys) == 1:
-            route = vhost.route(message.address)
-            message.address = route.address
-            if not route.needs_per_message_routing:
-                return route.queues
-        header = without_bcc(message.header)
-        result = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
-        return self._broker.target_queues(vhost, result)
-
     def _drop_cyclic(
         self, pending: PendingDeadLetter, letter: DeadLetter, routed: list[Queue]
     ) -> None:
         """Give up the copies for those targets that would form a cycle, and log its path."""
-        if not _without_cycles(letter, routed):
+        if not without_cycles(letter, routed):
             pending.drop_reason = reasons.CYCLE
         for target in routed:
             if letter.deaths.is_cycle(target.name):
@@ -864,20 +731,9 @@ class DeadLettering(TimerTarget):
         self._request_checkpoint(queue)
 
 
-def _vhost_of(queue: Queue) -> VirtualHost:
-    vhost = queue.vhost
-    assert isinstance(vhost, VirtualHost), queue.name
-    return vhost
-
-
 def _has_lasting_id(queue: Queue) -> bool:
     """Return whether no other queue can have this queue's id after a restart."""
     return queue.durable and is_shared(queue.name)
-
-
-def _without_cycles(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:
-    """Return the targets that would not form a dead-letter cycle."""
-    return [target for target in targets if not letter.deaths.is_cycle(target.name)]
 
 
 def _take_letters(letters: list[OutgoingLetter], queue: Queue) -> list[OutgoingLetter]:

@@ -12,7 +12,7 @@ from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.cluster.transport import changes, peer_link
-from amqbroker.core import dead_lettering
+from amqbroker.core import dead_lettering, pending_letters
 from amqbroker.queues import deduplication, groups, limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
@@ -333,7 +333,7 @@ def _omit_unsettled(patch):
 
 def _drop_unroutable(patch):
     """An `at-least-once` queue gives up a dead letter that no queue has."""
-    patch(dead_lettering.PendingDeadLetter, "must_be_kept", lambda self: False)
+    patch(pending_letters.PendingDeadLetter, "must_be_kept", lambda self: False)
 
 
 def _trust_deleted_target(patch):

@@ -1,0 +1,88 @@
+"""Finds the target queues of dead letters, and of messages that leave a delay queue."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from amqbroker.core.delay_queues import delay_queue_for
+from amqbroker.core.unroutable import record_unroutable
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.exchanges.base import Exchange
+from amqbroker.message import Message
+from amqbroker.queues import reasons
+from amqbroker.queues.dead_letters import DeadLetter
+from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
+from amqbroker.wire.addresses import (
+    BCC_FIELD,
+    CC_FIELD,
+    extra_routing_keys,
+    split_address,
+    without_bcc,
+)
+from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.queues.queue import Queue
+
+
+def next_hop(broker: Broker, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
+    """Return the message to forward from a delay queue, and its next targets."""
+    vhost = vhost_of(queue)
+    exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
+    if exchange is None or not exchange.delays:
+        return message, []
+    remaining_ms = remaining_delay_ms(message, broker.turn)
+    if remaining_ms > 0:
+        return message, [delay_queue_for(broker, vhost, exchange, remaining_ms)]
+    message = without_deadline_header(message)
+    return message, _route_delayed(broker, vhost, exchange, message)
+
+
+def _route_delayed(
+    broker: Broker, vhost: VirtualHost, exchange: Exchange, message: Message
+) -> list[Queue]:
+    header = message.header
+    bcc = extra_routing_keys(header, BCC_FIELD)
+    keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
+    header = without_bcc(header)
+    result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
+    queues = broker.target_queues(vhost, result)
+    if not queues:
+        record_unroutable(broker.turn, vhost, message, reasons.UNROUTABLE)
+    for queue in queues:
+        if bcc or may_have_hidden_headers(header):
+            queue.enable_header_hiding()
+        if flags_of(header) & EXPIRATION != 0:
+            queue.enable_expiry_checks()
+    return queues
+
+
+def route_letter(broker: Broker, queue: Queue, letter: DeadLetter) -> list[Queue]:
+    """Return the queues to which the dead-letter exchange of `queue` routes a dead letter."""
+    vhost = vhost_of(queue)
+    exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
+    if exchange is None:
+        return []
+    message = letter.message
+    if len(letter.keys) == 1:
+        route = vhost.route(message.address)
+        message.address = route.address
+        if not route.needs_per_message_routing:
+            return route.queues
+    header = without_bcc(message.header)
+    result = vhost.find_queues(exchange, letter.keys, dict(headers_of(header) or {}), header)
+    return broker.target_queues(vhost, result)
+
+
+def without_cycles(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:
+    """Return the targets that would not form a dead-letter cycle."""
+    return [target for target in targets if not letter.deaths.is_cycle(target.name)]
+
+
+def vhost_of(queue: Queue) -> VirtualHost:
+    """Return the virtual host of a queue."""
+    vhost = queue.vhost
+    assert isinstance(vhost, VirtualHost), queue.name
+    return vhost
