@@ -215,13 +215,13 @@ def extensions() -> list[Extension]:
             multi_file=True,
             group_name=PACKAGE,
         )
+        # The first extension is the shared library; the others are import shims.
+        generated[0].sources = merge_sources(generated[0].sources)
     except (ImportError, SystemExit) as error:
         fall_back(f"mypyc: {error}")
         return []
     for extension in generated:
         extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_OPTIONS]
-    # The first extension is the shared library; the others are import shims.
-    generated[0].sources = merge_sources(generated[0].sources)
     for extension in generated[1:]:
         extension.sources = [with_minimal_header(source) for source in extension.sources]
     return generated
@@ -247,13 +247,21 @@ def write_if_changed(file: Path, code: str) -> str:
     return str(file)
 
 
+def without_deprecated_throw(runtime: str) -> str:
+    """Return mypyc's runtime with THROW. Exit if it has neither THROW nor DEPRECATED_THROW."""
+    patched = runtime.replace(DEPRECATED_THROW, THROW)
+    if THROW not in patched:
+        sys.exit("setup.py cannot patch throw() in this version; use the mypy of constraints.txt")
+    return patched
+
+
 def merge_sources(sources: list[str]) -> list[str]:
     """Merge the C files into HOT_PIECE and a few files of similar size, and return their paths.
 
     Every file includes the same large headers, so fewer files compile faster.
     """
     codes = {Path(source).name: Path(source).read_text() for source in sources}
-    codes["misc_ops.c"] = codes["misc_ops.c"].replace(DEPRECATED_THROW, THROW)
+    codes["misc_ops.c"] = without_deprecated_throw(codes["misc_ops.c"])
     hot = [f"__native_{PACKAGE}___{name.replace('.', '___')}.c" for name in HOT]
     hot += [name for name in codes if not name.startswith("__native")]
     # The hot unit takes longest to compile, so it starts first.
@@ -268,12 +276,25 @@ def merge_sources(sources: list[str]) -> list[str]:
 
 
 class BuildPython(build_py):
-    """A build_py command that records in the package why it is not compiled."""
+    """A build_py command that removes stale files, and records why the package is not compiled."""
 
     def run(self) -> None:
+        if self.editable_mode:
+            super().run()
+            return
+        self.remove_stale_files()
         super().run()
-        if not self.editable_mode:
-            record_reason(Path(self.build_lib))
+        record_reason(Path(self.build_lib))
+
+    def remove_stale_files(self) -> None:
+        """Remove an earlier build's files, or deleted modules would end up in the wheel.
+
+        The current extensions stay, because build_ext rebuilds them only if their C code changed.
+        """
+        current = set(self.get_finalized_command("build_ext").output_paths())
+        for path in list(Path(self.build_lib, PACKAGE).rglob("*")):
+            if path.is_file() and path not in current:
+                path.unlink()
 
 
 def record_reason(directory: Path) -> None:
