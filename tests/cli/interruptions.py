@@ -7,6 +7,7 @@ imports the commands once, and forks for each run.
 from __future__ import annotations
 
 import errno
+import gc
 import json
 import os
 import signal
@@ -82,6 +83,8 @@ def _serve() -> None:
 
     for name in (*PRELOADED, "cli.keys", "config.yaml_tree"):
         import_module(f"amqbroker.{name}")
+    # Otherwise a garbage collection would copy all this memory in each child.
+    gc.freeze()
     for line in sys.stdin:
         arguments, fault, step = json.loads(line)
         reading, writing = os.pipe()

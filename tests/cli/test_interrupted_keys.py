@@ -17,8 +17,9 @@ from amqbroker.store.files import RealDisk
 from amqbroker.store.key_usage import stored_features
 from tests.cli.encrypted_node import NodeFiles
 from tests.cli.interruptions import FULL_DISK, KILL, interrupter
+from tests.support.admin.control import ask
 from tests.support.messages import PERSISTENT
-from tests.support.process import wait_until
+from tests.support.process import BrokerProcess, wait_until
 from tests.support.store.keys import make_key
 
 every_fault = pytest.mark.parametrize("fault", [KILL, FULL_DISK])
@@ -43,6 +44,12 @@ def recovered_from_a_copy(node: NodeFiles, folder: Path) -> list[bytes]:
         if "is not encrypted, but a key is configured" not in str(error):
             raise
     return copy.recover(is_encrypted=False)
+
+
+def uses_old_keys(process: BrokerProcess) -> bool:
+    """Return whether the broker's files or its memory need a key other than the first."""
+    _, *old_keys = ask(process, "status")["result"]["encryption_keys"]
+    return any(key["in_use"] for key in old_keys)
 
 
 @every_fault
@@ -113,10 +120,7 @@ def test_a_command_on_a_running_broker_can_be_interrupted(
             channel.confirm()
             if command == "keys retire":
                 assert node.run("keys rotate").exit_code == 0
-                wait_until(
-                    lambda: node.run("keys list").stdout.count(" in the data") == 1,
-                    "the old keys are unused",
-                )
+                wait_until(lambda: not uses_old_keys(process), "the old keys are unused")
             was_interrupted = interrupt(node.arguments(command), fault, step)
             bodies.append(b"%d" % step)
             channel.publish(bodies[-1], key="q", properties=PERSISTENT)

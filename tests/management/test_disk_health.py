@@ -61,6 +61,13 @@ def api_and_directory(nodes, number):
     return api, Path(nodes._settings[number]["data_dir"])
 
 
+def verify_often(thread):
+    """Shorten the pause between a node's verification passes, which runs on the real clock."""
+    verifier = thread.runner.node.verifier
+    verifier.pass_interval_s = 0.1
+    thread.call(verifier.reschedule)
+
+
 @pytest.fixture
 def broker(tmp_path):
     with testing.broker(data_dir=tmp_path / "data", management=LISTENERS, memory=PAGING) as found:
@@ -73,7 +80,8 @@ def test_an_unreplicated_queue_is_named_before_its_messages_are_lost(broker, tmp
     assert findings_of(api) == {}
     assert "disk damage" not in status_of(tmp_path / "data")
     flip_a_bit(max((tmp_path / "data" / "queues").iterdir()))
-    wait_until(lambda: broker.pass_time(1) or findings_of(api), "the damage is found")
+    verify_often(broker._require_thread())
+    wait_until(lambda: findings_of(api), "the damage is found")
     found = findings_of(api)
     assert {kind: row["severity"] for kind, row in found.items()} == {
         "damaged_queue": "critical",
@@ -102,7 +110,8 @@ def test_a_backup_of_damaged_files_is_made_but_fails_with_a_warning(broker, tmp_
     fill(broker.url, 100)
     assert back_up("intact").exit_code == 0
     flip_a_bit(max((tmp_path / "data" / "queues").iterdir()))
-    wait_until(lambda: broker.pass_time(1) or findings_of(Api(broker)), "the damage is found")
+    verify_often(broker._require_thread())
+    wait_until(lambda: findings_of(Api(broker)), "the damage is found")
     result = back_up("damaged")
     assert result.exit_code == 65
     assert "queue 'orders' in vhost '/' has a damaged segment" in result.stderr
@@ -111,10 +120,12 @@ def test_a_backup_of_damaged_files_is_made_but_fails_with_a_warning(broker, tmp_
 
 def test_a_repaired_file_is_counted(broker, tmp_path):
     api = Api(broker)
+    # The first batch replaces the mark anyway, which would not count as a repair.
+    fill(broker.url, 1)
     (tmp_path / "data" / "journal.last").unlink()
+    verify_often(broker._require_thread())
     wait_until(
-        lambda: broker.pass_time(1) or samples_of(api)["rabbitmq_disk_repairs_total"] == "1.0",
-        "the mark is replaced",
+        lambda: samples_of(api)["rabbitmq_disk_repairs_total"] == "1.0", "the mark is replaced"
     )
     samples = samples_of(api)
     assert float(samples["rabbitmq_disk_verified_bytes_total"]) > 0
@@ -132,11 +143,9 @@ def test_damage_found_at_startup_is_reported_once(tmp_path):
     flip_a_bit(max(data_dir.glob("journal-*")))
     with testing.broker(data_dir=data_dir, management=LISTENERS) as broker:
         api = Api(broker)
+        verify_often(broker._require_thread())
         wait_until(
-            lambda: (
-                broker.pass_time(1)
-                or float(samples_of(api)["rabbitmq_disk_verification_passes_total"]) >= 2
-            ),
+            lambda: float(samples_of(api)["rabbitmq_disk_verification_passes_total"]) >= 2,
             "the directory is verified",
         )
         assert set(findings_of(api)) == {"disk_damage", "records_lost"}
@@ -155,8 +164,9 @@ def test_a_cluster_node_repairs_its_replica_and_its_id_file():
         own_id = id_file.read_text()
         id_file.write_text("damaged")
         flip_a_bit(min((data_dir / "queues").iterdir()))
+        verify_often(nodes._nodes[0])
         wait_until(
-            lambda: samples_of(api)["rabbitmq_disk_repairs_total"] == "2.0", "both are repaired", 15
+            lambda: samples_of(api)["rabbitmq_disk_repairs_total"] == "2.0", "both are repaired"
         )
         assert id_file.read_text() == own_id
         other_api, _ = api_and_directory(nodes, 1)
@@ -189,7 +199,7 @@ def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):
         assert f"set aside      {data_dir}/set-aside-1" in status_of(data_dir)
         assert_firing(tmp_path, samples_of(api), "DataSetAside")
         (data_dir / "set-aside-1").rmdir()
-        wait_until(lambda: "set_aside" not in findings_of(api), "the finding ends", 15)
+        wait_until(lambda: "set_aside" not in findings_of(api), "the finding ends")
 
 
 def test_a_replica_that_awaits_its_repair_is_not_reported_as_unrepairable():

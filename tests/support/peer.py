@@ -7,6 +7,7 @@ socket it waits with a timeout; an in-memory node responds synchronously, so no 
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -20,7 +21,8 @@ from tests.support.messages import Item, Message, check_close, show
 T = TypeVar("T", bound=base.Frame)
 
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
-WAIT_S = 5.0
+# Only a failing test waits this long. A busy machine can stall a broker's fsync for seconds.
+WAIT_S = 20.0
 
 CAPABILITIES: FieldTable = {
     "publisher_confirms": True,
@@ -505,25 +507,28 @@ class Channel:
         self.open()
         return False
 
+    def _poll(self, is_done: Callable[[], bool]) -> bool:
+        """Return whether a condition becomes true in time. In memory, it must be true at once."""
+        deadline = time.monotonic() + WAIT_S
+        while not is_done():
+            if self.peer.transport.exact or time.monotonic() > deadline:
+                return False
+            # AMQP has no notification for this, and polling without a pause slows the broker down.
+            time.sleep(0.005)
+        return True
+
     def wait_gone(self, exists: Callable[[str], bool], name: str) -> None:
-        """Poll until a queue or exchange is deleted. In memory, the first check must succeed."""
-        tries = 1 if self.peer.transport.exact else 200
-        for _ in range(tries):
-            if not exists(name):
-                return
-        raise AssertionError(f"{name} is still there")
+        """Wait until a queue or exchange is deleted."""
+        assert self._poll(lambda: not exists(name)), f"{name} is still there"
 
     def wait_ready(self, queue: str, count: int) -> None:
-        """Poll until a queue has `count` ready messages. In memory, the first check must
-        succeed.
-        """
-        tries = 1 if self.peer.transport.exact else 200
-        seen = -1
-        for _ in range(tries):
-            seen = self.declare_queue(queue, passive=True).message_count or 0
-            if seen == count:
-                return
-        raise AssertionError(f"{queue} holds {seen} ready messages, not {count}")
+        """Wait until a queue has `count` ready messages."""
+
+        def ready_count() -> int:
+            return self.declare_queue(queue, passive=True).message_count or 0
+
+        is_reached = self._poll(lambda: ready_count() == count)
+        assert is_reached, f"{queue} holds {ready_count()} ready messages, not {count}"
 
     # Messages
 

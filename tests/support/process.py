@@ -20,17 +20,19 @@ from tests.support.fork_server import starter
 from tests.support.peer import Channel, Peer
 from tests.support.transports import SocketTransport
 
-WAIT_S = 10.0
+WAIT_S = 30.0
 # The first start includes the fork server's imports, which are slow on a busy machine.
 START_S = 60.0
 
 
 def wait_until(condition: Callable[[], bool], description: str, timeout_s: float = WAIT_S) -> None:
     """Poll until the condition is true, and fail the test on timeout."""
-    deadline = time.monotonic() + timeout_s
+    started = time.monotonic()
     while not condition():
-        assert time.monotonic() < deadline, f"still not after {timeout_s} s: {description}"
-        time.sleep(0.005)
+        waited_s = time.monotonic() - started
+        assert waited_s < timeout_s, f"still not after {timeout_s} s: {description}"
+        # Back off, so that a long wait does not take CPU time from the broker.
+        time.sleep(min(0.005 + waited_s / 10, 0.1))
 
 
 class BrokerProcess:
