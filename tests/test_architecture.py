@@ -302,7 +302,7 @@ def sources(*directories: str) -> list[Path]:
         file
         for directory in directories
         for file in sorted((ROOT / directory).rglob("*.py"))
-        if not {"node_modules", "build", ".venv"}.intersection(file.parts)
+        if not {"node_modules", "build", ".venv"}.intersection(file.relative_to(ROOT).parts)
     ]
 
 
@@ -344,13 +344,21 @@ def nodes_of(tree: ast.Module) -> list[ast.AST]:
     return list(ast.walk(tree))
 
 
+def statements_of(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all statements in a node. This is much faster than visiting the expressions too."""
+    for field in ("body", "handlers", "cases", "orelse", "finalbody"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from statements_of(child)
+
+
 def imports_of(tree: ast.Module, *, for_types: bool = False) -> Iterator[tuple[str, int]]:
     """Yield each imported name (`a.b` for `from a import b`) with its line number.
 
     Imports under `if TYPE_CHECKING` are included only with `for_types`.
     """
     skipped: set[ast.AST] = set()
-    for node in nodes_of(tree):
+    for node in statements_of(tree):
         if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test):
             skipped.update(child for part in node.body for child in ast.walk(part))
         if node in skipped and not for_types:
@@ -429,7 +437,7 @@ def size_problems(text: str) -> list[str]:
     lines = text.count("\n")
     if lines > FILE_LINES_MAX:
         problems.append(f"{lines} lines")
-    for node in nodes_of(parsed(text)):
+    for node in statements_of(parsed(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
             if length > FUNCTION_LINES_MAX:
@@ -531,7 +539,9 @@ def module_problems(file: Path, text: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "file", sources(PACKAGE, "tests", "interop", "fuzz", "benchmarks", "examples"), ids=by_path
+    "file",
+    sources(PACKAGE, "tests", "interop", "fuzz", "benchmarks", "examples", "tools"),
+    ids=by_path,
 )
 def test_files_follow_the_rules(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
@@ -557,7 +567,7 @@ def test_large_classes_have_their_recorded_outside_assignment_counts() -> None:
     counts = dict.fromkeys(ATTRIBUTE_COUNTS, 0)
     for file, text in texts.items():
         for where, home, name, attributes in classes:
-            if file != home:
+            if file != home and f"{name.lower()}." in text:
                 counts[where] += outside_assignments(text, name, attributes)
     assert counts == OUTSIDE_ASSIGNMENT_COUNTS
 
@@ -613,7 +623,7 @@ def test_comments_name_files_that_exist() -> None:
 def test_every_module_is_used() -> None:
     used = set(ENTRY_POINTS)
     for file in MODULES:
-        for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
+        for node in statements_of(ast.parse(file.read_text(encoding="utf-8"))):
             if isinstance(node, ast.Import):
                 used.update(alias.name for alias in node.names)
             elif isinstance(node, ast.ImportFrom):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import re
 from pathlib import Path
 
@@ -15,11 +14,10 @@ TEST = re.compile(r"`(?:(tests(?:/\w+)?): )?(test_\w+)`")
 def names_in(folder: Path) -> set[str]:
     """The test functions in a folder, but those of this module."""
     return {
-        node.name
+        name
         for path in folder.rglob("test_*.py")
         if path != Path(__file__)
-        for node in ast.parse(path.read_text(encoding="utf-8")).body
-        if isinstance(node, ast.FunctionDef) and node.name.startswith("test_")
+        for name in re.findall(r"^def (test_\w+)", path.read_text(encoding="utf-8"), re.MULTILINE)
     }
 
 

@@ -82,9 +82,10 @@ def main(connection: Connection) -> None:
     """Serve requests to fork and reap brokers until the test process exits."""
     for name in IMPORTED:
         import_module(name)
-    with suppress(ModuleNotFoundError):
-        # uvloop is optional.
-        import_module("uvloop")
+    for name in ("uvloop", "amqbroker.server.aes"):
+        # These need optional dependencies.
+        with suppress(ModuleNotFoundError):
+            import_module(name)
     # Otherwise a garbage collection would trigger copy-on-write for all this memory in each broker.
     gc.freeze()
     while True:

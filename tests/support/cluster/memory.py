@@ -288,20 +288,19 @@ class MemoryCluster(Broker):
     def _connect(self):
         busy = False
         for node in self.up():
-            for peer in list(node.node.cluster.connections):
-                other = self.nodes[peer]
-                wire = self._wires.get(frozenset((node.name, peer)))
-                is_cut = frozenset((node.name, peer)) in self.cuts
-                # A peer that has closed its end replies with a reset.
-                is_cut = is_cut or (other.is_up and node.name not in other.node.cluster.connections)
-                # A silent connection times out.
-                is_cut = (
-                    is_cut
-                    or self.now - node.node.cluster.connections[peer].last_received_at
-                    > FAILURE_TIMEOUT_S
-                )
-                if not other.is_up or is_cut or wire != self._wire(node, other):
-                    node.node.cluster.connection_closed(peer, self.now)
+            cluster = node.node.cluster
+            for peer in list(cluster.connections):
+                other, pair = self.nodes[peer], frozenset((node.name, peer))
+                if (
+                    not other.is_up
+                    or pair in self.cuts
+                    # A peer that has closed its end replies with a reset.
+                    or node.name not in other.node.cluster.connections
+                    # A silent connection times out.
+                    or self.now - cluster.connections[peer].last_received_at > FAILURE_TIMEOUT_S
+                    or self._wires.get(pair) != self._wire(node, other)
+                ):
+                    cluster.connection_closed(peer, self.now)
                     busy = True
         for node in self.up():
             for peer in node.node.cluster.addresses():
