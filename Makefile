@@ -4,7 +4,7 @@
 SUITES := clients encryption management ansible puppet beside links migration logins
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster demo test check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
+.PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
 
 # Container images often set this. Tests and benchmarks start many interpreters, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -28,16 +28,13 @@ DEMO := .venv-demo
 REFERENCE := .rabbitmq
 PIP := python -m pip --disable-pip-version-check -q -q
 INSTALL := $(DEV)/bin/$(PIP) install -c constraints.txt
+PYTEST := $(DEV)/bin/python -m pytest --dist worksteal
 # Pins the compiler in pip's isolated build environment. pip before 25.3 reads only the first variable.
 PINNED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 # Pika 1.5 deprecates BlockingConnection, which the examples use because every pika version has it.
 QUIET := -W 'ignore:BlockingConnection is deprecated:DeprecationWarning'
 BENCHMARKS := $(patsubst benchmarks/%.py,%,$(wildcard benchmarks/[a-z]*.py))
 SOURCES := setup.py pyproject.toml $(shell find amqbroker -name '*.py')
-
-# Prints the reason why a wheel was not compiled.
-READ_REASON := 'import sys, zipfile; \
-	print(zipfile.ZipFile(sys.argv[1]).read("amqbroker/interpreted.txt").decode().strip())'
 
 # Recreates an environment that has no pip: its creation was interrupted, or ensurepip was missing.
 environment = $(1)/bin/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(1)
@@ -47,7 +44,9 @@ help:
 	@echo 'make run       install the broker and start it on 127.0.0.1:5672 (compiled, given a C compiler)'
 	@echo 'make cluster   start ZooKeeper and a three-node cluster on loopback'
 	@echo 'make demo      run the examples: work queue, publish/subscribe, Celery task, administration'
-	@echo 'make test      run the tests in parallel'
+	@echo 'make test      run the tests, with a sample of the simulation runs'
+	@echo '                 test-quick  only the fast, deterministic tests'
+	@echo '                 test-long   the other simulation runs'
 	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
 	@echo 'make compile   compile the package in place (make clean reverts this)'
 	@echo 'make sdist     build the source distribution in dist/'
@@ -68,21 +67,9 @@ help:
 	@echo 'make bench     compile and run all benchmarks, or one: ARGS="end_to_end --workloads W1"'
 	@echo 'make clean     remove virtual environments and build output'
 
-# The first run starts an interpreted broker at once and compiles in the background for the next run.
-# The build has its own process group, which is killed when the broker exits. The broker runs in the
-# background so that the shell can forward SIGTERM; Ctrl-C reaches it directly.
 run: | python
-	@if $(MAKE) -sq $(RUN)/.built; then $(MAKE) -s $(RUN)/.ready; else $(MAKE) -s $(RUN)/.started; fi
-	@$(RUN)/bin/amqbroker --version
-	@exec 3<&0; builder=; trap : INT; \
-	if [ -z "$$AMQBROKER_PURE" ] && ! $(MAKE) -sq $(RUN)/.built; then \
-		$(RUN)/bin/python -c 'import os, sys; os.setpgid(0, 0); os.nice(5); os.execvp(sys.argv[1], sys.argv[1:])' \
-			$(MAKE) -s $(RUN)/.built & builder=$$!; \
-	fi; \
-	$(RUN)/bin/amqbroker $(ARGS) <&3 & broker=$$!; trap 'kill $$broker' TERM; \
-	while kill -0 $$broker 2>/dev/null; do code=0; wait $$broker || code=$$?; done; \
-	[ -z "$$builder" ] || kill -- -$$builder 2>/dev/null || true; \
-	exit $$code
+	@$(call environment,$(RUN))
+	@exec $(RUN)/bin/python tools/run.py $(ARGS)
 
 cluster: $(DEV)/.ready
 	@$(DEV)/bin/python -m tests.cluster
@@ -92,7 +79,18 @@ demo: $(DEMO)/.ready
 		PYTHONPATH=$(CURDIR) $(DEMO)/bin/python $(QUIET) examples/$$each.py; done
 
 test: $(DEV)/.collected
-	$(DEV)/bin/python -m pytest -n auto --dist worksteal $(ARGS)
+	$(PYTEST) -n auto -m 'not long' $(ARGS)
+
+# `make check` runs the architecture tests.
+test-quick: $(DEV)/.collected
+	$(PYTEST) -n logical -m 'not (io or slow or long)' --ignore tests/test_architecture.py $(ARGS)
+
+test-long: $(DEV)/.ready
+	$(PYTEST) -n logical -m long tests/sim tests/model $(ARGS)
+
+# Records which tests are io or slow, in tests/durations.txt. Run it interpreted, on an idle machine.
+durations: $(DEV)/.collected
+	$(PYTEST) -n auto -m 'not long' --record-durations $(ARGS)
 
 check: $(DEV)/.ready
 	$(DEV)/bin/ruff format --check .
@@ -134,24 +132,20 @@ interop: $(if $(filter-out $(SUITES),$(SUITE)),,$(SUITE))
 		echo 'unknown SUITE "$(SUITE)"; choose from: $(SUITES)' >&2; exit 2; }
 
 # Each suite is also an unlisted target: `make ansible` is `make interop SUITE=ansible`.
-clients: $(DEV)/.ready
-	$(INSTALL) -r interop/requirements.txt
+clients: $(DEV)/.interop
 	$(DEV)/bin/python -m interop $(ARGS)
 
-beside: $(DEV)/.ready $(REFERENCE)/.ready
-	$(INSTALL) -r interop/requirements.txt
+beside: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m interop.beside $(ARGS)
 	$(DEV)/bin/python $(QUIET) -m interop.definitions
 
 links: $(DEV)/.ready $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/links --pairs=all $(ARGS)
 
-migration: $(DEV)/.ready $(REFERENCE)/.ready
-	$(INSTALL) -r interop/requirements.txt
+migration: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python $(QUIET) -m interop.migration $(ARGS)
 
-logins: $(DEV)/.ready $(REFERENCE)/.ready
-	$(INSTALL) -r interop/requirements.txt
+logins: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)
 
 encryption: $(DEV)/.ready
@@ -160,19 +154,16 @@ encryption: $(DEV)/.ready
 	TEST_ENCRYPTION=1 $(DEV)/bin/python -m tests.model --runs 10
 	TEST_ENCRYPTION=1 $(DEV)/bin/python -m tests.sim --seeds 1
 
-management: $(DEV)/.ready
-	$(INSTALL) -r interop/requirements.txt
+management: $(DEV)/.interop
 	$(DEV)/bin/python $(QUIET) -m interop.management $(ARGS)
 
-ansible: $(DEV)/.ready
-	$(INSTALL) -r interop/rabbitmqctl/requirements.txt
+ansible: $(DEV)/.ansible
 	$(DEV)/bin/python -m interop.rabbitmqctl
 
 puppet: $(DEV)/.ready
 	$(DEV)/bin/python -m interop.rabbitmqctl.puppet $(ARGS)
 
-failures: $(DEV)/.ready
-	$(INSTALL) -r interop/requirements.txt
+failures: $(DEV)/.interop
 	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
 	$(DEV)/bin/python -m interop.failures.disks $(DISKS)
 
@@ -201,6 +192,14 @@ $(DEV)/.ready: pyproject.toml setup.py constraints.txt | python
 	AMQBROKER_PURE=1 $(INSTALL) --config-settings editable_mode=compat -e '.[dev,fast]'
 	touch $@
 
+$(DEV)/.interop: interop/requirements.txt $(DEV)/.ready
+	$(INSTALL) -r $<
+	@touch $@
+
+$(DEV)/.ansible: interop/rabbitmqctl/requirements.txt $(DEV)/.ready
+	$(INSTALL) -r $<
+	@touch $@
+
 # Caches the tests' bytecode once. Otherwise every pytest worker would compile all tests on the first run.
 $(DEV)/.collected: $(DEV)/.ready
 	@for each in 'tests/[!s]*' 'tests/s*'; do \
@@ -218,32 +217,6 @@ $(REFERENCE)/.ready:
 	else \
 		echo "micromamba is not installed; using the system's RabbitMQ instead of 3.13.7"; \
 	fi
-
-# No dependency on the phony target `python`: it would make the `make -q` checks in `run` always fail.
-$(RUN)/.started: $(SOURCES)
-	@echo "$$(date +%T) Installing the broker and its dependencies in $(RUN)"
-	@$(call environment,$(RUN))
-	@$(RUN)/bin/$(PIP) install 'setuptools>=77'
-	@AMQBROKER_PURE=$${AMQBROKER_PURE:-first} PIP_NO_COMPILE=1 $(RUN)/bin/$(PIP) install --no-build-isolation '.[fast,encryption,oauth,proxy]'
-	@touch $@
-	@echo "$$(date +%T) Installed: $(CURDIR)/$(RUN)/bin/amqbroker"
-
-# A stale build/lib would put deleted modules into the wheel. Without a C compiler the wheel is interpreted,
-# and the next `make run` tries again.
-$(RUN)/.built: $(SOURCES) | $(RUN)/.started
-	@echo "$$(date +%T) Compiling the broker for the next start, which takes one to three minutes"
-	@rm -rf build/lib* $(RUN)/wheel
-	@$(RUN)/bin/$(PIP) wheel --no-deps -w $(RUN)/wheel .
-	@if ls $(RUN)/wheel/*-none-any.whl >/dev/null 2>&1; then \
-		echo "$$(date +%T) Not compiled: $$($(RUN)/bin/python -c $(READ_REASON) $(RUN)/wheel/*.whl)"; \
-	else \
-		touch $@; echo "$$(date +%T) Compiled. The next \`make run\` starts the compiled broker."; \
-	fi
-
-$(RUN)/.ready: $(RUN)/.built
-	@PIP_NO_COMPILE=1 $(RUN)/bin/$(PIP) install --force-reinstall --no-deps $(RUN)/wheel/*.whl
-	@touch $@
-	@echo "$$(date +%T) Installed: $(CURDIR)/$(RUN)/bin/amqbroker"
 
 .PHONY: python
 python:

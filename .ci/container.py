@@ -32,8 +32,9 @@ SETTINGS = (
 )
 # The unshare(2) flag for a new network namespace.
 CLONE_NEWNET = 0x40000000
-READY_WITHIN_S = 90
-STOPPED_WITHIN_S = 20
+# Generous, because CI runs this script with a low CPU priority.
+READY_WITHIN_S = 300
+STOPPED_WITHIN_S = 120
 
 
 def run(*command: str | Path) -> None:

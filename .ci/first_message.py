@@ -7,6 +7,7 @@ Run it from outside the checkout, with the Python of an environment that has amq
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import subprocess
@@ -16,7 +17,13 @@ from pathlib import Path
 
 import pika
 
-TIMEOUT_S = 60
+# Generous, because CI runs this script with a low CPU priority.
+TIMEOUT_S = 300
+# Other brokers may be running on this machine.
+FREE_PORTS = {
+    "AMQBROKER_MANAGEMENT_LISTENERS": "127.0.0.1:0",
+    "AMQBROKER_MANAGEMENT_METRICS_LISTENERS": "127.0.0.1:0",
+}
 
 
 def wait_for_port(broker: subprocess.Popen[str]) -> int:
@@ -48,7 +55,10 @@ def main(build: str) -> None:
     signal.alarm(TIMEOUT_S)
     with tempfile.TemporaryDirectory() as directory:
         command = [program, "--bind", "127.0.0.1:0", "--data-dir", directory]
-        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as broker:
+        environment = {**os.environ, **FREE_PORTS}
+        with subprocess.Popen(
+            command, env=environment, stderr=subprocess.PIPE, text=True
+        ) as broker:
             try:
                 round_trip(wait_for_port(broker))
                 broker.terminate()

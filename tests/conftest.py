@@ -14,20 +14,25 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 import amqbroker
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.fixtures"]
+pytest_plugins = ["tests.support.fixtures", "tests.support.markers"]
 
-settings.register_profile("dev", max_examples=50, deadline=None)
-settings.register_profile("ci", max_examples=50, deadline=None, derandomize=True)
-settings.register_profile("night", max_examples=10_000, deadline=None)
+# Hypothesis must not judge by the clock: a busy machine would fail a deterministic test.
+UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
+settings.register_profile("dev", max_examples=50, **UNTIMED)
+settings.register_profile("ci", max_examples=50, derandomize=True, **UNTIMED)
+settings.register_profile("night", max_examples=10_000, **UNTIMED)
 PROFILE = os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else "dev")
 settings.load_profile(PROFILE)
 
 PACKAGE = Path(amqbroker.__file__).parent
+
+# Tests create many objects and little cyclic garbage, so frequent collections only cost time.
+gc.set_threshold(50_000)
 
 
 def _compiled() -> list[tuple[Path, Path]]:
@@ -43,8 +48,11 @@ def _compiled() -> list[tuple[Path, Path]]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Use two workers per core, since many tests wait. Workers cannot share an external broker."""
-    return 0 if config.getoption("--broker-url", default=None) else 2 * (os.cpu_count() or 1)
+    """Use two workers per core for `-n auto`, since many tests wait, and one for `-n logical`."""
+    if config.getoption("--broker-url", default=None):
+        # Workers cannot share an external broker.
+        return 0
+    return (2 if config.option.numprocesses == "auto" else 1) * (os.cpu_count() or 1)
 
 
 def pytest_report_header() -> str:

@@ -118,6 +118,7 @@ def test_unbinding_prunes_the_trie(key: str) -> None:
     assert count_nodes(exchange._root) == 1
 
 
+@pytest.mark.io
 def test_many_hash_wildcards_do_not_cause_exponential_backtracking() -> None:
     hashes = 10
     exchange = make(*(".".join(["#"] * count + ["end"]) for count in range(1, hashes + 1)))
