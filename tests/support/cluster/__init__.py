@@ -1,1 +1,1 @@
-"""Clusters, in memory and as processes."""
+"""Test clusters, either in memory or as separate processes."""

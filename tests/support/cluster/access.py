@@ -16,5 +16,5 @@ def broker(cluster, node):
 
 
 def queue(cluster, node, name="q"):
-    """One node's view of a queue."""
+    """Return the queue object on the given node."""
     return broker(cluster, node).vhosts["/"].queues[name]

@@ -69,7 +69,7 @@ def messages_of(broker, queue_id, has_counts=False):
         for index, entry in copy.entries.items():
             deliveries = entry.deliveries if has_counts else 0
             message = entry.message
-            # A transient message that was read from disk looks like a persistent one.
+            # A transient message that was read from disk is flagged as persistent.
             lasts = message.persistent or not check_properties(message.header) & IS_PERSISTENT
             content = (message.address, message.header, message.body, lasts)
             known = (content, entry.expires_at, deliveries)

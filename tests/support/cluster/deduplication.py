@@ -10,7 +10,7 @@ ONCE = {"x-queue-type": "quorum", "x-message-deduplication": True}
 
 
 def publish(ch, *values):
-    """Publish messages until they are confirmed."""
+    """Publish one message per deduplication id, in confirm mode."""
     ch.confirm()
     for value in values:
         properties = Basic.Properties(headers={"x-deduplication-header": value}, delivery_mode=2)
@@ -19,7 +19,7 @@ def publish(ch, *values):
 
 
 def confirmed(cluster, node, *values):
-    """Publish these on a channel of their own."""
+    """Publish one message per deduplication id on a new channel, and wait for the confirms."""
     ch = channel(cluster, node)
     publish(ch, *values)
     cluster.advance(1.0)

@@ -1,4 +1,4 @@
-"""Faults for the disk of a `MemoryCluster` node, and the steps that tests of them share."""
+"""Disk faults for `MemoryCluster` nodes, and shared steps for the tests that inject them."""
 
 from copy import deepcopy
 

@@ -25,12 +25,12 @@ class ClusterNode(NodeBroker):
         self.name = name
         self.life = 0
         self.is_up = True
-        # The time from which it can connect to other nodes.
+        # The earliest time at which the node can connect to other nodes.
         self.linked_from = 0.0
         # Whether the disk rejects all writes.
         self.disk_is_full = False
         self.is_draining = cluster.front_name == name
-        # The reason for each copy of the data directory that the node has asked for.
+        # The reason for each request by the node to set its data directory aside.
         self.set_aside_reasons = []
         self.can_set_aside = True
         super().__init__()
@@ -123,7 +123,7 @@ class ClusterNode(NodeBroker):
 
 
 class MemoryCluster(Broker):
-    """Simulates the nodes, links, register and clock of a cluster. Clients connect to `front`."""
+    """Simulates a cluster's nodes, network, register and clock. Clients connect to `front`."""
 
     in_memory = True
 
@@ -136,7 +136,7 @@ class MemoryCluster(Broker):
         # The nodes that cannot reach the register.
         self.without_register = set()
         self.cuts = set()
-        # Whether cut links refuse connections, like a firewall, instead of dropping packets.
+        # Whether a network cut refuses connections, like a firewall, or drops packets.
         self.refuses = False
         # The nodes whose processes are paused but keep their connections open.
         self.hung = set()
@@ -170,7 +170,7 @@ class MemoryCluster(Broker):
     def advance(self, seconds):
         """Advance the clock of all nodes."""
         end = self.now + seconds
-        # Steps must be shorter than the link timeout.
+        # Steps must be shorter than the peer connection timeout.
         step = STEP_S if seconds < 60 else 10 * STEP_S if seconds < 600 else 30 * STEP_S
         self.run()
         while self.now < end:
@@ -236,8 +236,9 @@ class MemoryCluster(Broker):
             self.is_busy = False
 
     def wake(self):
-        """Resume the paused nodes. They read from clients and the register before they notice any
-        closed links.
+        """Resume the paused nodes.
+
+        They read from clients and the register before they notice any closed peer connections.
         """
         hung, self.hung = self.hung, set()
         for name in sorted(hung):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 def small_memory(cluster):
-    """Queues go to disk soon, on leaders and mirrors."""
+    """Set low memory limits on all nodes, so that replicas page out early."""
     for node in cluster.nodes.values():
         memory = node.node.broker.memory
         memory.replica_journal_bytes_max = 20_000
@@ -14,7 +14,7 @@ def small_memory(cluster):
 
 
 def without_memory(cluster):
-    """All messages go to disk, on leaders and mirrors."""
+    """Set the memory limits of all nodes to zero, so that replicas page out every message."""
     for node in cluster.nodes.values():
         memory = node.node.broker.memory
         memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_spill_bytes = 0

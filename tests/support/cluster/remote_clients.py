@@ -9,8 +9,10 @@ from tests.support.messages import PERSISTENT
 
 
 def consuming():
-    """A cluster whose nodes `a` and `b` have a queue, a channel of `c`, and the delivery tag of the
-    message that it has from `b`."""
+    """Return a cluster, a channel on `c`, and the tag of an unacked delivery on that channel.
+
+    The queue has replicas on `a` and `b`, and `b` leads it.
+    """
     cluster = MemoryCluster()
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -32,7 +34,7 @@ def publish(ch, key, body=b"m"):
 
 
 def answers(ch):
-    """What came since the last call: ("Ack", 1), or ("Ack", 3, "multiple")."""
+    """Return the confirms since the last call, such as ("Ack", 1) or ("Ack", 3, "multiple")."""
     items = [item for _, item in ch.peer.waiting()]
     ch.peer._inbox.clear()
     return [

@@ -8,7 +8,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def declared(cluster, node, name="q", **arguments):
-    """A mirrored queue that this node leads, and a channel of that node."""
+    """Declare a quorum queue that `node` leads, and return the declaring channel."""
     ch = channel(cluster, node)
     ch.declare_queue(name, durable=True, arguments=QUORUM | arguments)
     cluster.advance(1.0)
@@ -20,7 +20,7 @@ def in_sync(cluster, node="a", name="q"):
 
 
 def bodies(cluster, node, name="q"):
-    """The messages that a node has on disk of a queue, in order."""
+    """Return the message bodies in a node's replica of a queue, in index order."""
     found = queue(cluster, node, name).line.log.observer.entries
     return [found[index].message.body for index in sorted(found)]
 
