@@ -59,6 +59,23 @@ class BrokerDefinitions(Definitions):
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
         snapshot = {change.key: change for change in changes}
+        self._apply_difference(snapshot)
+        # Removing its obsolete bindings may have auto-deleted an exchange that the snapshot has.
+        if self._exchange_is_missing(changes):
+            self._apply_difference(snapshot)
+        drop_orphans(self._broker)
+        self.gateway.awaits_first_snapshot = False
+
+    def _exchange_is_missing(self, changes: list[Change]) -> bool:
+        for change in changes:
+            if change.key[:1] == definitions.EXCHANGE_KIND:
+                reader = definitions.KeyReader(change.key)
+                vhost = self._broker.vhosts.get(reader.name())
+                if vhost is not None and reader.name() not in vhost.exchanges:
+                    return True
+        return False
+
+    def _apply_difference(self, snapshot: dict[bytes, Change]) -> None:
         current = {change.key: change for change in self.snapshot()}
         removed = [
             Change(key, None, change.is_transient)
@@ -77,8 +94,6 @@ class BrokerDefinitions(Definitions):
         ]
         updated.sort(key=_dependency_order)
         self._apply(removed + updated, from_snapshot=True)
-        drop_orphans(self._broker)
-        self.gateway.awaits_first_snapshot = False
 
     def on_pending(self, changes: list[Change], is_snapshot: bool) -> None:
         """Stop mirroring from any queue leader that the pending `changes` will replace, and prepare

@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
+from amqbroker.cluster.broker import BrokerDefinitions
 from amqbroker.core.apply_definitions import is_shared
 from amqbroker.management import policies, users, vhosts
 from tests.support.default_node import hash_of
@@ -95,3 +96,20 @@ def test_a_new_queue_deduplicates_by_an_earlier_policy_whichever_node_leads_it(c
         channel.publish(body, key="q", properties=properties)
     cluster.advance(1.0)
     assert channel.get_bodies("q") == [b"first"]
+
+
+def test_a_snapshot_that_replaces_all_bindings_keeps_an_auto_delete_exchange(cluster):
+    peer = Peer(cluster.nodes["a"].transport())
+    peer.handshake()
+    ch = peer.open_channel()
+    ch.declare_exchange("x", "direct", durable=True, auto_delete=True)
+    ch.declare_queue("q", durable=True)
+    ch.bind("q", "x", "first")
+    broker = cluster.nodes["c"].node.broker
+    definitions = BrokerDefinitions(broker)
+    definitions.gateway = broker.cluster
+    snapshot = definitions.snapshot()
+    ch.bind("q", "x", "second")
+    ch.call(Queue.Unbind(queue="q", exchange="x", routing_key="first"), Queue.UnbindOk)
+    definitions.replace(snapshot)
+    assert [each.key for each in broker.vhosts["/"].exchanges["x"].bindings()] == ["first"]
