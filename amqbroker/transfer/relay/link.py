@@ -21,7 +21,7 @@ from functools import partial
 from typing import Final, final
 
 from amqbroker import log
-from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, PRECONDITION_FAILED
+from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
 from amqbroker.transfer.relay.intake import Intake
@@ -33,6 +33,7 @@ from amqbroker.transfer.relay.spec import LinkSpec, Peer
 from amqbroker.transfer.relay.status import BLOCKED, RUNNING, STARTING, TERMINATED, LinkStatus
 from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, UNLIMITED, Window
 from amqbroker.wire import methods as m
+from amqbroker.wire.commands import Delivery
 
 FIRST_RETRY_DELAY_S: Final = 0.1
 # The time without a confirm after which a link counts as blocked.
@@ -98,6 +99,8 @@ class Link:
         self._is_patient = False
         self._has_returned_messages = False
         self._is_refused = False
+        # The only message in flight when the destination last closed with an error.
+        self._blamed: Delivery | None = None
         # The time of the last confirm, or at which the link began to stop if that is later.
         self._waiting_since = 0.0
         self._serial_until = self._paced_at = 0.0
@@ -220,7 +223,10 @@ class Link:
     def _on_refusal(self, code: int) -> None:
         """Name the message for which the destination has closed the channel."""
         end, delivery = self._destination, self._window.blame()
-        if delivery is None or (code >= 500 and code != FRAME_ERROR):
+        previous, self._blamed = self._blamed, delivery
+        # RabbitMQ reports a message that it cannot parse like a failure of its own.
+        is_repeated = code == INTERNAL_ERROR and delivery is previous
+        if delivery is None or (code >= 500 and code != FRAME_ERROR and not is_repeated):
             return
         self._is_refused = True
         end.error = explain_refusal(end.error, delivery)

@@ -3,20 +3,24 @@
 RabbitMQ then withholds the confirms of the messages before it, although it keeps those messages. To
 avoid repeating them, a link sends a message on its own unless the destination has already accepted
 one that is as large, and one with the same exchange and `user_id`. Among n messages of random size,
-only about ln(n) are larger than all earlier ones.
+only about ln(n) are larger than all earlier ones. RabbitMQ also cannot parse a header whose value
+is NaN or infinite.
 """
 
 from __future__ import annotations
 
+import re
 from typing import Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.frames import FRAME_SIZE_MIN, OVERHEAD
-from amqbroker.wire.properties import USER_ID, flags_of, property_text
+from amqbroker.wire.properties import HEADERS, USER_ID, flags_of, property_text
 
 NAMES_MAX: Final = 10_000
+# The type of a double or a float, and an exponent of all ones. Other bytes match only by chance.
+_NOT_FINITE: Final = re.compile(rb"d[\x7f\xff][\xf0-\xff]|f[\x7f\xff][\x80-\xff]")
 
 
 @final
@@ -36,6 +40,8 @@ class Screening:
         if len(delivery.body) > self._body_bytes or len(header) > self._header_bytes:
             return False
         if flags_of(header) & USER_ID != 0 and property_text(header, USER_ID) not in self._users:
+            return False
+        if flags_of(header) & HEADERS != 0 and _NOT_FINITE.search(header) is not None:
             return False
         return address == self._address or address[: 1 + address[0]] in self._exchanges
 

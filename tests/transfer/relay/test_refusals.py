@@ -2,8 +2,9 @@
 
 import pytest
 from msgspec.structs import replace
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Connection
 
+from amqbroker.wire.methods import encode_method
 from tests.support.links.sites import imitate_rabbitmq, numbers
 from tests.support.odd_headers import LATIN_1, publish_with
 
@@ -40,3 +41,28 @@ def test_a_latin_1_header_name_survives_a_shovel_and_dead_lettering(sites, is_ra
     output = sites.far.peer.transport.output
     assert LATIN_1 in output
     assert b"x-escaped-header" not in output
+
+
+def test_a_message_is_named_once_it_has_caused_two_internal_errors(sites):
+    sites.push()
+    close = encode_method(0, Connection.Close(541, "INTERNAL_ERROR", 0, 0))
+    sites.wires[0].delays_requests = True
+    sites.send(sites.here, [b"m"], properties=Basic.Properties(message_id="m-7"))
+    sites.wires[0].connection.on_data(close)
+    sites.wires[0].transport.close()
+    sites.run()
+    assert not sites.status.is_refused
+
+    def refuse_publishes(wire):
+        if sites.status.pending and b"m-7" in b"".join(pieces := wire.connection.take_output()):
+            wire.connection.on_data(close)
+        elif sites.status.pending and pieces:
+            wire.transport.send(b"".join(pieces))
+        return wire.carry()
+
+    sites.carry = refuse_publishes
+    sites.advance(1.5)
+    assert sites.status.is_refused
+    assert (
+        "INTERNAL_ERROR. The link has stopped at the message with id 'm-7'" in sites.status.reason
+    )

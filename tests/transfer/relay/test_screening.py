@@ -1,5 +1,7 @@
 """A message is familiar only if the destination has accepted one like it."""
 
+import math
+
 import pytest
 
 from amqbroker.transfer.relay.screening import Screening
@@ -27,3 +29,11 @@ def test_a_new_kind_of_message_is_unfamiliar_until_it_is_accepted(odd):
     assert not screening.is_familiar(odd)
     screening.learn(odd)
     assert screening.is_familiar(odd)
+
+
+@pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf])
+def test_a_header_that_is_not_a_finite_number_is_never_familiar(value):
+    screening = Screening()
+    screening.learn(message(headers={"h": value}))
+    assert screening.is_familiar(message(headers={"h": 1.5}))
+    assert not screening.is_familiar(message(headers={"h": value}))
