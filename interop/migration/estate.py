@@ -118,8 +118,10 @@ def fill(address: Address, label: str) -> None:
 
 
 def has_backlogs(address: Address) -> bool:
-    """Return whether the queues hold at least as many messages as `fill` publishes."""
+    """Return whether the queues that `--follow` moves hold as many messages as `fill` publishes."""
     for queue in BACKLOGS:
+        if queue.name in ("dropping", "expiring"):
+            continue
         with channel_to(replace(address, vhost=queue.vhost)) as channel:
             if channel.queue_declare(queue.name, passive=True).method.message_count < queue.count:
                 return False

@@ -11,6 +11,7 @@ from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration import local
 from amqbroker.cli.migration.definitions import topology_of, with_names, without
+from amqbroker.cli.migration.link_values import remote_addresses, stream_start, with_local_ends
 from amqbroker.cli.migration.links import UPSTREAM, Links, describe, links_in, needs_protection
 from amqbroker.cli.migration.queues import Item, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
@@ -35,8 +36,8 @@ class Direction(Protocol):
     def destination_queues(self, *, is_first_look: bool = False) -> Queues:
         """Return the queues of the destination."""
 
-    def definitions(self) -> Item:
-        """Return all definitions of the source."""
+    def definitions(self, vhost: str) -> Item:
+        """Return all definitions of the source, for a migration of `vhost` or of everything."""
 
     def missing_exchange_types(self, definitions: Item) -> set[str]:
         """Return the exchange types for which the destination needs a plugin."""
@@ -69,8 +70,14 @@ class Cutover:
     def destination_queues(self, *, is_first_look: bool = False) -> Queues:
         return local.queues()
 
-    def definitions(self) -> Item:
-        return self._rabbitmq.definitions()
+    def definitions(self, vhost: str) -> Item:
+        document = self._rabbitmq.definitions()
+        links, addresses = links_in(document), self._rabbitmq.own_addresses(self.amqp_url)
+        document["parameters"] = [
+            with_local_ends(item, addresses, vhost) if item in links else item
+            for item in document["parameters"]
+        ]
+        return document
 
     def missing_exchange_types(self, definitions: Item) -> set[str]:
         return set()
@@ -92,9 +99,10 @@ class Cutover:
             for link in links
             if needs_protection(link)
         ]
-        return warnings + [
-            f"{describe(link)} is imported paused: --move-links starts it here" for link in links
+        warnings += [
+            f"{describe(link)} is paused here until --move-links moves it" for link in links
         ]
+        return warnings + _stream_warnings(links)
 
     def import_topology(self, definitions: Item) -> None:
         local.import_definitions(topology_of(definitions))
@@ -113,7 +121,7 @@ class Cutover:
                 )
         if moves:
             links.take_over(found)
-            return remarks
+            return remarks + _address_doubts(found)
         return remarks + [f"{describe(link)} still runs in RabbitMQ" for link in found]
 
     def clean_up(self) -> None:
@@ -159,7 +167,7 @@ class Rollback:
             return self._rabbitmq.queues()
         return queues
 
-    def definitions(self) -> Item:
+    def definitions(self, vhost: str) -> Item:
         return exported_definitions()
 
     def missing_exchange_types(self, definitions: Item) -> set[str]:
@@ -170,7 +178,9 @@ class Rollback:
         adapted = self._adapt(definitions)
         document = adapted.document
         warnings = [f"omitted {text}" for text in adapted.omissions]
-        warnings += [f"RabbitMQ needs the plugin {name}" for name in adapted.required_plugins()]
+        warnings += [
+            f"check that RabbitMQ has the plugin {name}" for name in adapted.required_plugins()
+        ]
         known = {user.get("name") for user in self._rabbitmq.definitions()["users"]}
         for user in [user for user in document["users"] if _NATIVE_HASH in user]:
             outcome = "needs a new password"
@@ -180,6 +190,7 @@ class Rollback:
             warnings.append(f"user '{user['name']}' {outcome}: RabbitMQ cannot read its hash")
         links = links_in(document)
         document["parameters"] = [item for item in document["parameters"] if item not in links]
+        warnings += _stream_warnings([link for link in links if not link.get(_PAUSED)])
         if self._password:
             warnings.append(f"the shovels log in to RabbitMQ as a temporary user, {ROLLBACK_USER}")
         if not dry_run:
@@ -194,7 +205,7 @@ class Rollback:
         running = [link for link in found if not link.get(_PAUSED)]
         if moves:
             links.give_back(found, running)
-            return []
+            return _address_doubts(running)
         return [f"{describe(link)} still runs here: use --move-links" for link in running]
 
     def clean_up(self) -> None:
@@ -230,3 +241,19 @@ class Rollback:
             for vhost in document["vhosts"]:
                 path = f"permissions/{quote(vhost['name'], safe='')}/{ROLLBACK_USER}"
                 self._rabbitmq.send("PUT", path, _EVERYTHING)
+
+
+def _stream_warnings(links: list[Item]) -> list[str]:
+    """Name the shovels whose position is lost, because RabbitMQ neither reports nor accepts one."""
+    return [
+        f"{describe(link)} reads a stream, and starts again at '{start}' when it is moved, which "
+        "repeats or skips messages: set its x-stream-offset first"
+        for link in links
+        if (start := stream_start(link)) is not None
+    ]
+
+
+def _address_doubts(links: list[Item]) -> list[str]:
+    if addresses := ", ".join(remote_addresses(links)):
+        return [f"that none of the moved links' addresses leads to the source: {addresses}"]
+    return []

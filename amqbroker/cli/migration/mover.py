@@ -163,7 +163,9 @@ class Mover:
             self._start(queue, now)
 
     def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
-        queue.is_left_alone = self._must_yield(queue) and queue.source.consumers > 0
+        # A consumer may yet attach at the source, or be waiting there for the dead letters.
+        is_needed_there = queue.source.consumers > 0 or queue.source.can_drop
+        queue.is_left_alone = self._must_yield(queue) and is_needed_there
         limit = queue.source.delivery_limit
         if (
             queue.needs_shovel
@@ -233,18 +235,20 @@ class Mover:
         key, record = queue.key, self._record
         record.put(LEDGERS, key, queue.account.ledger)
         record.save()
-        stream_keys: Item = {}
+        keys: Item = {}
         if queue.source.is_stream:
             marks = [f"{way} {record.get(MARKS, key)}" for way in ("in", "out")]
             mark, skipped = reversed(marks) if self._shovels.is_rollback else marks
-            stream_keys = {"dest-mark": mark, "src-skip-mark": skipped}
-            stream_keys["src-resume-offset"] = queue.offset
+            keys = {"dest-mark": mark, "src-skip-mark": skipped, "src-resume-offset": queue.offset}
             if checksum := record.get(CHECKSUMS[self._offsets], key):
-                stream_keys["src-resume-checksum"] = checksum
+                keys["src-resume-checksum"] = checksum
+        is_here = not self._shovels.is_rollback
+        if is_here and (queue.destination or queue.source).has_any("message-deduplication"):
+            keys["dest-accept-known-ids"] = True
         queue.yields = self._must_yield(queue)
         queue.forwarded, queue.moved_at_start = 0, queue.moved
         queue.is_idle, queue.started_at, queue.busy_at = False, now, now
-        self._shovels.start(key, queue.source, queue.yields, stream_keys)
+        self._shovels.start(key, queue.source, queue.yields, keys)
         queue.has_shovel = True
 
     def _stop(self, queue: QueueProgress, now: float) -> None:

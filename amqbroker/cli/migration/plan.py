@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from amqbroker.cli.common import format_count
@@ -12,6 +12,15 @@ from amqbroker.cli.migration.queues import Item, QueueKey, Queues
 
 DELAYED_TYPE: Final = "x-delayed-message"
 _QUEUE_TYPES: Final = ("classic", "quorum", "stream")
+_TRIMMED: Final = (
+    "message retention will differ in {}: RabbitMQ exceeds max-length-bytes by up to a segment "
+    "(500 MB by default), and amqbroker does not. Raise the limit first to keep all messages"
+)
+_UNLIMITED: Final = (
+    "message retention will differ in {}: amqbroker has no default delivery limit. Set the policy "
+    "key delivery-limit to keep RabbitMQ's"
+)
+_FULL: Final = "not all messages fit into {} at the destination until its consumers make room"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,7 +46,7 @@ class Plan:
         if queue.is_exclusive:
             return "it is exclusive"
         if queue.is_auto_delete:
-            return "it is auto-delete, so an interrupted shovel would delete it"
+            return "it is auto-delete, so a shovel would delete it; let its consumers empty it"
         if queue.type not in _QUEUE_TYPES or key.name.startswith("amq."):
             return "it cannot be imported"
         if not self._may_read(key):
@@ -46,7 +55,10 @@ class Plan:
             return ""
         if self.destination_queues.get(key, queue).has_any("expires"):
             return "it would expire with its messages while it has no consumer; --force moves it"
-        if self._would_overflow(key):
+        destination = self.destination_queues.get(key)
+        if destination and destination.is_stricter_than(queue, "message-ttl"):
+            return "the destination would expire messages earlier; --force moves it"
+        if destination and not destination.rejects_overflow and self._exceeds_limit(key):
             return "the destination would drop messages at its length limit; --force moves it"
         if queue.delivery_limit == 0:
             return "with a delivery limit of 0, any interruption drops messages; --force moves it"
@@ -62,6 +74,7 @@ class Plan:
             if (reason := self.obstacle(key))
         ]
         movable = [key for key in queues if not self.obstacle(key)]
+        lines += self._limit_warnings(movable)
         streams = [key for key in movable if queues[key].is_stream]
         movable = [key for key in movable if not queues[key].is_stream]
         limited: dict[int, list[QueueKey]] = {}
@@ -78,6 +91,7 @@ class Plan:
             key for key in occupied if key in movable and queues[key].has_any("message-ttl")
         ]
         consumed = [key for key in movable if queues[key].consumers]
+        dropping = [key for key in movable if self.follow and queues[key].can_drop]
         rivalry = "consumers at the source compete with the migration in"
         if self.follow:
             rivalry = "messages stay with the source's consumers until the destination has one in"
@@ -85,6 +99,7 @@ class Plan:
             (streams, "stored offsets become invalid, because offsets and ages change in"),
             (expiring, "the message TTL starts again in"),
             (consumed, rivalry),
+            (dropping, "--follow moves nothing until the destination has a consumer in"),
             (
                 [key for key, queue in queues.items() if queue.is_temporary],
                 "subscribers miss messages during their switch, and must themselves declare",
@@ -93,6 +108,32 @@ class Plan:
             if keys:
                 lines.append(f"{text} {name_some(keys)}")
         return lines
+
+    def _limit_warnings(self, keys: list[QueueKey]) -> list[str]:
+        """Name the queues whose limits will work differently at the destination."""
+        queues = {key: self.source_queues[key] for key in keys}
+        trimmed = [
+            key
+            for key, queue in queues.items()
+            # Only RabbitMQ has no ledger, and only it keeps more than its limit.
+            if queue.is_stream and queue.has_any("max-length-bytes") and queue.ledger is None
+        ]
+        unlimited = [
+            key
+            for key, queue in queues.items()
+            if queue.delivery_limit is not None
+            and not self.destination_queues.get(key, queue).has_any("delivery-limit")
+        ]
+        full = [
+            key
+            for key, queue in queues.items()
+            if self.destination_queues.get(key, queue).rejects_overflow and self._exceeds_limit(key)
+        ]
+        return [
+            text.format(name_some(found))
+            for found, text in ((trimmed, _TRIMMED), (unlimited, _UNLIMITED), (full, _FULL))
+            if found
+        ]
 
     def _may_read(self, key: QueueKey) -> bool:
         """Return False if the permissions are known to forbid consuming from a queue."""
@@ -107,11 +148,12 @@ class Plan:
                     return True
         return False
 
-    def _would_overflow(self, key: QueueKey) -> bool:
-        """Return whether the messages of both brokers together exceed a limit that drops some."""
-        destination, queue = self.destination_queues.get(key), self.source_queues[key]
-        if destination is None or queue.is_stream or destination.rejects_overflow:
+    def _exceeds_limit(self, key: QueueKey) -> bool:
+        """Return whether the messages of both brokers together exceed the destination's limit."""
+        queue = self.source_queues[key]
+        if queue.is_stream:
             return False
+        destination = self.destination_queues.get(key, replace(queue, messages=0, size_bytes=0))
         totals = {
             "max-length": (destination.messages or 0) + (queue.messages or 0),
             "max-length-bytes": destination.size_bytes + queue.size_bytes,

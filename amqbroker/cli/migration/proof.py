@@ -31,6 +31,9 @@ _LIMITS: Final = (*_LENGTHS, "message-ttl")
 # The removals that consumers and operators cause, and those after which the message still exists.
 _INTENDED: Final = ("acknowledged", "moved", "rejected", "delivery_limit", "purged", "refused")
 _MEANINGS: Final = {reason.name: reason.meaning for reason in REASONS}
+_DEAD_LETTERED: Final = "dead-lettered here that a consumer at the source might have got"
+_TRIMMED: Final = "removed by the stream's retention here, which the source may still have"
+_UNROUTED: Final = "dead-lettered here without a route, which the source may have had"
 
 
 @final
@@ -46,7 +49,9 @@ class Account:
         # Whether a shovel has failed or a broker was unreachable.
         self.was_interrupted = False
         self._was_left_running = judged_ledger is not None
-        self._seen = self._moved = self._entered = self._dead_lettered = 0
+        self._seen = self._moved = self._entered = 0
+        # The drops that may or may not be losses, by their description in the report.
+        self._doubtful: Counter[str] = Counter()
         self._moved_at = -MOVING_S
         self._first: QueueState | None = None
         self._last: QueueState | None = None
@@ -95,18 +100,15 @@ class Account:
                 count = format_count(missing, "message")
                 doubts.append(f"{count} left the source without being counted here; {explanation}")
             else:
-                cause = "gone from the source after an interruption, without arriving"
+                cause = "in neither broker after an interruption; a crash loses transient messages"
                 self.losses[cause] += missing
         if has_ledger and self.is_count_exact and not self.losses and self._entered < self._moved:
             self.losses["confirmed, but not added to the queue"] += self._moved - self._entered
         if not has_ledger and self._moved:
-            doubts += self._compare_lengths()
-        if self._dead_lettered:
-            count = format_count(self._dead_lettered, "message")
-            doubts.append(
-                f"{count} dead-lettered here that a consumer at the source might have got"
-            )
-        return doubts
+            doubts += self._compare_lengths(source)
+        return doubts + [
+            f"{format_count(count, 'message')} {text}" for text, count in self._doubtful.items()
+        ]
 
     def _explain_shortfall(self, source: QueueState) -> str:
         if self._source_had_consumers:
@@ -118,14 +120,15 @@ class Account:
         is_recounted = self.ledger is not None and not self._destination_had_consumers
         return "" if self.is_count_exact or is_recounted else "a restart interrupted the count"
 
-    def _compare_lengths(self) -> list[str]:
+    def _compare_lengths(self, source: QueueState) -> list[str]:
         first, last = self._first, self._last
         if first is None or last is None or last.messages is None:
             return ["RabbitMQ confirmed every message, but does not report how many it has kept"]
         missing = (first.messages or 0) + self._moved - last.messages
         if missing <= 0:
             return []
-        if self._destination_had_consumers or last.has_any("message-ttl"):
+        expires_alike = last.has_any("message-ttl") and not last.is_stricter_than(source, *_LIMITS)
+        if self._destination_had_consumers or expires_alike:
             return ["RabbitMQ confirmed every message, but does not report if it dropped any later"]
         if not (first.has_exact_counts and last.has_exact_counts):
             return ["RabbitMQ confirmed every message, but its sample of the length is lower"]
@@ -160,11 +163,19 @@ class Account:
     ) -> None:
         is_moving = now - self._moved_at < MOVING_S
         if reason == "dead_lettered":
-            self._dead_lettered += count if self._is_contested else 0
+            if self._is_contested:
+                self._doubtful[_DEAD_LETTERED] += count
             return
-        if reason in ("duplicate", "retention"):
-            is_stricter = reason == "duplicate" or destination.is_stricter_than(source, *_LENGTHS)
-            if is_moving and is_stricter:
+        if reason == "retention":
+            # RabbitMQ trims only whole segments, so the same limit can keep far more there.
+            has_less = (destination.stream_length or 0) < (source.stream_length or 0)
+            if has_less or (is_moving and destination.is_stricter_than(source, *_LENGTHS)):
+                self._lose(reason, count)
+            else:
+                self._doubtful[_TRIMMED] += count
+            return
+        if reason == "duplicate":
+            if is_moving:
                 self._lose(reason, count)
             return
         assert self._first is not None
@@ -179,6 +190,8 @@ class Account:
         else:
             self._excused = [each for each in self._excused if now - each[0] <= CONSUMER_DELAY_S]
             self._excused.append((now, reason, count))
+            if reason == "no_dead_letter_target":
+                self._doubtful[_UNROUTED] += count
 
     def _lose(self, reason: str, count: int) -> None:
         self.losses[f"removed at the destination: {_MEANINGS.get(reason, reason)}"] += count

@@ -16,6 +16,8 @@ IDLE_S: Final = 2.0
 FAILURE_PATIENCE_S: Final = 10.0
 # The prefetch count of a shovel. No more messages than this are in flight at an interruption.
 IN_FLIGHT_MAX: Final = 1000
+# The text in the status of a shovel whose destination queue is full.
+_REJECTED: Final = "the destination rejects messages"
 
 
 @dataclass
@@ -90,10 +92,14 @@ class QueueProgress:
         return self.is_idle or (self.is_at_end and not self.source.is_stream)
 
     @property
+    def is_skipped(self) -> bool:
+        """Whether the queue gets no shovel, although none has failed."""
+        return bool(self.obstacle or self.is_left_alone) and not (self.interruptions or self.error)
+
+    @property
     def _needs_check(self) -> bool:
         """Whether a shovel must still confirm that the queue is empty."""
-        is_skipped = bool(self.obstacle) and not (self.interruptions or self.error)
-        return not (self.source.has_exact_counts or self.is_at_end or is_skipped)
+        return not (self.source.has_exact_counts or self.is_at_end or self.is_skipped)
 
     def is_stuck(self, now: float) -> bool:
         """Return whether the shovel is failing, and can be deleted without requeuing messages."""
@@ -105,14 +111,20 @@ class QueueProgress:
         source = self.source
         if self.is_complete:
             return ""
+        if not self.obstacle and _REJECTED in self.error:
+            return f"{self.error}; start its consumers there, or raise its length limit"
         if self.obstacle or self.error:
             return self.obstacle or self.error
         if self.is_left_alone:
-            return "it has consumers only at the source"
+            if source.consumers:
+                return "it has consumers only at the source"
+            return "--follow leaves a queue that can drop messages until it has a new consumer"
         if source.messages is None and not source.is_stream:
             return "the source does not report its length"
         if source.messages and source.ready == 0:
-            return f"{format_count(source.messages, 'message')} unacknowledged at the source"
+            text = f"{format_count(source.messages, 'message')} unacknowledged at the source"
+            may_wait = source.has_any("dead-letter-strategy")
+            return f"{text}, or waiting for a dead-letter queue" if may_wait else text
         return "not finished"
 
     def count_source(self) -> None:

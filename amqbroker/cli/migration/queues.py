@@ -71,6 +71,12 @@ class QueueState:
     def rejects_overflow(self) -> bool:
         return set(self._values("overflow")) == {"reject-publish"}
 
+    @property
+    def can_drop(self) -> bool:
+        """Whether the queue's settings let it drop or dead-letter messages that nobody consumes."""
+        overflows = self.has_any("max-length", "max-length-bytes") and not self.rejects_overflow
+        return overflows or self.has_any("message-ttl", "dead-letter-exchange")
+
     def describe(self, key: QueueKey) -> str:
         """Return the name of the queue for a message."""
         exchange = self.delayed_exchange

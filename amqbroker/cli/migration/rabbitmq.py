@@ -15,6 +15,7 @@ from typing import Final, final
 from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
+from amqbroker.cli.migration.link_values import address_of
 from amqbroker.cli.migration.queues import CONSUMER_TAG, Item, QueueKey, Queues, QueueState, key_of
 
 # The temporary user as which the shovels of a rollback log in.
@@ -88,6 +89,19 @@ class RabbitMQ:
     def cluster_name(self) -> str:
         """Return the cluster's name, which the definitions lack while it is the default."""
         return str(self._object("cluster-name").get("name"))
+
+    def global_parameters(self) -> list[Item]:
+        """Return the global parameters."""
+        return self._check_rows(self._get("global-parameters"), "global-parameters")
+
+    def own_addresses(self, amqp_url: SplitResult) -> set[tuple[str, int]]:
+        """Return the hosts and ports by which RabbitMQ's links can be known to reach RabbitMQ."""
+        rows = self._check_rows(self._object("overview").get("listeners", []), "overview")
+        listeners = [row for row in rows if row.get("protocol") in ("amqp", "amqp/ssl")]
+        hosts = {"localhost", "127.0.0.1", "::1", str(self._url.hostname)}
+        hosts |= {str(row.get("node")).rpartition("@")[2].lower() for row in listeners}
+        addresses = {(host, row.get("port", 0)) for host in hosts for row in listeners}
+        return addresses | {address_of(amqp_url)}
 
     def exchange_types(self) -> set[str]:
         """Return the exchange types, including those of the enabled plugins."""

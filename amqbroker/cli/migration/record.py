@@ -27,6 +27,8 @@ LOSSES: Final = "losses"
 LEDGERS: Final = "ledgers"
 # The number of times that a shovel may have returned the same messages to a queue.
 INTERRUPTIONS: Final = "interruptions"
+# A random value that exists for a moment, to find out whether a URL leads to this broker.
+PROBES: Final = "probes"
 # The links that `--move-links` has begun to move, by `COMPONENT NAME`.
 MOVING_LINKS: Final = "moving_links"
 # The value of an upstream's parameter, while a bridge replaces it.

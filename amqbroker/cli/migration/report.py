@@ -63,11 +63,11 @@ class Report:
             for queue in queues
             if queue.has_passed_end
         ]
-        self.doubts += [
-            f"{queue.key} was skipped, and only a sample of its length says that it is empty"
-            for queue in queues
-            if queue.obstacle and queue.is_complete and not queue.source.has_exact_counts
-        ]
+        skipped = [queue for queue in queues if queue.is_skipped and queue.is_complete]
+        if sampled := [queue.key for queue in skipped if not queue.source.has_exact_counts]:
+            self.doubts.append(
+                f"only a sample says that no message is left in {name_some(sampled)}"
+            )
         if consumed := [queue.key for queue in queues if queue.source.consumers]:
             self.doubts.append(f"the source still has consumers of {name_some(consumed)}")
         if restarted := [q.key for q in queues if q.moved and not q.account.is_count_exact]:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import secrets
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from time import monotonic, sleep
 from typing import Final, final
 from urllib.parse import SplitResult
@@ -21,7 +22,7 @@ from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey, Queues
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.record import LEDGERS, LOSSES, Record
+from amqbroker.cli.migration.record import LEDGERS, LOSSES, PROBES, Record
 from amqbroker.cli.migration.report import Report
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
 from amqbroker.cli.output import is_quiet, print_rows
@@ -79,6 +80,7 @@ class Migration:
     def run(self) -> None:
         """Import the definitions and move the messages. Exit with 70 if any are left or lost."""
         options, record = self._options, self._record
+        self._check_is_another_broker()
         links = Links(self._rabbitmq, record, options.vhost)
         links.remove_old_bridges()
         if options.accept_losses:
@@ -102,12 +104,25 @@ class Migration:
         self._list_queues()
         self._report(report)
 
+    def _check_is_another_broker(self) -> None:
+        """Refuse a URL that leads to this broker, in which a shovel would reorder the queues."""
+        key, token = QueueKey("", ""), secrets.token_hex(8)
+        self._record.put(PROBES, key, token)
+        self._record.save()
+        try:
+            is_same = token in str(self._rabbitmq.global_parameters())
+        finally:
+            self._record.put(PROBES, key, None)
+            self._record.save()
+        if is_same:
+            raise BrokerError("bad-argument", EXIT_USAGE, f"{self._rabbitmq} leads to this broker")
+
     def _make_plan(self, *, is_first_look: bool = False) -> Plan:
         direction, vhost = self._direction, self._options.vhost
         destination_queues = direction.destination_queues(is_first_look=is_first_look)
         # Queues are listed first, so that the definitions include all of them.
         queues = self._source_queues()
-        definitions = select_definitions(direction.definitions(), vhost)
+        definitions = select_definitions(direction.definitions(vhost), vhost)
         if vhost and not definitions["vhosts"]:
             source = "this broker" if self._options.rollback else self._rabbitmq
             raise BrokerError("bad-argument", EXIT_USAGE, f"{source} has no virtual host '{vhost}'")
@@ -144,10 +159,13 @@ class Migration:
         return {key: n for key, n in counts.items() if self._options.vhost in ("", key.vhost)}
 
     def _add_queues(self, plan: Plan, keys: Iterable[QueueKey]) -> None:
+        """Include queues that have just been imported."""
         running = self._shovels.statuses()
+        # Only now do the queues exist at the destination, with the policies that apply there.
+        imported = replace(plan, destination_queues=self._direction.destination_queues())
         for key in sorted(keys):
             source, destination = plan.source_queues[key], plan.destination_queues.get(key)
-            queue = QueueProgress(key, source, destination, plan.obstacle(key))
+            queue = QueueProgress(key, source, destination, imported.obstacle(key))
             queue.was_left_running = (key.vhost, self._shovels.name_of(key)) in running
             self._mover.add(queue)
 

@@ -65,8 +65,8 @@ class Shovels:
             if row["name"].startswith(PREFIXES) and self._vhost in ("", row["vhost"])
         }
 
-    def start(self, key: QueueKey, source: QueueState, yields: bool, stream_keys: Item) -> None:
-        """Create the shovel for a queue. `stream_keys` has the position and marks of a stream."""
+    def start(self, key: QueueKey, source: QueueState, yields: bool, keys: Item) -> None:
+        """Create the shovel for a queue, with further keys such as the position in a stream."""
         value: Item = {"dest-queue": key.name, "dest-predeclared": True}
         if source.delayed_exchange:
             value = {"dest-exchange": source.delayed_exchange}
@@ -80,11 +80,11 @@ class Shovels:
         # If reconnecting costs delivery attempts, the command has to count them.
         value["reconnect-delay"] = 1 if source.delivery_limit is None else 0
         if source.is_stream:
-            value |= {"src-consumer-args": {"x-stream-offset": "first"}, **stream_keys}
+            value["src-consumer-args"] = {"x-stream-offset": "first"}
         elif yields:
             value |= {"src-consumer-args": {"x-priority": _YIELDING_PRIORITY}, "src-yield": True}
         value["dest-uri"] = self._uri(key.vhost, is_local=not self.is_rollback)
-        self._set(key, self.name_of(key), value)
+        self._set(key, self.name_of(key), value | keys)
 
     def start_probe(self, stream: QueueKey, start: str) -> None:
         """Create a shovel whose status reveals an offset at or after `start`."""

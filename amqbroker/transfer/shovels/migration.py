@@ -4,6 +4,7 @@
 `dest-via-exchange`  Reach `dest-queue` through this fanout exchange, which keeps the routing key.
 `dest-mark`          Set the header `x-shovel-mark`, so that a shovel in the opposite direction can
 `src-skip-mark`      skip the messages of a stream that came from its own destination.
+`dest-accept-known-ids`  Let a deduplicating queue accept a message whose id it remembers.
 
 A shovel whose `src-queue` is a delay queue also sets `x-delay` to each message's remaining delay.
 """
@@ -27,7 +28,10 @@ from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import find_header, with_edited_headers
 
-KEYS: Final[tuple[str, ...]] = ("src-yield", "src-skip-mark", "dest-mark", "dest-via-exchange")
+KEYS: Final[tuple[str, ...]] = (
+    *("src-yield", "src-skip-mark"),
+    *("dest-mark", "dest-via-exchange", "dest-accept-known-ids"),
+)
 MARK_HEADER: Final = "x-shovel-mark"
 
 
@@ -40,6 +44,7 @@ class MigrationSettings(Struct, frozen=True, kw_only=True):
     skipped_mark: str
     mark: str
     via_exchange: str
+    accepts_known_ids: bool
 
     @property
     def reads_delay_queue(self) -> bool:
@@ -55,6 +60,7 @@ def read_migration_settings(fields: Fields) -> MigrationSettings:
         skipped_mark=fields.name("src-skip-mark"),
         mark=fields.name("dest-mark"),
         via_exchange=fields.name("dest-via-exchange"),
+        accepts_known_ids=fields.flag("dest-accept-known-ids"),
     )
     if settings.yields and not settings.source_queue:
         raise InvalidLinkError("src-yield needs 'src-queue'")

@@ -215,6 +215,7 @@ class ShovelDriver(LinkDriver):
             keeps_key = end.spec.keeps_address or settings.migration.via_exchange
             exchange, routing_key = (None, None) if keeps_key else ("", end.spec.queue)
         is_local = source.uri.is_local and destination.uri.is_local
+        is_move = is_local and bool(settings.source.spec.queue) and not settings.reads_stream()
         return ShovelRewriter(
             bool(end.spec.queue),
             exchange,
@@ -223,7 +224,7 @@ class ShovelDriver(LinkDriver):
             self._history_entry(source, destination) if settings.adds_forward_headers else None,
             self._broker.turn if settings.adds_timestamp_header else None,
             self._broker.turn.link_ids,
-            is_move=is_local and bool(settings.source.spec.queue) and not settings.reads_stream(),
+            is_move=is_move or settings.migration.accepts_known_ids,
             keeps_redelivered=end.spec.keeps_address,
         )
 

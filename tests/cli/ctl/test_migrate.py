@@ -173,13 +173,41 @@ def test_shovels_of_a_killed_run_are_repaired_or_deleted(running, source, channe
 
 
 def test_links_of_the_source_arrive_paused(running, source):
-    value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": source.url, "dest-queue": "b"}
     invoke(source, "set_parameter", "shovel", "theirs", json.dumps(value))
     assert migrate(running, source)[0].exit_code == 0
     [shovel] = json.loads(invoke(running, "shovel_status", "--json").stdout)
     assert (shovel["name"], shovel["state"]) == ("theirs", "paused")
     assert migrate(running, source, "--move-links")[0].exit_code == 0
     assert (parameters(source), link_states(running, "shovel_status")) == ([], ["running"])
+    assert json.loads(invoke(source, "list_connections", "--json").stdout) == []
+
+
+def test_ctrl_c_before_the_links_have_moved_is_a_failure(running, source, channel, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    fill(channel, "q", 0)
+    monkeypatch.setattr(links.Links, "take_over", interrupt)
+    assert migrate(running, source, "--move-links")[0].exit_code != 0
+
+
+def test_a_broker_is_not_migrated_into_itself(source, channel):
+    fill(channel, "q")
+    result, _ = migrate(source, source)
+    assert (result.exit_code, "leads to this broker" in result.stderr) == (64, True)
+    assert not any(each.redelivered for each in source.messages("q"))
+
+
+def test_a_deduplicating_queue_keeps_all_moved_messages(running, source, channel):
+    fill(channel, "q", 0)
+    for body in "012":
+        same_id = pika.BasicProperties(headers={"x-deduplication-header": "same"})
+        channel.basic_publish("", "q", body, same_id)
+    invoke(running, "set_policy", "once", "^q$", '{"message-deduplication": true}')
+    with connect(running) as connection:
+        fill(connection.channel(), "q", 0)
+    assert (migrate(running, source)[0].exit_code, bodies(running, "q")) == (0, list("012"))
 
 
 def test_a_wrong_amqp_address_is_reported_and_loses_nothing(running, source, channel):
@@ -247,6 +275,8 @@ def test_follow_leaves_a_queue_to_its_consumers_until_they_switch(
     fill(channel, "consumed")
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume("consumed", lambda *_: None)
+    fill(channel, "delay", arguments={"x-dead-letter-exchange": "amq.fanout"})
+    fill(channel, "bounded", arguments={"x-max-length": 5})
     fill(channel, "other")
     with connect(running) as connection:
         here = connection.channel()
@@ -261,13 +291,15 @@ def test_follow_leaves_a_queue_to_its_consumers_until_they_switch(
         on_poll(monkeypatch, act)
         result, rows = migrate(running, source, "--follow")
     assert (result.exit_code, rows["consumed"]["moved"]) == (70, 2), result.output
+    assert (rows["delay"]["left"], rows["bounded"]["left"]) == (3, 3)
 
 
 def test_a_loss_fails_every_run_until_it_is_accepted(running, source, channel):
     fill(channel, "q")
     invoke(running, "set_policy", "short", "^q$", '{"max-length": 1}')
+    assert migrate(running, source)[1]["q"]["left"] == 3
     for _ in range(2):
-        result, rows = migrate(running, source)
+        result, rows = migrate(running, source, "--force")
         assert (result.exit_code, rows["q"]["lost"]) == (70, 2), result.output
         assert "queue 'q' in vhost '/': 2 messages removed at the destination" in result.stderr
     result, _ = migrate(running, source, "--accept-losses")

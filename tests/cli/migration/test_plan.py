@@ -71,8 +71,26 @@ def test_warnings():
     assert plan().warnings() == []
     [exclusive] = plan(QueueState(is_exclusive=True)).warnings()
     assert "subscribers miss messages" in exclusive
-    [limited] = plan(QueueState("quorum", delivery_limit=3)).warnings()
+    [limited] = plan(QueueState("quorum", delivery_limit=3), {"x-delivery-limit": 3}).warnings()
     assert f"the delivery limit is 3 in {KEY}" in limited
     assert plan(policy={"message-ttl": 0}).warnings() == [f"the message TTL starts again in {KEY}"]
     [stream] = plan(QueueState("stream", ready=None, messages=None)).warnings()
     assert "offsets and ages change" in stream
+
+
+@pytest.mark.parametrize(
+    ("queue", "arguments", "text"),
+    [
+        (QueueState("stream"), {"x-max-length-bytes": 9}, "exceeds max-length-bytes"),
+        (QueueState("quorum", delivery_limit=20), {}, "no default delivery limit"),
+        (FIVE, {"x-max-length": 4, "x-overflow": "reject-publish"}, "not all messages fit"),
+    ],
+)
+def test_limits_that_work_differently_at_the_destination_are_named(queue, arguments, text):
+    assert text in plan(queue, arguments).warnings()[0]
+
+
+def test_a_shorter_ttl_at_the_destination_needs_force():
+    stricter = replace(plan(), destination_queues={KEY: QueueState(arguments={"x-message-ttl": 1})})
+    assert "expire messages earlier" in stricter.obstacle(KEY)
+    assert replace(stricter, force=True).obstacle(KEY) == ""

@@ -90,7 +90,20 @@ def test_drops_while_the_command_was_dead_are_judged_by_the_next_run():
         (QueueState(messages=3), (0, 0)),
         (QueueState(messages=1), (2, 0)),
         (QueueState(messages=1, consumers=1), (0, 1)),
+        (QueueState(messages=1, arguments=TTL), (2, 0)),
     ],
 )
 def test_without_a_ledger_the_length_is_compared(after, expected):
     assert outcome(3, 3, QueueState(), QueueState(), after) == expected
+
+
+@pytest.mark.parametrize(("kept", "expected"), [(3, (2, 0)), (1, (0, 1))])
+def test_retention_is_a_loss_if_the_source_stream_keeps_more(kept, expected):
+    source = QueueState("stream", messages=None, stream_length=kept)
+    after = here(3, held=1, removed={"retention": 2}, stream_length=1)
+    assert outcome(0, 3, source, here(), after) == expected
+
+
+def test_dead_letters_without_a_route_are_unverified():
+    after = here(3, held=1, removed={"no_dead_letter_target": 2})
+    assert outcome(3, 3, QueueState(), here(), after) == (0, 1)
