@@ -29,6 +29,8 @@ from tests.support.cluster.zookeeper import is_installed
 PUBLISHERS_PER_NODE: Final = 2
 # The time for which clients publish before the first fault and after the last one.
 CALM_S: Final = 1.0
+# The time and the node of each publish, which lead from a problem to its fault.
+PUBLISHED_AT: Final[dict[bytes, str]] = {}
 
 
 def read_options() -> argparse.Namespace:
@@ -63,6 +65,7 @@ class RoutePublisher(PikaPublisher):
 
     def next_message(self) -> tuple[Key, str, bytes]:
         key, route, _ = super().next_message()
+        PUBLISHED_AT[body_of(key)] = f"{time.strftime('%H:%M:%S')} on {self.host}"
         return key, route, body_of(key)
 
 
@@ -132,21 +135,25 @@ class Run:
         name = route.name
         sent = {body_of(key): each for key, each in self.record.sent.items() if each.queue == name}
         confirmed = {body for body, each in sent.items() if each.confirmed}
-        arrived = Counter(route.destination.read(name))
+        copies = route.destination.read(name)
+        arrived = Counter(body for body, _ in copies)
         lost = confirmed - arrived.keys()
         duplicated = {body for body, count in arrived.items() if count > 1}
         late = overtaken([body for body in arrived if body in confirmed])
         counts = "".join(f"{len(each):>12,}" for each in (confirmed, lost, duplicated, late))
         print(f"{name:<28}{counts}")
+        same_id = {body for (body, _), count in Counter(copies).items() if count > 1}
         problems = {
             "confirmed and lost": lost,
-            "duplicated despite link ids": duplicated if route.has_ids else set(),
+            "accepted twice with one link id": same_id if route.has_ids else set(),
+            "sent twice with different link ids": duplicated - same_id if route.has_ids else set(),
             "overtaken": late,
             "never published": arrived.keys() - sent.keys(),
         }
         for problem, bodies in problems.items():
             if bodies:
-                self.record.wrong(f"{name}: {problem}: {sorted(bodies)[:SHOWN]} of {len(bodies)}")
+                shown = [(body, PUBLISHED_AT.get(body)) for body in sorted(bodies)[:SHOWN]]
+                self.record.wrong(f"{name}: {problem}: {shown} of {len(bodies)}")
         if not confirmed:
             self.record.wrong(f"{name}: no message was confirmed")
 

@@ -68,16 +68,19 @@ class Site(Machines):
         _, rows = self.ask(SITES[self.name][0], "list_queues", columns=["name", "messages"])
         return dict(map(tuple, rows))
 
-    def read(self, queue: str) -> list[bytes]:
-        """Take all messages from a queue."""
-        bodies: list[bytes] = []
+    def read(self, queue: str) -> list[tuple[bytes, object]]:
+        """Take all messages from a queue, and return the body and the link id of each."""
+        found: list[tuple[bytes, object]] = []
         with self.connect() as connection:
             channel = connection.channel()
             count = channel.queue_declare(queue, passive=True).method.message_count
-            deliveries = channel.consume(queue, auto_ack=True, inactivity_timeout=READ_TIMEOUT_S)
-            while len(bodies) < count and (body := next(deliveries)[2]) is not None:
-                bodies.append(body)
-        return bodies
+            deliveries = channel.consume(
+                queue, True, arguments={"x-link-ids": True}, inactivity_timeout=READ_TIMEOUT_S
+            )
+            while len(found) < count and (delivery := next(deliveries))[0] is not None:
+                _, properties, body = delivery
+                found.append((body, (properties.headers or {}).get("x-link-id")))
+        return found
 
 
 @dataclass(frozen=True)
