@@ -34,19 +34,20 @@ def _compress(file: Path) -> None:
 def take(directory: Path) -> None:
     """Run the demo cluster and write the screenshots to a directory."""
     directory.mkdir(parents=True, exist_ok=True)
-    with demo.running() as (_, api):
+    # The browser starts first: on a busy machine, its start can stall the nodes into a failover.
+    with chromium() as browser, demo.running() as (_, api):
+        page = Page(browser, f"http://127.0.0.1:{api.port}/")
         time.sleep(WARM_UP_S)
-        with chromium() as browser:
-            page = Page(browser, f"http://127.0.0.1:{api.port}/")
-            browser.get(page.url)
-            page.log_in()
-            page.see("Nodes")
-            for name, size, scheme, route in PICTURES:
-                page.emulate(size, scheme)
-                page.show(route)
-                if name == "messages.png":
-                    page.evaluate("document.querySelectorAll('.message')[1].open = true")
-                    page.see("Dead-letter history")
-                browser.save_screenshot(str(directory / name))
-                _compress(directory / name)
-                print(directory / name)
+        browser.get(page.url)
+        page.log_in()
+        page.see("Nodes")
+        for name, size, scheme, route in PICTURES:
+            page.emulate(size, scheme)
+            page.show(route)
+            if name == "messages.png":
+                page.evaluate("document.querySelectorAll('.message')[1].open = true")
+                page.see("Dead-letter history")
+            browser.save_screenshot(str(directory / name))
+    for name, *_ in PICTURES:
+        _compress(directory / name)
+        print(directory / name)
