@@ -31,7 +31,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} damaged replicas or files on {{ $labels.instance }} have not been repaired"
-          description: "A replica needs a running node with an intact copy, and a file needs free disk space."
+          description: "A replica needs an intact replica on a running node, and a file needs free disk space."
       - alert: QueueDamaged
         expr: rabbitmq_disk_unrepairable_segments > 0
         labels: {severity: critical}
