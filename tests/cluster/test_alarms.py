@@ -14,13 +14,13 @@ def channel(cluster, node):
     return peer.open_channel()
 
 
-def said(cluster, node):
-    """The lines of one node's log about alarms."""
+def alarm_log_lines(cluster, node):
+    """Return a node's log lines about alarms."""
     return [line for line in cluster.nodes[node].log_lines if "publishers" in line]
 
 
 def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
-    """Also once the cluster has gone on without that node: nobody else has the queue."""
+    """The queue is unreplicated, so clients stay blocked after its node leaves the cluster."""
     channel(cluster, "b").declare_queue("q", durable=True)
     publisher, committer = channel(cluster, "a"), channel(cluster, "c")
     publisher.confirm()
@@ -50,8 +50,8 @@ def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
     late.expect_confirms(1)
 
 
-def test_an_alarm_ends_with_its_node(cluster):
-    """Later on, nobody who waits for another disk is told of it."""
+def test_an_alarm_is_cleared_when_its_node_stops(cluster):
+    """A client that later waits for a slow disk gets no connection.blocked."""
     ch = channel(cluster, "c")
     channel(cluster, "a").declare_queue("q", durable=True)
     cluster.nodes["b"].measured(disk_is_low=True)
@@ -68,7 +68,7 @@ def test_an_alarm_ends_with_its_node(cluster):
     ch.expect_confirms(1)
 
 
-def test_a_node_that_starts_hears_of_alarms_that_began_before(cluster):
+def test_a_starting_node_learns_of_existing_alarms(cluster):
     cluster.nodes["a"].stop()
     cluster.nodes["b"].measured(memory_is_low=True)
     cluster.advance(2.0)
@@ -79,8 +79,8 @@ def test_a_node_that_starts_hears_of_alarms_that_began_before(cluster):
     assert ch.peer.expect(Connection.Blocked).reason == "low on memory"
 
 
-def test_clients_of_a_node_that_the_cluster_left_out_are_told(cluster):
-    """They are not read: nobody knows whether they wait."""
+def test_a_node_removed_for_a_full_disk_sends_blocked_to_all_its_clients(cluster):
+    """The node has stopped reading from clients, so it cannot tell which of them publish."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)
     cluster.nodes["b"].disk_is_full = True
@@ -92,32 +92,32 @@ def test_clients_of_a_node_that_the_cluster_left_out_are_told(cluster):
     newcomer.expect(Connection.Tune)
     cluster.advance(7.0)
     ch.peer.expect(Connection.Blocked)
-    # Before connection.open-ok it would be out of place.
+    # connection.blocked must not precede connection.open-ok.
     assert not newcomer.waiting()
     cluster.nodes["b"].disk_is_full = False
     cluster.advance(20.0)
     ch.peer.expect(Connection.Unblocked)
 
 
-def test_the_log_names_the_node_that_is_low(cluster):
+def test_the_alarm_log_line_names_the_affected_node(cluster):
     cluster.nodes["b"].measured(memory_is_low=True)
     cluster.advance(0.5)
-    assert said(cluster, "a") == [
+    assert alarm_log_lines(cluster, "a") == [
         "the cluster is low on memory: publishers are blocked (node node-b: see its log)"
     ]
-    assert "memory in use: 2,147.5 MB of 1,073.7 MB" in said(cluster, "b")[0]
+    assert "memory in use: 2,147.5 MB of 1,073.7 MB" in alarm_log_lines(cluster, "b")[0]
     cluster.nodes["b"].measured()
     cluster.advance(0.5)
-    assert said(cluster, "a")[1:] == [
+    assert alarm_log_lines(cluster, "a")[1:] == [
         "the cluster is no longer low on memory: publishers resume (node node-b: see its log)"
     ]
 
 
-def test_the_log_names_all_nodes_that_are_low(cluster):
+def test_the_alarm_log_line_names_all_affected_nodes(cluster):
     cluster.nodes["b"].measured(memory_is_low=True)
     cluster.nodes["c"].measured(disk_is_low=True)
     cluster.advance(0.5)
-    assert said(cluster, "a")[-1] == (
+    assert alarm_log_lines(cluster, "a")[-1] == (
         "the cluster is low on memory & disk: publishers are blocked (the nodes node-b, node-c: "
         "see their logs)"
     )

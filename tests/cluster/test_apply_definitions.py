@@ -14,7 +14,7 @@ def brokers(cluster):
     return [node.node.broker for node in cluster.up()]
 
 
-def test_a_deleted_user_can_log_in_nowhere(cluster):
+def test_deleting_a_user_closes_its_connections_on_all_nodes(cluster):
     users.add_user(cluster.administered, "ann", hash_of("ann-pw"))
     users.set_permissions(cluster.administered, "/", "ann", ".*", ".*", ".*")
     cluster.advance(1.0)
@@ -29,7 +29,7 @@ def test_a_deleted_user_can_log_in_nowhere(cluster):
 
 
 @pytest.mark.parametrize("kind", ["policy", "operator_policy"])
-def test_a_policy_that_is_cleared_holds_nowhere(cluster, kind):
+def test_clearing_a_policy_takes_effect_on_all_nodes(cluster, kind):
     peer = Peer(cluster.nodes["b"].transport())
     peer.handshake()
     peer.open_channel().declare_queue("q", durable=True)
@@ -47,7 +47,7 @@ def test_a_policy_that_is_cleared_holds_nowhere(cluster, kind):
 
 
 @pytest.mark.parametrize("is_away", [False, True])
-def test_a_deleted_virtual_host_is_gone_from_all_nodes_with_all_that_it_had(cluster, is_away):
+def test_a_deleted_vhost_and_its_definitions_are_removed_from_all_nodes(cluster, is_away):
     vhosts.add_vhost(cluster.administered, "v")
     policies.set_policy(cluster.administered, "v", "p", ".*", {"max-length": 3})
     cluster.advance(1.0)
@@ -67,7 +67,7 @@ def test_a_deleted_virtual_host_is_gone_from_all_nodes_with_all_that_it_had(clus
     assert others == [first, first]
 
 
-def test_what_a_client_asks_in_the_turn_in_which_another_node_takes_over_comes_to_nothing(cluster):
+def test_a_declaration_on_a_deposed_controller_is_rolled_back(cluster):
     peer = Peer(cluster.nodes["a"].transport())
     peer.handshake()
     peer.open_channel().declare_queue("before", durable=True)
@@ -82,7 +82,7 @@ def test_what_a_client_asks_in_the_turn_in_which_another_node_takes_over_comes_t
 
 
 @pytest.mark.parametrize("leader", "abc")
-def test_a_new_queue_deduplicates_by_an_earlier_policy_whichever_node_leads_it(cluster, leader):
+def test_a_deduplication_policy_applies_to_a_new_queue_on_any_leader(cluster, leader):
     cluster.front.node.broker.cluster.is_draining = False
     policies.set_policy(cluster.administered, "/", "once", "^q$", {"message-deduplication": True})
     cluster.advance(1.0)

@@ -25,8 +25,7 @@ STEPS = 60
 
 
 class Client(RandomClient):
-    """Publishes messages that last, with priorities and expiries, in transactions or with
-    confirms."""
+    """Publishes persistent messages with priorities and TTLs, in transactions or with confirms."""
 
     def _begin(self, number):
         super()._begin(number)
@@ -45,15 +44,15 @@ class Client(RandomClient):
             self.channels[number].publish(body, key=self.queue, properties=properties)
 
 
-class Trouble:
-    """At most one node is in trouble at a time."""
+class Faults:
+    """Injects random faults, on at most one node at a time."""
 
     def __init__(self, cluster, seed):
         self.cluster, self.random = cluster, Random(seed)
         self.victim = ""
 
     def step(self):
-        """Something may happen, or end."""
+        """Randomly start a fault, end the current one, or hand the queue over."""
         chance = self.random.random()
         if self.victim:
             if chance < 0.2:
@@ -76,7 +75,7 @@ class Trouble:
         self.cluster.advance(self.random.choice((0.0, 0.05, 0.5)))
 
     def end(self):
-        """All is well again."""
+        """End the current fault."""
         self.cluster.cuts = set()
         self.cluster.wake()
         if self.victim and not self.cluster.nodes[self.victim].is_up:
@@ -85,7 +84,7 @@ class Trouble:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_all_copies_are_alike_and_nothing_is_left(seed):
+def test_replicas_converge_and_no_state_leaks_after_random_faults(seed):
     cluster = MemoryCluster()
     if seed % 2 == 1:
         small_memory(cluster)
@@ -97,14 +96,14 @@ def test_all_copies_are_alike_and_nothing_is_left(seed):
     cluster.advance(1.0)
     clients = [Client(cluster, node, "q", seed + number) for number, node in enumerate("abc")]
     clients.append(Client(cluster, "c", "alone", seed))
-    trouble = Trouble(cluster, seed)
+    faults = Faults(cluster, seed)
     for _ in range(STEPS):
         for client in clients:
             if client.channels[0].peer.transport.closed:
                 continue
             client.step()
-        trouble.step()
-    trouble.end()
+        faults.step()
+    faults.end()
     for client in clients:
         client.channels[0].peer.drop()
     cluster.advance(15.0)

@@ -33,7 +33,7 @@ def publish(cluster, *contents):
     return ch
 
 
-def test_messages_wait_for_the_leaders_next_batch(cluster):
+def test_replication_waits_for_the_leaders_next_journal_batch(cluster):
     cluster.slow_disks = {"b"}
     ch = publish(cluster, b"1", b"2", b"3")
     assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
@@ -50,13 +50,13 @@ def test_a_stalled_disk_delays_replication_only_until_the_next_tick(cluster):
     assert bodies(cluster, "a") == [b"1", b"2"]
 
 
-def test_the_size_of_the_waiting_messages_is_limited(cluster):
+def test_the_bytes_held_back_for_the_next_batch_are_limited(cluster):
     cluster.slow_disks = {"b"}
     publish(cluster, b"1", bytes(HELD_BYTES_MAX))
     assert len(bodies(cluster, "a")) == 2
 
 
-def test_a_message_that_is_settled_while_it_waits_is_stored_nowhere(cluster):
+def test_a_message_acked_before_its_batch_is_never_stored(cluster):
     consumer = channel(cluster, "b")
     consumer.consume("q")
     cluster.slow_disks = {"b"}
@@ -95,7 +95,7 @@ def test_a_settlement_is_sent_before_the_leader_stops(cluster):
     assert bodies(cluster, "a") == []
 
 
-def test_a_mirror_of_release_0_3_is_sent_no_runs(cluster):
+def test_a_mirror_on_release_0_3_is_sent_no_append_runs(cluster):
     run_version(cluster, "c", "0.3.0")
     kinds = {name: set() for name in cluster.nodes}
     packets_of = cluster.packets_of
@@ -114,7 +114,7 @@ def test_a_mirror_of_release_0_3_is_sent_no_runs(cluster):
     assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
 
 
-def test_only_a_node_without_other_duties_may_block_on_its_disk(cluster):
+def test_only_a_node_that_just_mirrors_may_block_on_its_disk(cluster):
     def only_mirroring():
         return [name for name in "abc" if broker(cluster, name).cluster.only_mirrors()]
 
@@ -147,7 +147,7 @@ def purge_as_operator(cluster):
 
 
 @pytest.mark.parametrize("remove", [commit_an_ack, purge, purge_as_operator])
-def test_a_removal_is_not_delayed_beyond_the_reply_that_reports_it(cluster, remove):
+def test_a_removal_is_replicated_before_its_reply_is_sent(cluster, remove):
     publish(cluster, b"1").expect_confirms(1)
     cluster.advance(SETTLEMENT_DELAY_S / 2)
     remove(cluster)

@@ -14,19 +14,19 @@ from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 
 
-def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
-    """It hands one of them over, and dies with the other."""
+def test_acks_that_a_failed_leader_missed_are_applied_to_all_its_queues():
+    """The leader hands one queue over, and crashes while it leads the other."""
     cluster = MemoryCluster()
     names = ("q", "r")
     for name in names:
         declared(cluster, "b", name).publish(b"m", key=name)
     ch = channel(cluster, "c")
     tags = [ch.must_get(name).tag for name in names]
-    link = broker(cluster, "c").cluster.nodes.connection_to("b")
+    connection = broker(cluster, "c").cluster.nodes.connection_to("b")
     cluster.late = {("c", "b")}
     for tag in tags:
         ch.ack(tag)
-    unheard = Unpacker(pack_integers(queue(cluster, "c").id, link.peer_stored_position))
+    unheard = Unpacker(pack_integers(queue(cluster, "c").id, connection.peer_stored_position))
     broker(cluster, "c").cluster.claims.on_settlements_ignored("b", unheard)
     cluster.nodes["b"].stop()
     cluster.late = set()
@@ -36,8 +36,8 @@ def test_acks_that_a_leader_did_not_hear_count_for_all_its_queues():
 
 
 @pytest.mark.parametrize("node", ["a", "c"])
-def test_a_client_keeps_a_message_that_was_given_back_before_it_came(node):
-    """The leader dies before it has answered who gave it back."""
+def test_an_earlier_nack_does_not_requeue_a_redelivery_after_a_failover(node):
+    """The leader crashes before it has acknowledged the nack."""
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     first, then = channel(cluster, "c"), channel(cluster, node)
@@ -56,8 +56,8 @@ def test_a_client_keeps_a_message_that_was_given_back_before_it_came(node):
 
 
 @pytest.mark.parametrize("node", ["c", "d"])
-def test_an_ack_counts_more_than_what_was_said_before(node):
-    """The leader dies before it has answered either, and its mirrors have heard of neither."""
+def test_an_ack_overrides_an_earlier_nack_after_a_failover(node):
+    """The leader crashes before it has acknowledged or replicated either settlement."""
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -78,8 +78,8 @@ def test_an_ack_counts_more_than_what_was_said_before(node):
     assert b"m" not in first.get_bodies("q")
 
 
-def test_a_node_keeps_no_acks_of_a_queue_that_it_leads_no_more():
-    """A client's node reaches it again, and has not heard yet that another one leads."""
+def test_a_former_leader_retains_no_acks_for_the_queue():
+    """The client's node reconnects to the old leader before it learns of the handover."""
     cluster, ch, tag = consuming()
     cluster.cuts = {frozenset("bc")}
     cluster.run()
@@ -98,8 +98,8 @@ def test_a_node_keeps_no_acks_of_a_queue_that_it_leads_no_more():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_ack_counts_if_the_leader_handed_the_queue_over_and_got_it_back():
-    """The client's node hears of the handover only when the first leader leads again."""
+def test_an_ack_is_applied_after_a_handover_and_a_handover_back():
+    """The client's node learns of the handover only after the first leader leads again."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     for leader in "ab":
@@ -112,8 +112,8 @@ def test_an_ack_counts_if_the_leader_handed_the_queue_over_and_got_it_back():
     assert queue(cluster, "b").unacked_count == 0
 
 
-def test_an_ack_counts_that_a_leader_ignored_before_it_led_again():
-    """It had closed the queue, and the client's node has not heard of that."""
+def test_an_ack_ignored_between_two_terms_of_one_leader_is_applied():
+    """The leader has stopped serving the queue, and the client's node does not know yet."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
@@ -127,7 +127,7 @@ def test_an_ack_counts_that_a_leader_ignored_before_it_led_again():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_a_message_that_was_on_its_way_when_its_leader_led_again_comes_once():
+def test_a_delivery_in_flight_across_a_new_term_arrives_once():
     cluster, ch, tag = consuming()
     ch.ack(tag)
     ch.consume("q")
@@ -145,9 +145,8 @@ def test_a_message_that_was_on_its_way_when_its_leader_led_again_comes_once():
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-def test_a_consumer_gets_messages_once_though_its_leader_began_anew(is_full):
-    """The answer to basic.consume was late; or a delivery was, and the client's channel is full
-    with a message of another node."""
+def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
+    """Either consume-ok is delayed, or a delivery is delayed while the prefetch window is full."""
     cluster, ch, tag = consuming()
     ch.ack(tag)
     other = channel(cluster, "a")
@@ -180,9 +179,8 @@ def test_a_consumer_gets_messages_once_though_its_leader_began_anew(is_full):
 
 
 @pytest.mark.parametrize("is_back", [False, True])
-def test_an_ack_counts_though_its_message_waits_for_another_attempt(is_back):
-    """The link between the client's node and the leader broke for a moment: the client was not
-    there. Then the next message of its group may go."""
+def test_an_ack_across_a_connection_reset_settles_a_message_with_retries(is_back):
+    """The ack comes during or after the outage, and releases the next message of the group."""
     cluster = MemoryCluster()
     waits = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000, "x-group-header": "key"}
     leading = declared(cluster, "b", **waits)
@@ -203,8 +201,8 @@ def test_an_ack_counts_though_its_message_waits_for_another_attempt(is_back):
     assert leading.get("q") is None
 
 
-def test_messages_that_are_claimed_late_return_to_their_places():
-    """Though they go to disk there. Those before them are ready, as their client is gone."""
+def test_messages_claimed_late_are_requeued_in_their_original_order():
+    """The order survives paging. An earlier message is ready because its client disconnected."""
     cluster, first, _ = consuming()
     bodies = [b"%d" % number for number in range(9)]
     first.fill("q", *bodies, properties=PERSISTENT)
@@ -226,9 +224,11 @@ def test_messages_that_are_claimed_late_return_to_their_places():
 
 
 @pytest.mark.parametrize("is_heard", [False, True])
-def test_a_message_that_is_given_back_during_a_handover_comes_back_once(is_heard):
-    """The leader hears of it when it has closed the queue, or before, and has not answered. It goes
-    on with another queue."""
+def test_a_nack_during_a_handover_increments_the_delivery_count_once(is_heard):
+    """The old leader gets the nack after it resigns, or before but without acknowledging it.
+
+    It keeps leading a second queue.
+    """
     cluster = MemoryCluster()
     declared(cluster, "a").publish(b"q", key="q")
     declared(cluster, "b", "r").publish(b"r", key="r")
@@ -252,7 +252,7 @@ def test_a_message_that_is_given_back_during_a_handover_comes_back_once(is_heard
     ] * 2
 
 
-def test_an_ack_counts_that_a_leader_hears_before_it_knows_that_it_leads():
+def test_an_ack_that_reaches_a_new_leader_before_its_placement_is_applied():
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q")
@@ -270,7 +270,7 @@ def test_an_ack_counts_that_a_leader_hears_before_it_knows_that_it_leads():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_ack_counts_for_a_consumer_whose_link_to_the_leader_broke_behind_it():
+def test_a_consumer_ack_sent_while_the_leader_is_unreachable_is_applied():
     cluster = MemoryCluster()
     leading = declared(cluster, "b")
     ch = channel(cluster, "c")
@@ -287,8 +287,7 @@ def test_an_ack_counts_for_a_consumer_whose_link_to_the_leader_broke_behind_it()
     assert queue(cluster, "b").line.ready.count == queue(cluster, "b").unacked_count == 0
 
 
-def test_a_leader_hears_once_what_it_did_not_answer():
-    """Meanwhile other definitions change."""
+def test_an_unacknowledged_nack_is_not_resent_on_a_definition_change():
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch = channel(cluster, "c")

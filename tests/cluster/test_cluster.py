@@ -18,15 +18,15 @@ def world():
     return world
 
 
-def said(position, kind, body=b""):
-    """A packet with this message."""
+def packet_with(position, kind, body=b""):
+    """Return a packet that contains one message."""
     writer = PacketWriter()
     writer.add(kind, body)
     return writer.take(position, 0, 0, 0)
 
 
 def hello(*, protocol_version=1, cluster="c1", name="c"):
-    """The greeting of a node at the address `c`."""
+    """Return the HELLO body of a node at the address `c`."""
     packer = Packer()
     packer.number(protocol_version)
     for text in ("9.9", cluster, name, "c"):
@@ -36,50 +36,50 @@ def hello(*, protocol_version=1, cluster="c1", name="c"):
     return packer.take()
 
 
-def taken(world, node):
-    """For whom this node has a packet now."""
+def recipients(world, node):
+    """Take a node's outgoing packets, and return their recipients."""
     return [peer for peer, _ in world.nodes[node].cluster.take_outputs(world.now)]
 
 
-def test_what_is_for_a_full_socket_waits(world):
+def test_packets_for_a_full_socket_are_held_back(world):
     cluster = world.nodes["a"].cluster
-    taken(world, "a")
+    recipients(world, "a")
     for peer in "bc":
         cluster.connections[peer].send(protocol.STORAGE_ACK_REQUEST, b"")
     cluster.set_socket_full("b", True)
-    assert taken(world, "a") == ["c"]
+    assert recipients(world, "a") == ["c"]
     cluster.set_socket_full("b", False)
-    assert taken(world, "a") == ["b"]
-    # The connection may be gone by then.
+    assert recipients(world, "a") == ["b"]
+    # An unknown peer is ignored, because its connection may have closed.
     cluster.set_socket_full("missing", True)
 
 
-def test_a_link_is_never_silent_for_long(world):
+def test_an_idle_peer_connection_sends_heartbeats(world):
     for connection in world.nodes["b"].cluster.connections.values():
         connection.send(protocol.STORAGE_ACK_REQUEST, b"")
-    assert taken(world, "b") == ["a", "c"]
+    assert recipients(world, "b") == ["a", "c"]
     world.now += HEARTBEAT_S - 0.1
-    assert taken(world, "b") == []
+    assert recipients(world, "b") == []
     world.now += 0.1
-    assert taken(world, "b") == ["a", "c"]
-    assert taken(world, "b") == []
+    assert recipients(world, "b") == ["a", "c"]
+    assert recipients(world, "b") == []
 
 
-def test_only_the_controller_can_say_that_it_is_stuck(world):
+def test_a_stall_notice_is_accepted_only_from_the_controller(world):
     node = world.nodes["b"].cluster
-    node.received("c", said(10**6, protocol.CONTROLLER_STALLED), world.now)
+    node.received("c", packet_with(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert not node.election.controller_is_stuck
-    node.received("a", said(10**6, protocol.CONTROLLER_STALLED), world.now)
+    node.received("a", packet_with(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert node.election.controller_is_stuck
 
 
 @pytest.mark.parametrize(
     "silence_s", [FAILURE_TIMEOUT_S - HEARTBEAT_S, FAILURE_TIMEOUT_S - HEARTBEAT_S + 0.1]
 )
-def test_what_comes_behind_a_long_silence_is_not_acted_on(world, silence_s):
+def test_a_packet_after_a_long_silence_is_dropped_and_closes_the_connection(world, silence_s):
     node, now = world.nodes["b"].cluster, world.now + silence_s
     node.connections["a"].last_received_at = world.now
-    node.received("a", said(10**6, protocol.CONTROLLER_STALLED), now)
+    node.received("a", packet_with(10**6, protocol.CONTROLLER_STALLED), now)
     is_late = silence_s > FAILURE_TIMEOUT_S - HEARTBEAT_S
     assert ("a" in node.connections, node.election.controller_is_stuck) == (
         not is_late,
@@ -87,7 +87,7 @@ def test_what_comes_behind_a_long_silence_is_not_acted_on(world, silence_s):
     )
 
 
-def test_a_node_knows_that_others_went_on_without_it(world):
+def test_a_rejoining_node_learns_that_its_membership_was_interrupted(world):
     times = []
     node = world.nodes["c"]
     node.around.membership_interrupted = lambda: times.append(world.now)
@@ -98,7 +98,7 @@ def test_a_node_knows_that_others_went_on_without_it(world):
     world.cuts = set()
     world.run(5)
     assert world.members() == {"a", "b", "c"}
-    # It is let in so quickly that it may hear of both at once.
+    # The node rejoins so quickly that it may see its removal and its return together.
     assert 1 <= len(times) <= 2
 
 
@@ -110,10 +110,10 @@ def test_a_node_knows_that_others_went_on_without_it(world):
         (hello(name="b"), "two nodes with the name 'b', at b and c: cluster.node must be unique"),
     ],
 )
-def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):
+def test_an_incompatible_node_is_refused_with_a_reason(world, greeting, why):
     refusing, refused = world.nodes["a"], world.nodes["c"]
     for position in (10**6, 10**6 + 1):
-        refusing.cluster.received("c", said(position, protocol.HELLO, greeting), world.now)
+        refusing.cluster.received("c", packet_with(position, protocol.HELLO, greeting), world.now)
     (line,) = [line for line in refusing.around.lines if "refused" in line]
     assert why in line
     for peer, packet in refusing.cluster.take_outputs(world.now):
@@ -123,15 +123,15 @@ def test_a_node_that_cannot_be_in_the_cluster_hears_why(world, greeting, why):
     assert refused.cluster.addresses() == {}
 
 
-def test_nothing_comes_by_a_link_that_is_gone(world):
+def test_packets_from_a_closed_connection_are_ignored(world):
     node = world.nodes["b"].cluster
     for _ in range(2):
         node.connection_closed("a", world.now)
-        node.received("a", said(10**6, protocol.CONTROLLER_STALLED), world.now)
+        node.received("a", packet_with(10**6, protocol.CONTROLLER_STALLED), world.now)
     assert not node.election.controller_is_stuck
 
 
-def test_members_hear_that_the_controller_is_stuck(world):
+def test_members_are_notified_when_the_controller_is_stuck(world):
     world.register_is_away = True
     world.nodes["c"].stop()
     world.run(2)

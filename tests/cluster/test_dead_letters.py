@@ -12,21 +12,21 @@ from tests.support.messages import PERSISTENT
 from tests.support.queues.dead_letters import TO_DEAD
 
 
-def leave_alone(cluster):
-    """Only node a goes on."""
+def stop_b_and_c(cluster):
+    """Stop all nodes except `a`."""
     for node in "cb":
         cluster.nodes[node].stop()
         cluster.advance(5.0)
 
 
-def bring_back(cluster):
+def start_b_and_c(cluster):
     for node in "bc":
         cluster.nodes[node].start()
     cluster.advance(10.0)
 
 
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
-def test_letters_wait_for_a_queue_below_min_in_sync(overflow):
+def test_dead_letters_wait_for_a_queue_below_min_in_sync(overflow):
     cluster = MemoryCluster()
     arguments = {"x-overflow": overflow, "x-dead-letter-exchange": "amq.fanout"}
     channel(cluster, "a").declare_queue("dead", durable=True, arguments=arguments)
@@ -35,12 +35,12 @@ def test_letters_wait_for_a_queue_below_min_in_sync(overflow):
     for body in (b"1", b"2"):
         ch.publish(body, key="q", properties=PERSISTENT)
     tags = [ch.must_get("q").tag for _ in range(2)]
-    leave_alone(cluster)
+    stop_b_and_c(cluster)
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
     assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([], 2)
-    bring_back(cluster)
+    start_b_and_c(cluster)
     assert (ch.get_bodies("dead"), queue(cluster, "a").blocked_dead_letters()) == ([b"1", b"2"], 0)
 
 
@@ -50,7 +50,7 @@ def replicate(cluster, name):
     cluster.advance(3.0)
 
 
-def test_a_letter_that_cannot_wait_is_dropped_by_a_queue_below_min_in_sync():
+def test_an_at_most_once_dead_letter_is_dropped_below_min_in_sync():
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     declared(cluster, "a", "hasty", **TO_DEAD, **{"x-dead-letter-strategy": "at-most-once"})
@@ -58,15 +58,15 @@ def test_a_letter_that_cannot_wait_is_dropped_by_a_queue_below_min_in_sync():
     for name in ("q", "hasty"):
         ch.publish(name.encode(), key=name, properties=PERSISTENT)
     tags = [ch.must_get(name).tag for name in ("q", "hasty")]
-    leave_alone(cluster)
+    stop_b_and_c(cluster)
     for tag in tags:
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
-    bring_back(cluster)
+    start_b_and_c(cluster)
     assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q"], [])
 
 
-def test_letters_wait_for_a_queue_without_a_leader_whatever_its_overflow():
+def test_dead_letters_wait_for_a_leaderless_queue_with_reject_publish_dlx():
     cluster = MemoryCluster()
     arguments = {"x-overflow": "reject-publish-dlx", "x-dead-letter-exchange": "amq.fanout"}
     channel(cluster, "b").declare_queue("dead", durable=True, arguments=arguments)
@@ -102,7 +102,7 @@ def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
 
 
 def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_sync():
-    """Its publisher has a confirm, so it is not like a refused publish."""
+    """Unlike a refused publish, the message has already been confirmed."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
@@ -114,13 +114,13 @@ def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_
     ch.bind("full", "later", "")
     delayed = Basic.Properties(delivery_mode=2, headers={"x-delay": 15_000})
     ch.publish(b"m", exchange="later", properties=delayed)
-    leave_alone(cluster)
+    stop_b_and_c(cluster)
     cluster.advance(10.0)
-    bring_back(cluster)
+    start_b_and_c(cluster)
     assert ch.get_bodies("dead") == [b"m"]
 
 
-def test_a_rejected_message_that_overflows_its_dead_letter_queue_waits_for_the_next_one():
+def test_a_dead_letter_that_overflows_its_target_waits_for_the_next_target():
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
@@ -129,8 +129,8 @@ def test_a_rejected_message_that_overflows_its_dead_letter_queue_waits_for_the_n
     ch.declare_queue("q", durable=True, arguments={**TO_DEAD, "x-dead-letter-routing-key": "full"})
     ch.publish(b"m", key="q", properties=PERSISTENT)
     tag = ch.must_get("q").tag
-    leave_alone(cluster)
+    stop_b_and_c(cluster)
     ch.reject(tag, requeue=False)
     cluster.advance(3.0)
-    bring_back(cluster)
+    start_b_and_c(cluster)
     assert ch.get_bodies("dead") == [b"m"]

@@ -12,7 +12,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 class CountingCluster(MemoryCluster):
-    """Counts the packets, by their senders and receivers."""
+    """Counts packets by sender and receiver."""
 
     def __init__(self):
         self.packets = Counter()
@@ -26,7 +26,7 @@ class CountingCluster(MemoryCluster):
 
 @pytest.fixture
 def writes(monkeypatch):
-    """Counts the batches, by node."""
+    """Count the journal batches that each node writes."""
     found = Counter()
     write = ClusterNode._write_journal
 
@@ -39,7 +39,7 @@ def writes(monkeypatch):
     return found
 
 
-def test_a_declaration_takes_ten_packets_and_one_write_of_each_node(writes):
+def test_a_declaration_takes_ten_packets_and_one_write_per_node(writes):
     cluster = CountingCluster()
     ch = channel(cluster, "b")
     ch.declare_queue("first", durable=True, arguments=QUORUM)
@@ -52,7 +52,7 @@ def test_a_declaration_takes_ten_packets_and_one_write_of_each_node(writes):
     assert writes == {"a": 1, "b": 1, "c": 1}
 
 
-def test_the_first_publish_does_not_wait_until_the_mirrors_are_asked():
+def test_the_first_publish_to_a_new_quorum_queue_is_confirmed_without_delay():
     cluster = MemoryCluster()
     ch = channel(cluster, "b")
     ch.confirm()

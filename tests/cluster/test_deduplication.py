@@ -21,8 +21,8 @@ from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 
 
-def lost_with_a_publish(cluster):
-    """The leader of a new queue, which has a publish on disk that no mirror has heard of."""
+def kill_leader_with_unreplicated_publish(cluster):
+    """Kill a new queue's leader while it has an unreplicated publish, and return its name."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
@@ -37,7 +37,7 @@ def lost_with_a_publish(cluster):
     return leader
 
 
-def known(cluster):
+def id_counts(cluster):
     return [queue(cluster, node.name).deduplication.count() for node in cluster.up()]
 
 
@@ -48,7 +48,7 @@ def test_deduplication_survives_leader_changes(cluster):
     confirmed(cluster, "c", *range(5))
     assert ch.get_bodies("q")[:2] == [b"0", b"1"]
     cluster.advance(1.0)
-    assert known(cluster) == [5, 5, 5]
+    assert id_counts(cluster) == [5, 5, 5]
     first = kill_leader(cluster)
     other = "c" if first != "c" else "b"
     confirmed(cluster, other, *range(6))
@@ -62,7 +62,7 @@ def test_deduplication_survives_leader_changes(cluster):
     assert channel(cluster, third).get("q") is None
 
 
-def test_a_new_copy_learns_the_ids_of_messages_that_are_gone(cluster):
+def test_a_returning_mirror_learns_the_ids_of_consumed_messages(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
@@ -74,14 +74,14 @@ def test_a_new_copy_learns_the_ids_of_messages_that_are_gone(cluster):
     assert len(channel(cluster, leader).get_bodies("q")) == 3
     cluster.nodes[away].start()
     cluster.advance(8.0)
-    assert known(cluster) == [3, 3, 3]
+    assert id_counts(cluster) == [3, 3, 3]
 
 
-def test_a_publish_that_came_to_one_node_only_may_come_again(cluster):
-    leader = lost_with_a_publish(cluster)
+def test_the_id_of_an_unreplicated_publish_is_forgotten_after_a_failover(cluster):
+    leader = kill_leader_with_unreplicated_publish(cluster)
     cluster.nodes[leader].start()
     cluster.advance(8.0)
-    assert known(cluster) == [0, 0, 0]
+    assert id_counts(cluster) == [0, 0, 0]
     while queue(cluster, "a").leader != leader:
         name = kill_leader(cluster)
         cluster.nodes[name].start()
@@ -90,9 +90,9 @@ def test_a_publish_that_came_to_one_node_only_may_come_again(cluster):
     assert channel(cluster, leader).get_bodies("q") == [b"1"]
 
 
-def test_a_publish_may_come_again_if_its_only_node_returns_after_two_others_have_led(cluster):
-    """The second of them does not know what the first one has refused."""
-    leader = lost_with_a_publish(cluster)
+def test_the_id_of_an_unreplicated_publish_is_forgotten_after_two_failovers(cluster):
+    """The second new leader does not know which messages the first one discarded."""
+    leader = kill_leader_with_unreplicated_publish(cluster)
     confirmed(cluster, next(name for name in "abc" if name != leader), 2)
     name = kill_leader(cluster)
     cluster.nodes[leader].start()
@@ -121,8 +121,8 @@ def test_moved_messages_bypass_deduplication_across_nodes(cluster):
     assert ch.get_bodies("q") == [b"1", b"1"]
 
 
-def test_a_mirror_that_leads_before_it_was_told_the_ids_again_knows_them(cluster):
-    """The link between it and the leader broke for a moment."""
+def test_a_mirror_promoted_during_an_id_transfer_still_deduplicates(cluster):
+    """A peer connection reset starts the id transfer."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE | {"x-quorum-initial-group-size": 2})
     cluster.advance(1.0)
@@ -160,7 +160,7 @@ def indexes(cluster, node):
 
 
 def lead_again(cluster, node):
-    """Let this node lead before the two others return."""
+    """Wait until this node leads, and then restart the other two."""
     cluster.advance(8.0)
     assert queue(cluster, node).leader == node
     for name in "ab":
@@ -170,7 +170,7 @@ def lead_again(cluster, node):
 
 @pytest.fixture
 def ids_are_late(monkeypatch):
-    """The ids of a leader take longer than its life, as a million of them do."""
+    """Stall the transfer of deduplication ids, as if there were millions of them."""
     monkeypatch.setattr(DeduplicationIdTransfer, "step", lambda self: 0)
     return monkeypatch
 
@@ -179,11 +179,13 @@ def ids_are_late(monkeypatch):
 @pytest.mark.parametrize("arguments", [{}, {"x-max-length": 10}])
 @pytest.mark.parametrize("place", ["journal", "segment"])
 @pytest.mark.parametrize("trouble", ["none", "resent", "crash", "full disk"])
-def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
+def test_a_mirror_forgets_the_id_of_an_unconfirmed_message_that_it_drops(
     cluster, ids_are_late, arguments, place, trouble
 ):
-    """The next leader lacks the message, and fails before it has told the mirror its ids. The id of
-    the consumed message stays."""
+    """The new leader lacks the message, and fails before it has sent its ids to the mirror.
+
+    The id of the consumed message is kept.
+    """
     fail_over_with_a_stray_publish(cluster, **arguments)
     mirror = cluster.nodes["c"]
     if place == "segment":
@@ -212,7 +214,7 @@ def test_a_mirror_has_the_id_of_an_unconfirmed_message_only_with_the_message(
 
 
 def only_relief(node, monkeypatch):
-    """The disk of this node takes only the batches that make room."""
+    """Make the node's disk accept only the batches that free space."""
     take_batch = node.node.take_batch
 
     def take(now):
@@ -225,7 +227,7 @@ def only_relief(node, monkeypatch):
     monkeypatch.setattr(node.node, "take_batch", take)
 
 
-def test_two_leaders_never_give_one_index_to_the_first_messages_of_a_priority(cluster):
+def test_two_leaders_never_reuse_the_first_index_of_a_priority(cluster):
     set_policy(cluster.administered, "/", "copies", "q", {"ha-mode": "all"})
     cluster.advance(1.0)
     channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 1})
@@ -245,7 +247,7 @@ def test_two_leaders_never_give_one_index_to_the_first_messages_of_a_priority(cl
 
 
 @needs_interpreted
-def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_it_drops(
+def test_a_mirror_that_missed_a_term_forgets_a_dropped_publish_number(
     monkeypatch,
 ):
     """The leaders are b, a, d and c. Node c has the publish from b, does not follow a, and drops it
@@ -281,8 +283,8 @@ def test_a_mirror_that_missed_a_whole_term_forgets_the_number_of_a_publish_that_
     assert (answer.name, ch.get_bodies("q")) in (("Basic.Ack", [b"m"]), ("Basic.Nack", []))
 
 
-def test_a_mirror_does_not_follow_while_a_withdrawal_from_a_segment_is_being_written(cluster):
-    """Once the batch is durable, it would also remove the copies that the leader has resent."""
+def test_a_mirror_delays_following_until_its_dropped_messages_are_journaled(cluster):
+    """Otherwise, the batch would also remove the messages that the leader has resent."""
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     confirmed(cluster, "b", 0, 1, 2)
@@ -300,8 +302,8 @@ def test_a_mirror_does_not_follow_while_a_withdrawal_from_a_segment_is_being_wri
     assert not _is_settling(mirror)
 
 
-def test_a_mirror_that_closes_a_gap_forgets_the_ids_behind_it(cluster):
-    """It gets the same indexes again only when its disk knows that they were dropped."""
+def test_a_mirror_forgets_the_ids_of_the_messages_it_drops_after_a_gap(cluster):
+    """The mirror accepts the same indexes again only once the drop is durable."""
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     confirmed(cluster, "b", 0, 1, 2)

@@ -8,12 +8,12 @@ from tests.support.cluster.replicas import declared
 from tests.support.queues.delays import delayed
 
 
-def waiting(cluster, node):
-    """The queues in which delayed messages wait, as this node knows them."""
+def delay_queue_names(cluster, node):
+    """Return the names of the delay queues on this node."""
     return {each.name for each in broker(cluster, node).vhosts["/"].delay_queues.values()}
 
 
-def test_delayed_messages_outlive_every_node_but_one(cluster):
+def test_delayed_messages_survive_the_failure_of_two_nodes_of_three(cluster):
     declared(cluster, "a")
     ch = channel(cluster, "b")
     arguments = {"x-delayed-type": "direct"}
@@ -60,22 +60,22 @@ def test_a_due_message_waits_until_its_target_has_enough_replicas(cluster):
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_the_queues_in_which_they_wait_go_with_their_exchange(cluster):
+def test_delay_queues_are_deleted_with_their_exchange(cluster):
     ch = channel(cluster, "b")
     arguments = {"x-delayed-type": "direct"}
     ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
-    made = waiting(cluster, "a")
+    made = delay_queue_names(cluster, "a")
     assert made
-    assert [waiting(cluster, node) for node in "bc"] == [made] * 2
+    assert [delay_queue_names(cluster, node) for node in "bc"] == [made] * 2
     ch.call(Exchange.Delete(0, "later"), Exchange.DeleteOk)
     cluster.advance(0.5)
-    assert [waiting(cluster, node) for node in "abc"] == [set()] * 3
+    assert [delay_queue_names(cluster, node) for node in "abc"] == [set()] * 3
     assert not any(
         queue.delays for node in "abc" for queue in broker(cluster, node).queues_by_id.values()
     )
 
 
-def test_those_that_only_a_lost_node_had_are_made_anew(cluster):
+def test_a_lost_delay_queue_is_recreated(cluster):
     ch = channel(cluster, "a")
     arguments = {"x-delayed-type": "direct"}
     ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
@@ -83,14 +83,14 @@ def test_those_that_only_a_lost_node_had_are_made_anew(cluster):
     lost = next(iter(vhost.delay_queues.values()))
     broker(cluster, "a").delete_queue(vhost, lost)
     cluster.advance(0.5)
-    assert [lost.name in waiting(cluster, node) for node in "abc"] == [False] * 3
+    assert [lost.name in delay_queue_names(cluster, node) for node in "abc"] == [False] * 3
     cluster.nodes["c"].stop()
     cluster.advance(1.0)
     found = [each.rules.message_ttl_ms for each in vhost.delay_queues.values()]
     assert lost.rules.message_ttl_ms in found
 
 
-def test_an_exchange_that_was_there_before_the_cluster_gets_those_queues(cluster):
+def test_a_delayed_exchange_from_a_standalone_node_gets_delay_queues(cluster):
     home = broker(cluster, "a")
     arguments = {"x-delayed-type": "direct"}
     home.vhosts["/"].add_exchange(
@@ -103,7 +103,7 @@ def test_an_exchange_that_was_there_before_the_cluster_gets_those_queues(cluster
     delayed(ch, b"1", 20_000)
     ch.expect_confirms(1)
     cluster.nodes["c"].stop()
-    cluster.advance(6.0)  # the controller looks at everything when a node goes
+    cluster.advance(6.0)  # A node failure triggers the controller's full check.
     cluster.nodes["a"].stop()
     cluster.nodes["c"].start()
     cluster.advance(15.0)

@@ -17,8 +17,8 @@ QUORUM = {"x-queue-type": "quorum"}
 KINDS = {"mirrored": (True, QUORUM), "durable": (True, {}), "transient": (False, {})}
 
 
-def left_of(node, queue_id):
-    """Where a node still has the queue: its object, or a table with its id."""
+def references_to(node, queue_id):
+    """Return the paths to a node's remaining references to the queue or its id."""
     found = []
     for thing, path in reachable(node):
         if isinstance(thing, Queue) and thing.id == queue_id:
@@ -31,7 +31,7 @@ def left_of(node, queue_id):
 
 
 def use(cluster, name, random):
-    """Publish, consume and settle on all nodes; some clients keep messages. Returns the clients."""
+    """Publish, consume and settle on all nodes, leaving some unacked. Return the channels."""
     channels = [channel(cluster, node) for node in "abc"]
     for ch in channels:
         for number in range(9):
@@ -47,7 +47,7 @@ def use(cluster, name, random):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(3))
-def test_nothing_is_left(kind, seed):
+def test_no_node_retains_state_for_a_deleted_queue(kind, seed):
     random = Random(seed)
     cluster = MemoryCluster()
     if seed == 1:
@@ -58,7 +58,7 @@ def test_nothing_is_left(kind, seed):
     cluster.advance(1.0)
     queue_id = queue(cluster, "a").id
     clients = use(cluster, "q", random)
-    assert left_of(cluster.nodes["a"].node, queue_id)
+    assert references_to(cluster.nodes["a"].node, queue_id)
     if kind == "mirrored":
         leader = random.choice("ab")
         for is_paused in (True, False):
@@ -66,12 +66,12 @@ def test_nothing_is_left(kind, seed):
             cluster.run()
         cluster.administered.cluster.handovers.move(queue(cluster, "a"), leader)
         if seed == 0:
-            # It goes while its next leader waits for news of the clients of `c`.
+            # Delete the queue while its new leader waits for the claims of `c`.
             cluster.late = {("c", leader)}
             starting = broker(cluster, leader).cluster.new_leader.takeovers
             cluster.until(lambda: queue_id in starting)
         elif seed == 2:
-            # Its mirrors know who is to lead it next.
+            # Delete the queue while its new placement is pending on the mirrors.
             commits = broker(cluster, "c").cluster.cluster.commits
             cluster.until(lambda: commits.log.pending_entries)
         else:
@@ -84,16 +84,16 @@ def test_nothing_is_left(kind, seed):
     cluster.advance(1.0)
     cluster.late = set()
     for client in clients:
-        # A channel keeps what it used last.
+        # A channel caches the queue that it used last.
         client.peer.close()
     cluster.advance(12.0)
     for name in "abc":
-        assert left_of(cluster.nodes[name].node, queue_id) == []
+        assert references_to(cluster.nodes[name].node, queue_id) == []
         assert broker(cluster, name).memory.bytes == 0
 
 
-def test_nothing_is_left_of_a_queue_whose_mirror_still_reads_what_it_has():
-    """That led the queue alone once, and its segments have transient messages."""
+def test_no_state_remains_if_a_queue_is_deleted_while_a_mirror_reads_segments():
+    """The mirror led the queue before it was replicated, so its segments hold transient data."""
     cluster = MemoryCluster()
     without_memory(cluster)
     ch = channel(cluster, "b")
@@ -116,4 +116,4 @@ def test_nothing_is_left_of_a_queue_whose_mirror_still_reads_what_it_has():
     ch.delete_queue("q")
     ch.peer.close()
     cluster.advance(1.0)
-    assert [left_of(each.node, queue_id) for each in cluster.up()] == [[], [], []]
+    assert [references_to(each.node, queue_id) for each in cluster.up()] == [[], [], []]

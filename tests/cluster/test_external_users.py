@@ -27,7 +27,7 @@ def trusting_cluster(nodes="abc"):
     return cluster, issuer
 
 
-def test_a_proxy_follows_the_renewals_of_its_client():
+def test_a_token_renewal_updates_the_permissions_of_the_proxy():
     cluster, issuer = trusting_cluster()
     owner = channel(cluster, "b")
     owner.declare_queue("q")
@@ -75,14 +75,14 @@ def test_no_failover_revives_a_revoked_consumer(client_node, turns):
     assert publisher.get_bodies("lost") == [b"lost"]
 
 
-def test_a_node_without_the_back_end_closes_the_connection():
+def test_a_command_forwarded_to_a_node_without_oauth_closes_the_connection():
     cluster, issuer = trusting_cluster("c")
     peer = log_in(cluster, issuer.token())
     peer.open_channel().send(Queue.Declare(queue="q"))
     assert "lacks the setting auth.oauth" in peer.expect_connection_close(530).reply_text
 
 
-def test_a_namesake_created_on_another_node_ends_the_connection():
+def test_creating_an_internal_user_disconnects_a_token_user_of_that_name():
     cluster, issuer = trusting_cluster()
     peer = log_in(cluster, issuer.token())
     peer.open_channel().declare_queue("q")
@@ -90,7 +90,7 @@ def test_a_namesake_created_on_another_node_ends_the_connection():
     peer.expect_connection_close(320)
 
 
-def test_external_logins_are_refused_while_a_member_is_older():
+def test_external_logins_are_refused_while_a_member_runs_release_0_3():
     cluster, issuer = trusting_cluster()
     run_version(cluster, "b", "0.3.0")
     peer = Peer(cluster.transport())
@@ -100,7 +100,7 @@ def test_external_logins_are_refused_while_a_member_is_older():
     channel(cluster, "c")
 
 
-def test_an_older_node_that_joins_later_ends_the_connection():
+def test_a_token_user_is_disconnected_if_a_release_0_3_node_ends_its_session():
     cluster, issuer = trusting_cluster()
     peer = log_in(cluster, issuer.token())
     run_version(cluster, "b", "0.3.0")
@@ -149,7 +149,7 @@ def test_a_shovel_has_only_the_scopes_of_its_author(scopes):
     assert "refused for user 'svc'" in network.statuses("here")[0].reason
 
 
-def test_a_shovel_outlives_its_authors_token_but_never_runs_as_a_namesake():
+def test_a_shovel_outlives_its_token_but_stops_for_a_new_user_of_that_name():
     cluster, issuer = trusting_cluster()
     network = shovel_by(cluster, issuer.token(lifetime_s=1))
     cluster.nodes["b"].stop()

@@ -7,9 +7,12 @@ from tests.support.cluster.paging import small_memory
 from tests.support.messages import PERSISTENT
 
 
-def test_the_first_mirrors_get_all_messages_wherever_they_are():
-    """Clients of two nodes have some. Others are dead letters, whose queue is full, or that are
-    behind one that is to be read from disk. They are ready again when the leader dies."""
+def test_the_first_mirrors_receive_unacked_messages_and_pending_dead_letters():
+    """All of these messages are ready again after the leader fails.
+
+    Clients of two nodes hold some. The others are dead letters that wait for a full target queue or
+    for a disk read.
+    """
     cluster = MemoryCluster()
     small_memory(cluster)
     ch, other = channel(cluster, "b"), channel(cluster, "c")
@@ -21,7 +24,7 @@ def test_the_first_mirrors_get_all_messages_wherever_they_are():
     bodies = [b"%1000d" % number for number in range(104)]
     ch.fill("q", *bodies[:100], properties=PERSISTENT)
     on_disk = [ch.must_get("q").tag for _ in range(100)]
-    # These are in memory.
+    # These messages stay in memory.
     ch.fill("q", *bodies[100:], properties=PERSISTENT)
     other.must_get("q")
     in_memory = [ch.must_get("q").tag for _ in range(3)]
@@ -40,8 +43,8 @@ def test_the_first_mirrors_get_all_messages_wherever_they_are():
     assert channel(cluster, "a").get_bodies("q") == bodies
 
 
-def test_a_publish_outlives_the_term_of_the_first_leader():
-    """That one was alone with the queue before, and is cut off when the publish comes."""
+def test_a_publish_on_a_cut_off_first_leader_is_confirmed_after_a_failover():
+    """The queue starts unreplicated, and gets its mirrors from a policy."""
     cluster = MemoryCluster()
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)
@@ -58,7 +61,7 @@ def test_a_publish_outlives_the_term_of_the_first_leader():
     assert ch.get_bodies("q") == [b"m"]
 
 
-def test_a_node_that_restarts_before_it_learns_of_a_first_placement_leads_again():
+def test_a_leader_that_restarts_before_its_first_placement_leads_again():
     """The placement names the node's previous incarnation as the leader."""
     cluster = MemoryCluster()
     ch = channel(cluster, "b")

@@ -7,8 +7,8 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 
 
-def test_the_edge_hears_that_a_node_cannot_be_reached():
-    """It waits for answers of that node."""
+def test_the_io_layer_is_notified_of_a_lost_peer_connection():
+    """The I/O layer may be waiting for replies from that peer."""
     cluster = MemoryCluster()
     others = broker(cluster, "a").cluster
     assert others.take_control_messages() == []
@@ -29,8 +29,8 @@ def test_the_edge_hears_that_a_node_cannot_be_reached():
     )
 
 
-def test_a_transient_queue_ends_though_nobody_is_left_who_saw_its_node_die():
-    """The controller dies with that node, which is back before there is another one."""
+def test_a_transient_queue_is_deleted_if_its_node_restarts_during_an_election():
+    """The controller fails with that node, which is back before a new controller is elected."""
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("old")
     cluster.nodes["a"].stop()
@@ -40,7 +40,7 @@ def test_a_transient_queue_ends_though_nobody_is_left_who_saw_its_node_die():
     assert [broker(cluster, name).queues_by_id for name in "bc"] == [{}, {}]
 
 
-def test_confirms_wait_for_no_mirror_as_soon_as_a_policy_says_so():
+def test_an_async_replication_policy_releases_pending_confirms():
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.confirm()

@@ -55,7 +55,7 @@ def lose_both_mirrors(cluster):
 
 @pytest.mark.parametrize("minimum", [{}, {"min-in-sync": 2}, {"min-in-sync": 3}])
 @pytest.mark.parametrize("replicas", [exactly, named, None])
-def test_a_reduced_queue_accepts_publishes_while_it_grows(replicas, minimum):
+def test_a_single_replica_queue_accepts_publishes_while_mirrors_are_added(replicas, minimum):
     cluster, ch = with_policy(exactly(3))
     configure(cluster, {"max-length": 100} if replicas is None else replicas(1))
     cluster.advance(1.0)
@@ -68,7 +68,7 @@ def test_a_reduced_queue_accepts_publishes_while_it_grows(replicas, minimum):
     assert not is_accepted(cluster, ch)
 
 
-def test_more_replicas_do_not_lower_the_minimum_after_failures():
+def test_raising_the_replica_count_does_not_lower_min_in_sync_after_failures():
     cluster, ch = with_policy(exactly(3))
     lose_both_mirrors(cluster)
     for definition in (exactly(4), {"ha-mode": "all"}, exactly(2) | {"min-in-sync": 2}, exactly(3)):
@@ -79,7 +79,7 @@ def test_more_replicas_do_not_lower_the_minimum_after_failures():
 
 @pytest.mark.parametrize("minimum", [None, 2])
 def test_a_quorum_queue_grows_onto_new_nodes_after_its_mirrors_were_forgotten(minimum):
-    """A queue that accepted publishes continues to. An explicit minimum stays in force."""
+    """The queue keeps accepting publishes meanwhile, unless it has an explicit `min-in-sync`."""
     cluster = MemoryCluster()
     if minimum:
         configure(cluster, {"min-in-sync": minimum})

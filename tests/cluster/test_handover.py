@@ -10,14 +10,14 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 
 
-def test_another_node_leads_if_the_chosen_one_dies_meanwhile():
+def test_a_handover_picks_another_node_if_its_target_fails():
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     cluster.slow_disks = {"c"}
     ch.publish(b"m", key="q")
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(0.2)
-    # Nobody serves it before the mirrors have all messages.
+    # No node serves the queue until the mirrors have all messages.
     assert (queue(cluster, "b").role, queue(cluster, "a").leader) == (REMOTE_LEADER, "b")
     cluster.nodes["c"].stop()
     cluster.slow_disks = set()
@@ -27,7 +27,7 @@ def test_another_node_leads_if_the_chosen_one_dies_meanwhile():
 
 
 def hand_over_slowly(cluster):
-    """The leader `b` hands over to `c`, which hears it late."""
+    """Hand the queue over from `b` to `c`, and then release the delayed packets."""
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(1.0)
     cluster.late = set()
@@ -36,7 +36,7 @@ def hand_over_slowly(cluster):
 
 
 @pytest.mark.parametrize("node", "abc")
-def test_the_next_leader_knows_which_messages_were_acknowledged(node):
+def test_a_handover_preserves_acks_that_are_still_being_replicated(node):
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch = channel(cluster, node)
@@ -48,7 +48,7 @@ def test_the_next_leader_knows_which_messages_were_acknowledged(node):
     assert channel(cluster, "a").get_bodies("q") == []
 
 
-def test_the_next_leader_has_all_messages_though_confirms_do_not_wait_for_it():
+def test_a_handover_loses_no_messages_with_async_replication():
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "fast", "^q", {"replication": "async"})
     ch = declared(cluster, "b")
@@ -60,8 +60,8 @@ def test_the_next_leader_has_all_messages_though_confirms_do_not_wait_for_it():
     assert channel(cluster, "a").get_bodies("q") == [b"m"]
 
 
-def test_the_next_leader_knows_which_messages_were_acknowledged_while_it_was_away():
-    """A queue with a limit tells a mirror later: new messages may have pushed out the old ones."""
+def test_a_handover_preserves_acks_that_the_new_leader_missed_while_cut_off():
+    """A queue with a length limit replicates removals only after the newer messages."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 10})
     ch.publish(b"m", key="q")
@@ -77,7 +77,7 @@ def test_the_next_leader_knows_which_messages_were_acknowledged_while_it_was_awa
     assert channel(cluster, "a").get_bodies("q") == [b"n"]
 
 
-def test_a_queue_is_asked_again_if_its_leader_knew_an_older_placement():
+def test_a_handover_is_retried_if_the_leader_had_an_older_placement():
     cluster = MemoryCluster()
     declared(cluster, "b")
     others, led = cluster.administered.cluster, queue(cluster, "a")
@@ -89,7 +89,7 @@ def test_a_queue_is_asked_again_if_its_leader_knew_an_older_placement():
     assert queue(cluster, "b").leader == "c"
 
 
-def test_a_client_of_the_controller_gets_a_message_though_the_leader_has_just_resigned():
+def test_a_get_on_the_controller_succeeds_just_after_the_leader_resigns():
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch = channel(cluster, "a")

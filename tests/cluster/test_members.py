@@ -13,13 +13,13 @@ def world():
     return world
 
 
-def test_the_first_node_makes_the_cluster_and_the_others_join(world):
+def test_the_first_node_creates_the_cluster_and_the_others_join(world):
     assert world.members() == {"a", "b", "c"}
     assert world.controller().name == "a"
     assert all(node.cluster.nodes.is_ready for node in world.up())
 
 
-def test_a_change_is_in_force_everywhere_before_its_client_is_told(world):
+def test_a_change_is_applied_on_all_nodes_before_it_is_acknowledged(world):
     controller = world.controller()
     position = controller.change(b"k", b"v")
     while controller.cluster.done_position() < position:
@@ -27,7 +27,7 @@ def test_a_change_is_in_force_everywhere_before_its_client_is_told(world):
     assert [node.definitions.values for node in world.up()] == [{b"k": b"v"}] * 3
 
 
-def test_a_dead_controller_is_replaced_at_once_and_nothing_is_lost(world):
+def test_a_crashed_controller_is_replaced_quickly_without_losing_changes(world):
     world.controller().change(b"k", b"v")
     world.run(0.5)
     world.nodes["a"].stop()
@@ -42,7 +42,7 @@ def test_a_dead_controller_is_replaced_at_once_and_nothing_is_lost(world):
 
 
 @pytest.mark.parametrize("away_s", [0, 1])
-def test_a_node_that_missed_nothing_is_ready_again_after_a_start(world, away_s):
+def test_an_up_to_date_node_becomes_ready_after_a_restart(world, away_s):
     world.run(1)
     world.nodes["b"].stop()
     world.run(away_s)
@@ -54,12 +54,12 @@ def test_a_node_that_missed_nothing_is_ready_again_after_a_start(world, away_s):
 
 @pytest.fixture(params=["drops", "refuses", "refuses at once"])
 def firewall(request, world):
-    """What a cut does with connections."""
+    """Choose whether a network cut drops packets or refuses connections."""
     world.refuses = request.param == "refuses"
     world.refuses_at_once = request.param == "refuses at once"
 
 
-def test_a_silent_member_is_taken_out_and_comes_back(world):
+def test_a_cut_off_member_is_removed_and_rejoins_when_the_network_heals(world):
     world.cuts = {frozenset("ac"), frozenset("bc")}
     world.run(2.5)
     assert world.nodes["c"].cluster.election.is_cut_off(world.now)
@@ -75,7 +75,7 @@ def test_a_silent_member_is_taken_out_and_comes_back(world):
 
 
 @pytest.mark.usefixtures("firewall")
-def test_of_two_members_that_do_not_hear_each_other_one_is_taken_out(world):
+def test_one_of_two_mutually_unreachable_members_is_removed(world):
     world.cuts = {frozenset("bc")}
     world.run(5)
     assert world.members() == {"a", "b"}
@@ -87,7 +87,7 @@ def test_of_two_members_that_do_not_hear_each_other_one_is_taken_out(world):
 
 
 @pytest.mark.usefixtures("firewall")
-def test_a_member_that_starts_behind_a_firewall_waits_for_all_others(world):
+def test_a_restarted_node_joins_only_once_it_reaches_all_members(world):
     world.nodes["c"].stop()
     world.cuts = {frozenset("bc")}
     world.nodes["c"].start()
@@ -99,7 +99,7 @@ def test_a_member_that_starts_behind_a_firewall_waits_for_all_others(world):
 
 
 @pytest.mark.usefixtures("firewall")
-def test_most_members_go_on_without_a_controller_that_hears_none_of_them(world):
+def test_the_majority_replaces_an_isolated_controller(world):
     world.cuts = {frozenset("ab"), frozenset("ac")}
     world.run(6)
     assert world.members() == {"b", "c"}
@@ -111,7 +111,7 @@ def test_most_members_go_on_without_a_controller_that_hears_none_of_them(world):
     assert world.members() == {"a", "b", "c"}
 
 
-def test_clients_wait_while_zookeeper_chooses_a_leader(world):
+def test_clients_stay_connected_during_a_zookeeper_leader_election(world):
     # The machine with the controller and ZooKeeper's leader dies.
     world.nodes["a"].stop()
     world.cuts = {frozenset("ab"), frozenset("ac")}
@@ -127,7 +127,7 @@ def test_clients_wait_while_zookeeper_chooses_a_leader(world):
     assert not any(world.nodes[name].cluster.election.is_cut_off(world.now) for name in "bc")
 
 
-def test_a_node_that_hears_nobody_sends_its_clients_away(world):
+def test_an_isolated_node_closes_its_clients_after_the_cut_off_timeout(world):
     world.register_is_away = True
     world.cuts = {frozenset("ac"), frozenset("bc")}
     election = world.nodes["c"].cluster.election
@@ -140,7 +140,7 @@ def test_a_node_that_hears_nobody_sends_its_clients_away(world):
     assert not election.must_close_clients(world.now)
 
 
-def test_without_a_register_all_goes_on_until_somebody_must_go(world):
+def test_changes_commit_without_zookeeper_until_a_member_fails(world):
     world.register_is_away = True
     position = world.controller().change(b"k", b"v")
     world.run(20)
@@ -155,7 +155,7 @@ def test_without_a_register_all_goes_on_until_somebody_must_go(world):
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(world, node):
+def test_a_short_isolation_closes_no_clients_of_a_long_running_node(world, node):
     election = world.nodes[node].cluster.election
     for _ in range(2):
         world.run(CUT_OFF_TIMEOUT_S + 1)
@@ -168,7 +168,7 @@ def test_a_short_isolation_closes_no_clients_of_a_node_that_has_run_for_long(wor
         world.cuts = set()
 
 
-def test_a_node_that_was_removed_closes_its_clients_in_time(world):
+def test_a_removed_node_closes_its_clients_after_the_cut_off_timeout(world):
     election = world.nodes["c"].cluster.election
     world.run(CUT_OFF_TIMEOUT_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
@@ -178,7 +178,7 @@ def test_a_node_that_was_removed_closes_its_clients_in_time(world):
     assert election.must_close_clients(world.now)
 
 
-def test_a_controller_without_zookeeper_keeps_its_clients_when_a_member_falls_silent(world):
+def test_a_controller_without_zookeeper_keeps_its_clients_until_the_timeout(world):
     election = world.nodes["a"].cluster.election
     world.register_is_away = True
     world.run(CUT_OFF_TIMEOUT_S + 1)

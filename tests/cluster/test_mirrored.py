@@ -13,7 +13,7 @@ from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
 from tests.support.messages import PERSISTENT
 
 
-def test_all_nodes_have_what_is_published_and_let_go_of_what_is_done(cluster):
+def test_publishes_and_acks_are_replicated_to_all_nodes(cluster):
     ch = declared(cluster, "b")
     assert in_sync(cluster) == "abc"
     ch.confirm()
@@ -27,14 +27,14 @@ def test_all_nodes_have_what_is_published_and_let_go_of_what_is_done(cluster):
     assert [bodies(cluster, node) for node in "abc"] == [[b"2"]] * 3
 
 
-def test_nothing_is_confirmed_before_all_that_are_in_sync_have_it_on_disk(cluster):
+def test_a_confirm_waits_until_all_in_sync_replicas_have_the_message(cluster):
     ch = declared(cluster, "b")
     ch.confirm()
     cluster.hung.add("c")
     ch.publish(b"1", key="q")
     cluster.advance(1.0)
     assert ch.peer.transport.output == b""
-    cluster.advance(5.0)  # the controller has left it out
+    cluster.advance(5.0)  # The controller removes `c` from the in-sync set.
     ch.expect_confirms(1)
     assert in_sync(cluster) == "ab"
     cluster.hung.clear()
@@ -43,7 +43,7 @@ def test_nothing_is_confirmed_before_all_that_are_in_sync_have_it_on_disk(cluste
     assert bodies(cluster, "c") == [b"1"]
 
 
-def test_another_node_leads_when_the_leader_dies_and_clients_only_wait(cluster):
+def test_publishers_and_consumers_continue_after_a_failover(cluster):
     declared(cluster, "b")
     ch = channel(cluster, "c")
     ch.confirm()
@@ -67,7 +67,7 @@ def test_another_node_leads_when_the_leader_dies_and_clients_only_wait(cluster):
     assert second.method.delivery_tag == 2
 
 
-def test_a_mirror_follows_its_leader_again_if_no_other_one_comes(cluster):
+def test_a_mirror_resumes_following_when_a_pending_term_is_abandoned(cluster):
     ch = declared(cluster, "b")
     mirrored = broker(cluster, "c").cluster.mirrored_queues
     queue_id = queue(cluster, "c").id
@@ -77,11 +77,11 @@ def test_a_mirror_follows_its_leader_again_if_no_other_one_comes(cluster):
     cluster.advance(1.0)
     ch.confirm()
     ch.publish(b"1", key="q")
-    ch.expect_confirms(1)  # no time passes until then
+    ch.expect_confirms(1)  # The confirm needs no timer.
     assert bodies(cluster, "c") == [b"1"]
 
 
-def test_what_clients_of_the_dead_leader_held_returns_to_its_place(cluster):
+def test_deliveries_to_a_failed_leaders_clients_are_requeued_in_order(cluster):
     ch = declared(cluster, "b")
     for body in (b"1", b"2", b"3"):
         ch.publish(body, key="q")
@@ -94,7 +94,7 @@ def test_what_clients_of_the_dead_leader_held_returns_to_its_place(cluster):
     assert other.get_bodies("q") == [b"2", b"3"]
 
 
-def test_a_leader_that_returns_gets_only_what_it_missed(cluster):
+def test_a_restarted_leader_catches_up_as_a_mirror(cluster):
     ch = declared(cluster, "b")
     ch.confirm()
     ch.publish(b"1", key="q")
@@ -112,7 +112,7 @@ def test_a_leader_that_returns_gets_only_what_it_missed(cluster):
     assert other.get_bodies("q") == [b"1", b"2"]
 
 
-def test_a_leader_that_hung_follows_the_next_one_and_its_clients_go_on(cluster):
+def test_a_paused_leader_resumes_as_a_mirror_and_keeps_its_clients(cluster):
     ch = declared(cluster, "b")
     ch.confirm()
     ch.publish(b"1", key="q")
@@ -137,7 +137,7 @@ def test_a_leader_that_hung_follows_the_next_one_and_its_clients_go_on(cluster):
 
 
 @pytest.mark.parametrize("refuses", [False, True])
-def test_clients_go_on_when_two_nodes_do_not_reach_each_other(cluster, refuses):
+def test_publishes_are_confirmed_during_a_partial_partition(cluster, refuses):
     cluster.refuses = refuses
     declared(cluster, "b")
     ch = channel(cluster, "a")
@@ -152,7 +152,7 @@ def test_clients_go_on_when_two_nodes_do_not_reach_each_other(cluster, refuses):
 
 
 @pytest.mark.parametrize("cut_s", [0.0, 1.0])
-def test_a_node_that_does_not_reach_the_register_follows_the_next_controller(cluster, cut_s):
+def test_a_node_without_zookeeper_follows_the_new_controller(cluster, cut_s):
     ch = declared(cluster, "b")
     ch.confirm()
     cluster.without_register.add("b")
@@ -166,7 +166,7 @@ def test_a_node_that_does_not_reach_the_register_follows_the_next_controller(clu
     assert broker(cluster, "b").cluster.controller() == "c"
 
 
-def test_nobody_waits_for_a_mirror_that_dies_before_the_controller_has_named_it(cluster):
+def test_confirms_do_not_wait_for_a_mirror_that_fails_while_rejoining(cluster):
     ch = declared(cluster, "a")
     ch.confirm()
     cluster.nodes["b"].stop()
@@ -181,7 +181,7 @@ def test_nobody_waits_for_a_mirror_that_dies_before_the_controller_has_named_it(
     ch.expect_confirms(1)
 
 
-def test_nobody_waits_for_a_mirror_whose_disk_is_full(cluster):
+def test_confirms_do_not_wait_for_a_mirror_with_a_full_disk(cluster):
     ch = declared(cluster, "a")
     ch.confirm()
     cluster.nodes["b"].disk_is_full = True
@@ -192,7 +192,7 @@ def test_nobody_waits_for_a_mirror_whose_disk_is_full(cluster):
     ch.expect_confirms(2)
 
 
-def test_one_node_is_elected_when_the_controllers_disk_hangs(cluster):
+def test_a_hung_controller_disk_causes_exactly_one_election(cluster):
     ch = declared(cluster, "a")
     epoch = cluster.register.epoch
     cluster.slow_disks.add("a")
@@ -204,7 +204,7 @@ def test_one_node_is_elected_when_the_controllers_disk_hangs(cluster):
     assert not any(election.controller_is_stuck for election in elections)
 
 
-def test_a_full_disk_blocks_no_publishers_once_its_node_is_out(cluster):
+def test_a_disk_alarm_clears_once_its_node_is_removed_from_the_cluster(cluster):
     ch = declared(cluster, "b")
     cluster.nodes["b"].disk_is_full = True
     ch.publish(b"1", key="q")
@@ -219,7 +219,7 @@ def test_a_full_disk_blocks_no_publishers_once_its_node_is_out(cluster):
     assert bodies(cluster, "a") == [b"1"]
 
 
-def test_all_nodes_lose_power_and_nothing_is_lost(cluster):
+def test_confirmed_messages_survive_a_power_loss_on_all_nodes(cluster):
     ch = declared(cluster, "b")
     ch.confirm()
     for number in range(5):
@@ -230,7 +230,7 @@ def test_all_nodes_lose_power_and_nothing_is_lost(cluster):
     assert channel(cluster, "a").get_bodies("q") == [b"%d" % number for number in range(5)]
 
 
-def test_policies_say_how_many_copies_there_are(cluster):
+def test_a_policy_sets_the_number_of_replicas(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)
     ch.publish(b"before", key="q", properties=PERSISTENT)
@@ -245,7 +245,7 @@ def test_policies_say_how_many_copies_there_are(cluster):
 
 
 @pytest.mark.parametrize("dead", "bc")
-def test_a_node_that_dies_takes_no_other_copy_with_it(cluster, dead):
+def test_a_node_failure_leaves_the_other_replicas_in_sync(cluster, dead):
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     channel(cluster, "a").declare_queue("q", durable=True)
     cluster.advance(2.0)
@@ -255,14 +255,14 @@ def test_a_node_that_dies_takes_no_other_copy_with_it(cluster, dead):
     assert in_sync(cluster) == "abc".replace(dead, "")
 
 
-def test_another_node_gets_the_copy_of_one_that_stays_away():
+def test_the_replica_of_a_long_absent_node_moves_to_a_spare_node():
     cluster = MemoryCluster("abcd", front="d")
     ch = declared(cluster, "b")
     ch.publish(b"1", key="q")
     lost = next(node for node in in_sync(cluster) if node != "b")
     spare = next(node for node in "abcd" if node not in in_sync(cluster))
     watching = next(node for node in "abd" if node != lost)
-    # It was away before, and that does not count any more.
+    # An earlier absence does not count towards the timeout.
     cluster.nodes[lost].stop()
     cluster.advance(20.0)
     cluster.nodes[lost].start()
@@ -291,7 +291,7 @@ def test_failover_cancels_consumers_that_opted_in(cluster):
     ch.expect_delivery(b"m", "other")
 
 
-def test_a_full_queue_refuses_on_every_node(cluster):
+def test_a_full_queue_nacks_a_publish_from_another_node(cluster):
     declared(cluster, "b", **{"x-max-length": 1, "x-overflow": "reject-publish"})
     ch = channel(cluster, "c")
     ch.confirm()
@@ -302,7 +302,7 @@ def test_a_full_queue_refuses_on_every_node(cluster):
     assert broker(cluster, "b").journal.pending_bytes == 0
 
 
-def test_what_a_leader_refused_does_not_count_as_taken_when_it_dies(cluster):
+def test_a_refused_publish_is_not_treated_as_a_duplicate_after_a_failover(cluster):
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
     on_leader = channel(cluster, "b")
@@ -332,7 +332,7 @@ def test_a_queue_is_deleted_on_all_nodes(cluster):
     assert all(not broker(cluster, node).journal.logs for node in "abc")
 
 
-def test_a_queue_that_is_larger_than_memory_has_mirrors_too(cluster):
+def test_a_queue_larger_than_memory_survives_a_failover(cluster):
     small_memory(cluster)
     ch = declared(cluster, "b")
     ch.confirm()
@@ -356,7 +356,7 @@ def test_a_queue_that_is_larger_than_memory_has_mirrors_too(cluster):
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_a_purge_reaches_mirrors_though_the_leader_has_read_no_message(cluster, count):
+def test_a_purge_of_paged_out_messages_is_replicated(cluster, count):
     without_memory(cluster)
     ch = declared(cluster, "b")
     for _ in range(count):
@@ -368,7 +368,7 @@ def test_a_purge_reaches_mirrors_though_the_leader_has_read_no_message(cluster, 
     assert [queue(cluster, node).line.log.observer.indexes() for node in "abc"] == [[], [], []]
 
 
-def test_a_new_mirror_gets_a_long_queue_while_that_is_used(cluster):
+def test_a_new_mirror_catches_up_with_a_long_queue_that_is_in_use(cluster):
     small_memory(cluster)
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)
@@ -391,7 +391,7 @@ def test_a_new_mirror_gets_a_long_queue_while_that_is_used(cluster):
     assert channel(cluster, "a").get_bodies("q") == [*bodies[10:], b"last"]
 
 
-def test_priorities_and_expiry_hold_on_the_next_leader(cluster):
+def test_priorities_and_ttls_survive_a_failover(cluster):
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments={"x-max-priority": 5, "x-message-ttl": 60_000})
@@ -411,7 +411,7 @@ def test_priorities_and_expiry_hold_on_the_next_leader(cluster):
 
 
 @pytest.mark.parametrize("node", "ab")
-def test_messages_expire_in_time_when_a_clock_is_set(cluster, node):
+def test_messages_expire_on_time_after_a_wall_clock_change(cluster, node):
     ch = declared(cluster, "a", **{"x-message-ttl": 60_000})
     ch.publish(b"1", key="q")
     cluster.nodes[node].clock_set_s = -3600
@@ -424,7 +424,7 @@ def test_messages_expire_in_time_when_a_clock_is_set(cluster, node):
     assert queue(cluster, "b").ready_count() == 0
 
 
-def test_dead_letters_reach_their_queue_though_the_leader_dies(cluster):
+def test_dead_letters_survive_the_failure_of_both_queue_leaders(cluster):
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     declared(cluster, "a", "dead")
     ch = declared(cluster, "b", **arguments)
@@ -441,7 +441,7 @@ def test_dead_letters_reach_their_queue_though_the_leader_dies(cluster):
     assert channel(cluster, "c").get_bodies("dead") == [b"%d" % number for number in range(5)]
 
 
-def test_what_clients_hold_and_only_disks_have_can_be_dead_lettered(cluster):
+def test_evicted_unacked_messages_can_be_dead_lettered_after_a_failover(cluster):
     small_memory(cluster)
     graves = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "grave"}
     ch = declared(cluster, "b", **graves)
@@ -462,7 +462,7 @@ def test_what_clients_hold_and_only_disks_have_can_be_dead_lettered(cluster):
     assert other.get_bodies("grave") == bodies
 
 
-def test_dead_letters_wait_for_a_queue_that_no_node_has(cluster):
+def test_dead_letters_wait_for_a_target_queue_whose_node_is_down(cluster):
     channel(cluster, "a").declare_queue("dead", durable=True)
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch = declared(cluster, "b", **arguments)
@@ -476,7 +476,7 @@ def test_dead_letters_wait_for_a_queue_that_no_node_has(cluster):
     assert channel(cluster, "c").get_bodies("dead") == [b"1"]
 
 
-def test_a_transaction_is_on_all_nodes_when_it_is_answered(cluster):
+def test_a_transaction_is_replicated_before_commit_ok(cluster):
     declared(cluster, "b")
     ch = channel(cluster, "c")
     ch.call(commands.Tx.Select(), commands.Tx.SelectOk)
@@ -488,7 +488,7 @@ def test_a_transaction_is_on_all_nodes_when_it_is_answered(cluster):
     assert channel(cluster, "a").get_bodies("q") == [b"1", b"2"]
 
 
-def test_too_few_copies_refuse_publishes(cluster):
+def test_a_publish_is_nacked_with_too_few_in_sync_replicas(cluster):
     declared(cluster, "b")
     ch = channel(cluster, "c")
     ch.confirm()
@@ -499,8 +499,8 @@ def test_too_few_copies_refuse_publishes(cluster):
     assert ch.expect(Basic.Nack).delivery_tag == 1
 
 
-def test_another_node_leads_when_the_leaders_disk_hangs(cluster):
-    declared(cluster, "a")  # the controller as well
+def test_a_queue_fails_over_when_the_leaders_disk_hangs(cluster):
+    declared(cluster, "a")  # Node a is also the controller.
     ch = channel(cluster, "c")
     ch.confirm()
     cluster.slow_disks.add("a")
@@ -513,7 +513,7 @@ def test_another_node_leads_when_the_leaders_disk_hangs(cluster):
     assert in_sync(cluster, "c") == "abc"
 
 
-def test_leaders_are_spread_over_the_nodes_and_nobody_publishes_again(cluster):
+def test_a_rebalance_spreads_leaders_without_losing_or_duplicating_messages(cluster):
     clients = []
     for number in range(6):
         ch = declared(cluster, "b", f"q{number}")
@@ -537,7 +537,7 @@ def test_leaders_are_spread_over_the_nodes_and_nobody_publishes_again(cluster):
     assert cluster.administered.cluster.handovers.rebalance() == 0
 
 
-def test_an_operator_lets_a_node_lead_that_may_lack_messages(cluster):
+def test_a_forced_takeover_lets_a_stale_node_serve_its_messages(cluster):
     ch = declared(cluster, "b")
     ch.confirm()
     ch.publish(b"1", key="q")
@@ -550,14 +550,14 @@ def test_an_operator_lets_a_node_lead_that_may_lack_messages(cluster):
         cluster.nodes[node].stop()
     cluster.nodes["c"].start()
     cluster.advance(2.0)
-    assert cluster.register.controller != "c"  # it may not have all definitions, either
+    assert cluster.register.controller != "c"  # It may lack definitions too.
     election = cluster.nodes["c"].node.cluster.election
     election.take_over(cluster.now)
     cluster.advance(1.0)
     assert channel(cluster, "c").get_bodies("q") == [b"1"]
 
 
-def test_an_operator_lets_a_mirror_lead_that_lacks_messages(cluster):
+def test_an_out_of_sync_mirror_can_be_forced_to_lead(cluster):
     ch = declared(cluster, "a", **{"x-quorum-initial-group-size": 2})
     ch.confirm()
     assert in_sync(cluster) == "ab"
@@ -576,7 +576,7 @@ def test_an_operator_lets_a_mirror_lead_that_lacks_messages(cluster):
     assert other.get_bodies("q") == [b"2"]
 
 
-def test_a_node_that_a_policy_names_keeps_its_copy_while_it_is_away(cluster):
+def test_a_node_named_in_a_policy_keeps_its_replica_during_a_long_outage(cluster):
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
     ch = channel(cluster, "b")
@@ -596,7 +596,7 @@ def test_a_node_that_a_policy_names_keeps_its_copy_while_it_is_away(cluster):
     assert channel(cluster, "a").get_bodies("q") == [b"1"]
 
 
-def test_copies_count_in_the_memory_of_their_nodes(cluster):
+def test_each_replica_counts_towards_its_nodes_memory_use(cluster):
     ch = declared(cluster, "b")
     ch.publish(bytes(1000), key="q", properties=PERSISTENT)
     cluster.advance(1.0)
@@ -607,8 +607,8 @@ def test_copies_count_in_the_memory_of_their_nodes(cluster):
     assert [memory.bytes for memory in memories] == [0] * 3
 
 
-def test_a_publish_waits_for_mirrors_that_are_lost_in_the_same_turn():
-    """A process that stood still hears its clients, and then that the others went on without it."""
+def test_a_publish_is_not_confirmed_if_its_mirrors_disconnect_in_that_turn():
+    """A resumed process reads from its clients before it notices its closed peer connections."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True, arguments=QUORUM)

@@ -13,7 +13,7 @@ from tests.support.cluster.replicas import declared
 
 
 @pytest.mark.parametrize("is_forced", [False, True])
-def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
+def test_a_new_leader_keeps_messages_after_a_gap_only_if_it_was_forced(is_forced):
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.confirm()
@@ -31,7 +31,7 @@ def test_only_an_operator_lets_a_queue_have_messages_behind_a_gap(is_forced):
     assert copy.missing_until == 0
 
 
-def test_nothing_is_left_of_claims_for_a_term_that_a_node_skips():
+def test_claims_for_a_skipped_term_are_discarded():
     cluster = MemoryCluster()
     declared(cluster, "b")
     others, found = broker(cluster, "c").cluster, queue(cluster, "c")
@@ -43,7 +43,7 @@ def test_nothing_is_left_of_claims_for_a_term_that_a_node_skips():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_a_message_of_an_earlier_leader_comes_back_once():
+def test_a_nack_after_a_failover_increments_the_delivery_count_once():
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch = channel(cluster, "c")
@@ -54,7 +54,7 @@ def test_a_message_of_an_earlier_leader_comes_back_once():
     assert ch.must_get("q").headers == {"x-delivery-count": 1, "x-acquired-count": 1}
 
 
-def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():
+def test_an_ack_sent_during_an_aborted_takeover_is_applied():
     cluster = MemoryCluster("abcd")
     channel(cluster, "a").declare_queue("other", durable=True)
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b", "node-d"]}
@@ -64,7 +64,7 @@ def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():
     ch = channel(cluster, "d")
     ch.fill("q", b"m")
     tag = ch.must_get("q").tag
-    # So it does not know what the clients of `c` have.
+    # The cut keeps `d` waiting for the claims of `c`.
     cluster.cuts = {frozenset("cd")}
     cluster.nodes["b"].stop()
     cluster.until(lambda: broker(cluster, "d").cluster.new_leader.takeovers)
@@ -75,7 +75,7 @@ def test_an_ack_counts_though_the_node_that_heard_it_never_served_the_queue():
     assert channel(cluster, "a").get_bodies("q") == []
 
 
-def test_a_message_of_a_deleted_queue_is_settled_by_nobody():
+def test_a_nack_that_arrives_after_the_queues_deletion_is_ignored():
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     ch, other = channel(cluster, "c"), channel(cluster, "a")
@@ -101,10 +101,8 @@ def test_a_message_of_a_deleted_queue_is_settled_by_nobody():
         (lambda tag: Basic.Reject(tag, requeue=False), [], [], [b"1", b"2"]),
     ],
 )
-def test_a_message_is_settled_as_its_client_said_while_nobody_led_the_queue(
-    method, at_once, later, dead
-):
-    """The clients are on the next leader and on its mirror. The leader before does not return."""
+def test_settlements_sent_while_a_queue_has_no_leader_are_applied(method, at_once, later, dead):
+    """The clients are on the new leader and on its mirror. The old leader stays down."""
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     arguments = {
@@ -126,7 +124,7 @@ def test_a_message_is_settled_as_its_client_said_while_nobody_led_the_queue(
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_a_new_leader_waits_for_the_claims_of_a_member_that_it_does_not_reach():
+def test_a_new_leader_waits_for_the_claims_of_an_unreachable_member():
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-d"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -149,7 +147,7 @@ def test_a_new_leader_waits_for_the_claims_of_a_member_that_it_does_not_reach():
     assert asking.get_bodies("q") == [b"m"]
 
 
-def test_the_single_active_consumer_is_still_the_one_that_has_messages():
+def test_the_single_active_consumer_stays_active_after_a_failover():
     cluster = MemoryCluster()
     leading = declared(cluster, "b", **{"x-single-active-consumer": True})
     active, waiting = channel(cluster, "c"), channel(cluster, "a")
@@ -165,8 +163,8 @@ def test_the_single_active_consumer_is_still_the_one_that_has_messages():
     active.expect_delivery(b"2")
 
 
-def test_claims_for_one_queue_outlive_the_next_term_of_another():
-    """Both wait for the claims of node `d`."""
+def test_a_new_term_of_one_queue_does_not_discard_the_claims_of_another():
+    """Both queues are waiting for the claims of node `d`."""
     cluster = MemoryCluster("abcd", front="d")
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^[qr]", definition)
@@ -191,8 +189,8 @@ def test_claims_for_one_queue_outlive_the_next_term_of_another():
     ch.expect_delivery(b"2")
 
 
-def test_a_consumer_timeout_requeues_no_message_that_the_new_leader_does_not_have():
-    """The first leader took the message back, and another client processed it."""
+def test_a_timed_out_delivery_is_not_requeued_again_after_a_handover():
+    """The first leader requeued the message, and another client consumed it."""
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "slow", "^q$", {"consumer-timeout": 1000})
     other = declared(cluster, "b")

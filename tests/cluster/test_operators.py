@@ -14,8 +14,7 @@ from tests.support.messages import PERSISTENT
 
 
 def restore(cluster, lost="abc", backed_up="abc", renewing="d"):
-    """All disks are lost. Nodes called d, e, f begin with the backups of some, and one of them
-    writes anew who the members are."""
+    """Lose all disks, start `d`, `e` and `f` from backups, and restore the register."""
     disks = [copy.deepcopy(cluster.nodes[name]._disk) for name in backed_up]
     for node in lost:
         cluster.nodes[node].stop()
@@ -28,7 +27,7 @@ def restore(cluster, lost="abc", backed_up="abc", renewing="d"):
 
 
 def published(cluster, node, name, **arguments):
-    """A queue that this node leads, with one message."""
+    """Declare a queue that `node` leads, and publish one confirmed message to it."""
     ch = channel(cluster, node)
     ch.declare_queue(name, durable=True, arguments=arguments)
     ch.confirm()
@@ -52,7 +51,7 @@ def test_a_cluster_that_is_restored_from_backups_has_all_queues_and_messages(ren
     assert in_sync(cluster, "d", "mirrored") == "def"
 
 
-def test_a_node_without_a_backup_takes_only_its_own_queues_with_it():
+def test_restoring_one_backup_loses_only_other_nodes_unreplicated_queues():
     cluster = MemoryCluster(front="a")
     published(cluster, "b", "mirrored", **QUORUM)
     for node in "bc":
@@ -69,7 +68,7 @@ def test_a_node_without_a_backup_takes_only_its_own_queues_with_it():
     assert placements.queues_only_in_sync_on("a") == []
 
 
-def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_says_so():
+def test_a_node_restored_from_backup_leads_its_old_queues_only_when_forced():
     cluster = MemoryCluster(front="a")
     published(cluster, "b", "mirrored", **QUORUM)
     published(cluster, "b", "alone")
@@ -93,7 +92,7 @@ def test_a_node_that_lost_its_disk_alone_leads_with_its_backup_if_an_operator_sa
     assert ch.get_bodies("mirrored") == [b"m", b"later"]
 
 
-def test_a_forgotten_node_that_starts_on_its_old_disk_says_why_it_does_not_join():
+def test_a_forgotten_node_refuses_to_rejoin_and_explains_why():
     cluster = MemoryCluster()
     cluster.nodes["b"].stop()
     cluster.advance(1.0)
@@ -107,7 +106,7 @@ def test_a_forgotten_node_that_starts_on_its_old_disk_says_why_it_does_not_join(
     assert set(cluster.register.members) == set("ac")
 
 
-def test_a_leader_that_is_forgotten_before_its_end_is_noticed_has_a_successor_everywhere():
+def test_a_leader_forgotten_before_its_failure_is_detected_is_replaced():
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q", properties=PERSISTENT)
@@ -120,7 +119,7 @@ def test_a_leader_that_is_forgotten_before_its_end_is_noticed_has_a_successor_ev
     check_placements(cluster)
 
 
-def test_another_node_leads_when_the_leader_has_lost_its_messages():
+def test_a_queue_fails_over_when_its_leader_has_lost_its_messages():
     cluster = MemoryCluster(front="c")
     ch = declared(cluster, "b")
     ch.publish(b"m", key="q", properties=PERSISTENT)
@@ -138,12 +137,12 @@ def test_another_node_leads_when_the_leader_has_lost_its_messages():
         scripted.a_queue_is_deleted_that_is_to_get_another_leader,
     ],
 )
-def test_what_was_given_up_or_deleted_does_not_return(play):
+def test_abandoned_messages_and_deleted_queues_do_not_reappear(play):
     play()
 
 
-def test_a_restored_node_keeps_no_messages_of_queues_that_others_have():
-    """It has those of the node whose backup it began with, while that is away."""
+def test_a_restored_node_drops_a_replica_that_a_policy_moves_elsewhere():
+    """Node `b` has a former id, as if it had been started from the backup of an absent node."""
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     channel(cluster, "a").declare_queue("q", durable=True)

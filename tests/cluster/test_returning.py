@@ -21,7 +21,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def mirrored(cluster, leader):
-    """A queue on all nodes that this one leads."""
+    """Declare a quorum queue that `leader` leads."""
     channel(cluster, leader).declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(1.0)
     assert queue(cluster, "a").leader == leader
@@ -35,7 +35,7 @@ def publish(cluster, node, *bodies):
     ch.expect_confirms(len(bodies))
 
 
-def test_acks_count_when_the_controller_dies_and_the_leader_goes_on(cluster):
+def test_acks_are_applied_after_a_controller_failover(cluster):
     mirrored(cluster, "b")
     publish(cluster, "b", *[b"%d" % number for number in range(6)])
     ch = channel(cluster, "c")
@@ -53,7 +53,7 @@ def test_acks_count_when_the_controller_dies_and_the_leader_goes_on(cluster):
 
 
 @pytest.mark.parametrize("is_back", [False, True])
-def test_an_ack_that_the_leader_did_not_hear_is_for_the_next_one(cluster, is_back):
+def test_an_ack_that_a_failed_leader_missed_is_applied_by_the_new_leader(cluster, is_back):
     mirrored(cluster, "b")
     publish(cluster, "b", b"1")
     ch = channel(cluster, "c")
@@ -75,7 +75,7 @@ def test_an_ack_that_the_leader_did_not_hear_is_for_the_next_one(cluster, is_bac
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("victim", "ab")
-def test_a_transient_queue_of_a_dead_node_is_declared_again_without_an_error(cluster, kind, victim):
+def test_a_transient_queue_of_a_failed_node_can_be_redeclared_at_once(cluster, kind, victim):
     channel(cluster, victim).declare_queue("reply", **kind)
     cluster.nodes[victim].stop()
     ch = channel(cluster, "c")
@@ -95,7 +95,7 @@ def test_transient_queue_of_a_dead_node_is_not_found(cluster):
 
 
 @pytest.mark.parametrize("dial_s", [0.0, 0.15])
-def test_a_controller_that_starts_anew_at_once_leaves_others_what_is_transient(cluster, dial_s):
+def test_a_quick_controller_restart_keeps_other_nodes_transient_definitions(cluster, dial_s):
     cluster.dial_s = dial_s
     ch = channel(cluster, "c")
     ch.declare_exchange("x", "fanout")
@@ -114,8 +114,8 @@ def test_a_controller_that_starts_anew_at_once_leaves_others_what_is_transient(c
     ch.expect_delivery(b"1")
 
 
-def test_a_new_controller_tells_nobody_of_a_queue_that_may_come_to_nothing(cluster):
-    """The old one has told two nodes of it, and one disk does not have it yet."""
+def test_a_new_controller_delays_declare_ok_until_the_queue_is_committed(cluster):
+    """The old controller has sent the change to two nodes, and one has not stored it yet."""
     cluster.slow_disks = {"c"}
     ch = channel(cluster, "b")
     ch.send(commands.Queue.Declare(queue="new", durable=True))
@@ -129,7 +129,7 @@ def test_a_new_controller_tells_nobody_of_a_queue_that_may_come_to_nothing(clust
     ch.expect(commands.Queue.DeclareOk)
 
 
-def test_a_controller_that_starts_anew_does_not_answer_before_it_has_all_definitions(cluster):
+def test_a_restarted_controller_replies_only_once_it_has_all_definitions(cluster):
     ch = channel(cluster, "c")
     ch.declare_exchange("x", "fanout")
     ch.declare_queue("q")
@@ -141,7 +141,7 @@ def test_a_controller_that_starts_anew_does_not_answer_before_it_has_all_definit
     ch.expect(commands.Queue.BindOk)
 
 
-def test_what_is_transient_ends_with_the_process_though_it_was_pending():
+def test_pending_transient_changes_are_dropped_on_restart():
     changes = [Change(b"kept", b"1", False), Change(b"gone", b"1", True)]
     records = {}
     kept = DefinitionLog(Records(records), Version(1, 1), [])
@@ -152,7 +152,7 @@ def test_what_is_transient_ends_with_the_process_though_it_was_pending():
 
 
 class Records(Definitions):
-    """What a node remembers."""
+    """Stores a node's local records in a dictionary."""
 
     def __init__(self, records):
         self._records = records
@@ -165,8 +165,8 @@ class Records(Definitions):
         pass
 
 
-def test_a_node_keeps_messages_on_disk_between_which_others_were_acknowledged(cluster):
-    """It leads the queue, writes a segment, returns as a mirror, and leads once more."""
+def test_a_segment_with_index_gaps_survives_role_changes(cluster):
+    """The node writes the segment as the leader, restarts as a mirror, and then leads again."""
     mirrored(cluster, "b")
     publish(cluster, "b", *(b"%d" % number for number in range(6)))
     ch = channel(cluster, "b")
@@ -194,8 +194,8 @@ def test_a_node_keeps_messages_on_disk_between_which_others_were_acknowledged(cl
     assert channel(cluster, leader).get_bodies("q") == [b"0", b"5"]
 
 
-def test_no_segment_goes_around_a_message_that_is_in_the_journal(cluster):
-    """It counts all indexes between its own as settled."""
+def test_a_segment_never_spans_a_message_that_is_still_in_the_journal(cluster):
+    """A segment treats every missing index in its range as settled."""
     mirrored(cluster, "b")
     publish(cluster, "b", *(b"%d" % number for number in range(4)))
     line = queue(cluster, "b").line

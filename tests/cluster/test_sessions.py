@@ -12,7 +12,7 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 
 
-def test_a_queue_that_one_node_declares_is_there_on_all_others(cluster):
+def test_a_queue_declared_on_one_node_is_usable_from_all_nodes(cluster):
     first, second = channel(cluster, "b"), channel(cluster, "c")
     first.declare_queue("q", durable=True)
     assert second.queue_exists("q")
@@ -22,7 +22,7 @@ def test_a_queue_that_one_node_declares_is_there_on_all_others(cluster):
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-queue-type": "quorum"}])
-def test_what_happens_to_a_queue_is_counted_once(cluster, arguments):
+def test_queue_churn_is_counted_on_exactly_one_node(cluster, arguments):
     channels = {node: channel(cluster, node) for node in "abc"}
     for node, ch in channels.items():
         ch.declare_queue(node, durable=True, arguments=arguments)
@@ -34,9 +34,9 @@ def test_what_happens_to_a_queue_is_counted_once(cluster, arguments):
     assert sum(churn.queues_deleted for churn in churns) == 1
 
 
-def test_a_declare_is_answered_when_all_nodes_act_on_it_not_when_it_is_on_disk(cluster):
+def test_declare_ok_waits_until_all_nodes_have_applied_the_declaration(cluster):
     ch = channel(cluster, "a")
-    cluster.is_busy = True  # no node has a turn but those that get one here
+    cluster.is_busy = True  # Nodes now run only the turns that the test triggers.
     ch.send(commands.Queue.Declare(queue="q", durable=True))
     for _ in range(3):
         cluster.nodes["a"].turn()
@@ -48,26 +48,26 @@ def test_a_declare_is_answered_when_all_nodes_act_on_it_not_when_it_is_on_disk(c
     assert queue(cluster, "c").leader == "a"
 
 
-def test_a_delete_is_answered_when_all_nodes_act_on_it_though_it_is_on_no_disk(cluster):
+def test_delete_ok_for_a_transient_queue_waits_for_all_members(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q")
     cluster.hung.add("c")
     ch.send(commands.Queue.Delete(queue="q"))
     cluster.run()
     assert ch.peer.transport.output == b""
-    cluster.advance(10.0)  # by then it does not count any more
+    cluster.advance(10.0)  # By then, `c` is no longer a member.
     assert ch.expect(commands.Queue.DeleteOk).message_count == 0
 
 
-def test_a_channel_gets_no_answers_of_one_before_it_with_its_number(cluster):
+def test_a_reopened_channel_gets_no_replies_meant_for_its_predecessor(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q")
     for number in range(3):
-        assert not ch.queue_exists("missing")  # the channel is closed, and opened again
+        assert not ch.queue_exists("missing")  # This closes and reopens the channel.
         assert ch.declare_queue(f"q{number}").queue == f"q{number}"
 
 
-def test_an_exclusive_queue_lives_where_its_client_is_and_goes_with_it(cluster):
+def test_an_exclusive_queue_is_local_to_its_client_and_deleted_with_it(cluster):
     mine, other = channel(cluster, "c"), channel(cluster, "b")
     mine.declare_queue("q", exclusive=True)
     assert {queue(cluster, node).leader for node in "abc"} == {"c"}
@@ -83,11 +83,11 @@ def test_an_exclusive_queue_lives_where_its_client_is_and_goes_with_it(cluster):
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_connection_is_closed_when_its_exclusive_queues_are_gone_from_all_nodes(cluster, node):
+def test_close_ok_waits_until_exclusive_queues_are_deleted_on_all_nodes(cluster, node):
     ch = channel(cluster, node)
     peer = ch.peer
     ch.declare_queue("q", exclusive=True)
-    cluster.is_busy = True  # no node has a turn but those that get one here
+    cluster.is_busy = True  # Nodes now run only the turns that the test triggers.
     peer.send(0, commands.Connection.Close(200, "bye", 0, 0))
     for _ in range(3):
         cluster.nodes[node].turn()
@@ -99,11 +99,11 @@ def test_a_connection_is_closed_when_its_exclusive_queues_are_gone_from_all_node
 
 
 @pytest.mark.parametrize("nodes", ["cc", "ca", "ab", "bb", "bc", "aa"])
-def test_two_clients_that_declare_a_queue_at_once_both_can_use_it(cluster, nodes):
+def test_concurrent_declarations_of_one_queue_both_succeed(cluster, nodes):
     clients = [channel(cluster, node) for node in nodes]
     for number in range(6):
         name = f"q{number}"
-        cluster.is_busy = True  # both have asked before any node has a turn
+        cluster.is_busy = True  # Both clients send before any node runs a turn.
         for ch in clients:
             ch.send(commands.Queue.Declare(queue=name, durable=number % 2 == 0))
         cluster.is_busy = False
@@ -115,7 +115,7 @@ def test_two_clients_that_declare_a_queue_at_once_both_can_use_it(cluster, nodes
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_a_delete_is_answered_when_the_queue_is_gone_from_all_nodes(cluster, durable):
+def test_delete_ok_waits_until_the_queue_is_deleted_on_all_nodes(cluster, durable):
     ch = channel(cluster, "c")
     ch.declare_queue("q", durable=durable)
     cluster.advance(1.0)
@@ -127,7 +127,7 @@ def test_a_delete_is_answered_when_the_queue_is_gone_from_all_nodes(cluster, dur
     cluster.is_busy = False
 
 
-def test_a_dead_leader_makes_its_queues_unavailable_and_nothing_else(cluster):
+def test_a_node_failure_makes_only_its_unreplicated_queues_unavailable(cluster):
     ch = channel(cluster, "c")
     channel(cluster, "b").declare_queue("there", durable=True)
     channel(cluster, "a").declare_queue("here", durable=True)
@@ -153,7 +153,7 @@ def test_a_dead_leader_makes_its_queues_unavailable_and_nothing_else(cluster):
     assert ch.get_bodies("there") == [b"again"]
 
 
-def test_a_new_controller_answers_who_asked_the_old_one(cluster):
+def test_a_declaration_is_resent_to_the_new_controller_after_a_crash(cluster):
     ch = channel(cluster, "c")
     cluster.nodes["a"].stop()
     ch.send(commands.Queue.Declare(queue="q", durable=True))
@@ -162,19 +162,19 @@ def test_a_new_controller_answers_who_asked_the_old_one(cluster):
     assert queue(cluster, "b").leader == "b"
 
 
-def test_what_a_controller_that_hangs_was_asked_is_asked_anew(cluster):
+def test_a_declaration_sent_to_a_hung_controller_is_resent_to_the_new_one(cluster):
     ch = channel(cluster, "c")
     cluster.hung = {"a"}
     ch.send(commands.Queue.Declare(queue="q", durable=True))
     cluster.advance(5.0)
     assert cluster.nodes["b"].node.cluster.nodes.is_controller
-    # Only now its connections are given up.
+    # The connections to the old controller close only after the election.
     cluster.cuts = {frozenset("ab"), frozenset("ac")}
     cluster.advance(0.5)
     assert ch.expect(commands.Queue.DeclareOk).queue == "q"
 
 
-def test_what_a_client_of_a_dead_node_held_returns_to_its_place(cluster):
+def test_deliveries_to_a_failed_nodes_clients_are_requeued_in_order(cluster):
     dying, ch = channel(cluster, "b"), channel(cluster, "a")
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", b"2", b"3")
@@ -186,7 +186,7 @@ def test_what_a_client_of_a_dead_node_held_returns_to_its_place(cluster):
     assert ch.get_bodies("q") == [b"2", b"3"]
 
 
-def test_a_link_that_breaks_for_a_moment_loses_and_doubles_nothing(cluster):
+def test_a_peer_connection_reset_loses_and_duplicates_no_publishes(cluster):
     ch = channel(cluster, "c")
     channel(cluster, "b").declare_queue("q", durable=True)
     ch.confirm()
@@ -213,7 +213,7 @@ def test_alarms_of_one_node_block_publishers_on_all(cluster):
     assert not cluster.nodes["c"].is_held_back(ch.peer.transport)
 
 
-def test_a_consumer_that_does_not_read_fills_no_other_node(cluster):
+def test_output_for_a_stalled_remote_consumer_is_bounded(cluster):
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True)
     for _ in range(100):
@@ -232,7 +232,7 @@ def test_a_consumer_that_does_not_read_fills_no_other_node(cluster):
         slow.expect_delivery(bytes(100_000), "t")
 
 
-def test_only_those_who_publish_to_a_node_that_does_not_keep_up_wait(cluster):
+def test_backpressure_pauses_only_the_publishers_to_a_congested_node(cluster):
     fast, other = channel(cluster, "c"), channel(cluster, "c")
     channel(cluster, "a").declare_queue("far", durable=True)
     other.declare_queue("near", exclusive=True)
@@ -249,7 +249,7 @@ def test_only_those_who_publish_to_a_node_that_does_not_keep_up_wait(cluster):
     assert [int(body[:-100_000]) for body in bodies] == list(range(40))
 
 
-def test_direct_replies_find_their_requester_on_any_node(cluster):
+def test_direct_reply_to_works_across_nodes(cluster):
     requester, server = channel(cluster, "c"), channel(cluster, "a")
     server.declare_queue("rpc")
     server.consume("rpc", "s", no_ack=True)
@@ -265,7 +265,7 @@ def test_direct_replies_find_their_requester_on_any_node(cluster):
     assert not server.queue_exists(address)
 
 
-def test_a_commit_that_another_nodes_queue_refuses_in_part_fails(cluster):
+def test_a_commit_fails_if_a_remote_queue_refuses_one_of_its_publishes(cluster):
     ch = channel(cluster, "c")
     full = {"x-max-length": 1, "x-overflow": "reject-publish"}
     channel(cluster, "a").declare_queue("q", durable=True, arguments=full)
@@ -277,8 +277,8 @@ def test_a_commit_that_another_nodes_queue_refuses_in_part_fails(cluster):
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
-def test_a_queue_that_refused_a_publish_takes_later_ones(cluster, kind):
-    """A leader takes nothing of a node that does not know of the refused one yet."""
+def test_a_remote_queue_accepts_publishes_again_after_a_refusal(cluster, kind):
+    """A leader skips a node's publishes until that node has acknowledged the refusal."""
     full = {"x-max-length": 1, "x-overflow": "reject-publish", "x-queue-type": kind}
     channel(cluster, "a").declare_queue("q", durable=True, arguments=full)
     ch = channel(cluster, "c")
@@ -292,8 +292,8 @@ def test_a_queue_that_refused_a_publish_takes_later_ones(cluster, kind):
     assert ch.get_bodies("q") == [b"3"]
 
 
-def test_an_ack_does_not_name_a_message_of_the_next_session(cluster):
-    """The leader forgets the client's session with the link, and numbers messages anew."""
+def test_a_stale_ack_settles_no_delivery_of_a_new_remote_session(cluster):
+    """A connection reset ends the remote session, and the leader restarts its delivery tags."""
     first, ch = channel(cluster, "a"), channel(cluster, "c")
     first.declare_queue("q", durable=True)
     for body in (b"1", b"2"):
@@ -312,7 +312,7 @@ def test_an_ack_does_not_name_a_message_of_the_next_session(cluster):
     assert sorted(channel(cluster, "a").get_bodies("q")) == [b"1", b"2"]
 
 
-def test_clients_of_other_nodes_stay_when_one_is_drained_and_stops(cluster):
+def test_draining_and_stopping_a_node_keeps_the_clients_of_other_nodes(cluster):
     ch, own = channel(cluster, "a"), channel(cluster, "b")
     own.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     ch.consume("q")
@@ -328,12 +328,12 @@ def test_clients_of_other_nodes_stay_when_one_is_drained_and_stops(cluster):
     ch.expect_delivery(b"m")
 
 
-def test_an_auto_delete_queue_that_ends_can_be_declared_again_at_once(cluster):
+def test_an_auto_delete_queue_can_be_redeclared_while_its_deletion_is_pending(cluster):
     ch = channel(cluster, "b")
     other = ch.peer.open_channel()
     ch.declare_queue("q", auto_delete=True)
     ch.consume("q", tag="c")
-    cluster.is_busy = True  # only this node has turns: nobody has deleted the queue yet
+    cluster.is_busy = True  # Only `b` runs turns, so the deletion stays pending.
     ch.send(commands.Channel.Close(200, "", 0, 0))
     other.send(commands.Queue.Declare(queue="q", auto_delete=True))
     for _ in range(3):
@@ -347,7 +347,7 @@ def test_an_auto_delete_queue_that_ends_can_be_declared_again_at_once(cluster):
     assert other.queue_exists("q")
 
 
-def test_what_no_disk_has_outlives_each_node(cluster):
+def test_transient_definitions_survive_rolling_restarts_of_other_nodes(cluster):
     ch = channel(cluster, "c")
     ch.declare_exchange("x", "direct")
     ch.declare_queue("q")
@@ -363,34 +363,34 @@ def test_what_no_disk_has_outlives_each_node(cluster):
 
 
 @contextmanager
-def one_breath(cluster):
-    """All that clients send in this block comes before any node has its turn."""
+def in_one_turn(cluster):
+    """Run no turns until the block ends, so that all its frames arrive together."""
     cluster.is_busy = True
     yield
     cluster.is_busy = False
     cluster.run()
 
 
-def test_what_comes_behind_a_delete_that_is_not_answered_finds_no_queue(cluster):
+def test_a_mandatory_publish_after_a_nowait_delete_is_returned(cluster):
     ch = channel(cluster, "c")
     ch.declare_queue("q")
-    with one_breath(cluster):
+    with in_one_turn(cluster):
         ch.send(commands.Queue.Delete(queue="q", nowait=True))
         ch.publish(b"m", key="q", mandatory=True)
     assert ch.expect_return().body == b"m"
 
 
-def test_an_auto_delete_queue_is_gone_when_its_last_consumer_is(cluster):
+def test_an_auto_delete_queue_disappears_as_soon_as_its_consumer_cancels(cluster):
     ch, other = channel(cluster, "c"), channel(cluster, "c")
     ch.declare_queue("q", auto_delete=True)
     ch.consume("q", "t")
-    with one_breath(cluster):
+    with in_one_turn(cluster):
         ch.send(commands.Basic.Cancel(consumer_tag="t"))
         other.send(commands.Queue.Declare(queue="q", passive=True))
     assert other.expect(commands.Channel.Close).reply_code == 404
 
 
-def test_nobody_sees_the_bcc_keys_of_another_nodes_client(cluster):
+def test_the_bcc_header_is_removed_from_forwarded_publishes(cluster):
     ch = channel(cluster, "c")
     ch.declare_queue("q", durable=True)
     channel(cluster, "b").declare_queue("r", durable=True)
@@ -400,7 +400,7 @@ def test_nobody_sees_the_bcc_keys_of_another_nodes_client(cluster):
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-queue-type": "quorum"}])
-def test_a_queue_with_a_consumer_does_not_expire_on_nodes_that_do_not_lead_it(cluster, arguments):
+def test_mirrors_and_other_nodes_do_not_expire_a_queue_with_a_consumer(cluster, arguments):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments={"x-expires": 9000, **arguments})
     ch.consume("q")
@@ -408,7 +408,7 @@ def test_a_queue_with_a_consumer_does_not_expire_on_nodes_that_do_not_lead_it(cl
     cluster.advance(1.0)
     cluster.nodes["a"].start()
     cluster.advance(5.0)
-    # It is the smaller one of two limits that holds.
+    # The smaller of the two expiry times applies.
     set_policy(cluster.administered, "/", "p", "q", {"expires": 5000})
     cluster.advance(20.0)
     assert ch.queue_exists("q")
@@ -417,7 +417,7 @@ def test_a_queue_with_a_consumer_does_not_expire_on_nodes_that_do_not_lead_it(cl
     assert not channel(cluster, "a").queue_exists("q")
 
 
-def test_the_connections_of_all_nodes_count_in_the_limits(cluster):
+def test_connection_and_channel_counts_include_all_nodes(cluster):
     for node in "aab":
         channel(cluster, node)
     cluster.advance(0.5)
@@ -427,8 +427,7 @@ def test_the_connections_of_all_nodes_count_in_the_limits(cluster):
     assert (user.remote_connections, user.remote_channels) == (3, 3)
 
 
-def test_a_consumer_gets_a_long_queue_of_another_node(cluster):
-    """More than may be on its way at once."""
+def test_a_remote_consumer_receives_a_backlog_larger_than_the_send_window(cluster):
     leading, ch = channel(cluster, "b"), channel(cluster, "c")
     leading.declare_queue("q", durable=True)
     for _ in range(6):

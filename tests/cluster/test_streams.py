@@ -1,4 +1,4 @@
-"""Streams keep their offsets, names and consumers through failovers and forced recoveries."""
+"""Streams keep their offsets and consumers through failovers and forced recoveries."""
 
 import pytest
 from pamqp.commands import Basic, Queue, Tx
@@ -62,7 +62,7 @@ def numbered(numbers, first_offset=0):
 
 
 @pytest.mark.parametrize(("is_old_leader", "kept"), [(False, 3), (True, 10)])
-def test_a_new_leader_counts_headers_only_if_the_old_one_did(cluster, is_old_leader, kept):
+def test_a_new_leader_counts_header_bytes_only_if_the_old_leader_did(cluster, is_old_leader, kept):
     publish(channel(cluster, "b"), range(10), headers={"context": "x" * 1000})
     if is_old_leader:
         # Release 0.4 sends its checkpoints without this field.
@@ -74,13 +74,13 @@ def test_a_new_leader_counts_headers_only_if_the_old_one_did(cluster, is_old_lea
     assert [stream(cluster, node).storage.count() for node in "ac"] == [kept, kept]
 
 
-def test_every_node_marks_its_data_directory(cluster):
+def test_every_node_records_the_streams_feature_in_its_data_directory(cluster):
     for node in "abc":
         cluster.nodes[node].stop()
         assert cluster.nodes[node]._disk.open()[1].features == STREAMS
 
 
-def test_streams_and_older_nodes_exclude_each_other():
+def test_streams_and_release_0_3_nodes_cannot_share_a_cluster():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.3.0")
     ch = channel(cluster, "a")
@@ -102,7 +102,7 @@ def test_a_mirror_is_paged_out_under_memory_pressure(cluster, queue_type):
     assert memory.bytes <= memory.bytes_max
 
 
-def test_a_message_is_delivered_once_all_replicas_have_it_even_if_a_policy_says_async(cluster):
+def test_stream_delivery_waits_for_all_replicas_despite_an_async_policy(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"replication": "async"}, 0, "all")
     reader = Reader(channel(cluster, "b"))
     cluster.advance(0.2)
@@ -152,7 +152,7 @@ def test_consumers_continue_through_handovers(cluster, node):
     assert reader.offsets() == reader.numbers() == named.numbers() == [0, 1, 2]
 
 
-def test_a_handover_carries_the_newest_offset_of_an_unused_name(cluster):
+def test_a_handover_keeps_the_latest_offset_of_a_closed_named_consumer(cluster):
     publish(channel(cluster, "b"), range(3))
     reader = Reader(channel(cluster, "b"), arguments=BILLING)
     reader.ch.ack(2, multiple=True)
@@ -162,7 +162,7 @@ def test_a_handover_carries_the_newest_offset_of_an_unused_name(cluster):
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_named_consumer_keeps_its_turn_and_repeats_unacknowledged_messages(cluster, node):
+def test_a_named_consumer_stays_active_and_gets_redeliveries_after_a_failover(cluster, node):
     publish(channel(cluster, "c"), range(4))
     active = Reader(channel(cluster, node), arguments=BILLING)
     standbys = [Reader(channel(cluster, name), arguments=BILLING) for name in "ac"]
@@ -181,7 +181,7 @@ def test_a_named_consumer_keeps_its_turn_and_repeats_unacknowledged_messages(clu
     assert stream(cluster, "a").named_offsets()[0].offset == 4
 
 
-def test_a_new_name_is_on_all_replicas_before_its_consumer_starts(cluster):
+def test_a_new_consumer_name_is_replicated_before_consume_ok(cluster):
     ch = channel(cluster, "b")
     publish(ch, [0])
     ch.qos(1)
@@ -195,7 +195,7 @@ def test_a_new_name_is_on_all_replicas_before_its_consumer_starts(cluster):
     assert Reader(channel(cluster, "c"), "next", BILLING).numbers() == [1]
 
 
-def test_a_broken_link_neither_skips_messages_nor_passes_the_turn(cluster):
+def test_a_connection_reset_skips_no_messages_and_keeps_the_active_consumer(cluster):
     publisher = channel(cluster, "b")
     plain, active = Reader(channel(cluster, "c")), Reader(channel(cluster, "c"), 0, BILLING)
     standby = Reader(channel(cluster, "b"), arguments=BILLING)
@@ -245,7 +245,7 @@ def test_a_mirror_drops_an_uncommitted_message_whose_offset_was_reused(cluster, 
 
 
 @pytest.mark.parametrize("resent", [[], [1]])
-def test_a_new_leader_shows_inherited_messages_only_once_its_mirrors_have_them(cluster, resent):
+def test_a_new_leader_delivers_inherited_messages_only_once_replicated(cluster, resent):
     reader, publisher = Reader(channel(cluster, "a")), channel(cluster, "b")
     cluster.late = {("b", "c")}
     publish(publisher, [0])
@@ -299,7 +299,7 @@ def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
     assert contents(cluster, "a") == numbered([*committed, 2])
 
 
-def test_a_returning_mirror_catches_up_with_retention_and_names(cluster):
+def test_a_returning_mirror_catches_up_with_retention_and_named_offsets(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"max-age": "2s"}, 0, "streams")
     publish(channel(cluster, "b"), range(2))
     cluster.nodes["c"].stop()
@@ -347,7 +347,7 @@ def test_take_over_skips_the_offsets_that_other_nodes_may_have_used(cluster):
     assert stream(cluster, "c").named_offsets()[0].lag == 2
 
 
-def test_the_jump_of_a_forced_recovery_does_not_count_as_missed_messages(cluster):
+def test_the_offset_jump_of_a_forced_recovery_is_not_counted_as_missed(cluster):
     reader = Reader(channel(cluster, "a"))
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
     cluster.advance(3.0)
@@ -356,7 +356,7 @@ def test_the_jump_of_a_forced_recovery_does_not_count_as_missed_messages(cluster
     assert stream(cluster, "c").cursors.overtaken_count == 0
 
 
-def test_a_forced_leader_reissues_its_doubtful_messages_after_the_reserved_range(cluster):
+def test_a_forced_leader_reissues_uncommitted_messages_at_unused_offsets(cluster):
     leave_uncommitted_message_on_c(cluster)
     broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
     cluster.late = set()
@@ -400,7 +400,7 @@ def damage_message_97(cluster):
     return publisher
 
 
-def test_damage_that_a_catch_up_finds_moves_the_stream_to_a_mirror(cluster):
+def test_damage_found_during_a_catch_up_fails_the_stream_over_to_a_mirror(cluster):
     publish(channel(cluster, "b"), [0])
     cluster.cuts = {frozenset("ab")}
     publisher = damage_message_97(cluster)
@@ -413,7 +413,7 @@ def test_damage_that_a_catch_up_finds_moves_the_stream_to_a_mirror(cluster):
     assert contents(cluster, "a") == numbered([0, 97, 98])
 
 
-def test_a_mirror_that_copies_the_gap_of_the_only_replica_keeps_the_messages_after_it(cluster):
+def test_a_mirror_keeps_the_messages_after_a_gap_in_its_leaders_stream(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"min-in-sync": 1}, 0, "streams")
     publish(channel(cluster, "b"), [0])
     kill(cluster, "a", "c")

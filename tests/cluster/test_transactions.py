@@ -16,8 +16,10 @@ KINDS = pytest.mark.parametrize("arguments", [None, QUORUM], ids=["one copy", "q
 
 
 def begin(home, arguments=None, target=None):
-    """A worker on this node has the input, and has said what is to become of it. `a` leads the
-    queue "in", `b` leads "out"."""
+    """Return a cluster and a channel on `home` with an uncommitted ack and publish.
+
+    The ack is for the queue `in`, which `a` leads. The publish is for `out`, which `b` leads.
+    """
     cluster = MemoryCluster()
     first = channel(cluster, "a")
     first.declare_queue("in", durable=True, arguments=arguments)
@@ -35,8 +37,8 @@ def begin(home, arguments=None, target=None):
     return cluster, ch
 
 
-def left(cluster):
-    """What is in both queues when all is well again."""
+def surviving_bodies(cluster):
+    """End all faults, and return the bodies in both queues."""
     cluster.late, cluster.slow_disks, cluster.is_busy = set(), set(), False
     for node in cluster.nodes.values():
         if not node.is_up:
@@ -46,13 +48,13 @@ def left(cluster):
     return [body for name in ("in", "out") for body in ch.get_bodies(name)]
 
 
-def test_the_input_returns_if_the_client_goes_while_its_commit_waits():
+def test_a_disconnect_during_a_commit_requeues_a_local_input():
     cluster, ch = begin("a", None)
     cluster.late.add(("a", "b"))
     ch.send(Tx.Commit())
     cluster.run()
     ch.peer.drop()
-    assert left(cluster) == [b"input", b"output"]
+    assert surviving_bodies(cluster) == [b"input", b"output"]
 
 
 def test_a_commit_that_was_sent_with_the_login_waits_for_every_leader():
@@ -80,8 +82,8 @@ def test_a_commit_that_was_sent_with_the_login_waits_for_every_leader():
 @KINDS
 @pytest.mark.parametrize("home", "abc")
 @pytest.mark.parametrize("victim", ["home", "in", "out"])
-def test_a_node_dies_at_each_step_of_a_commit(home, victim, arguments):
-    """That of the client, of the input or of the output."""
+def test_a_crash_at_any_step_of_a_commit_keeps_the_input_or_the_output(home, victim, arguments):
+    """The crashed node is the client's node, the input's leader or the output's leader."""
     name = {"home": home, "in": "a", "out": "b"}[victim]
     for turns in range(100):
         cluster, ch = begin(home, arguments)
@@ -91,7 +93,7 @@ def test_a_node_dies_at_each_step_of_a_commit(home, victim, arguments):
             cluster.turn()
         is_over = any(isinstance(item, Tx.CommitOk) for _, item in ch.peer.waiting())
         cluster.nodes[name].stop()
-        found = left(cluster)
+        found = surviving_bodies(cluster)
         assert found, f"neither after {turns} turns"
         if is_over:
             assert b"output" in found
@@ -101,55 +103,54 @@ def test_a_node_dies_at_each_step_of_a_commit(home, victim, arguments):
 
 @KINDS
 @pytest.mark.parametrize(("home", "late"), [("c", "b"), ("a", "b")])
-def test_the_output_is_on_its_way_when_the_client_s_node_dies(home, late, arguments):
+def test_the_input_survives_a_client_node_crash_with_the_output_in_flight(home, late, arguments):
     cluster, ch = begin(home, arguments)
     cluster.late.add((home, late))
     ch.send(Tx.Commit())
     cluster.advance(0.2)
     assert not ch.peer.waiting()
     cluster.nodes[home].stop()
-    assert left(cluster) == [b"input"]
+    assert surviving_bodies(cluster) == [b"input"]
 
 
 @KINDS
-def test_the_disk_of_the_output_is_slow(arguments):
+def test_the_input_survives_a_crash_before_the_output_is_fsynced(arguments):
     cluster, ch = begin("b", arguments)
     cluster.slow_disks.add("b")
     ch.send(Tx.Commit())
     cluster.nodes["b"].stop()
-    assert b"input" in left(cluster)
+    assert b"input" in surviving_bodies(cluster)
 
 
-def test_the_output_has_no_leader_any_more():
-    """After some seconds it is refused, and the input is there again."""
+def test_a_commit_fails_and_requeues_the_input_if_the_output_has_no_leader():
     cluster, ch = begin("c")
     cluster.nodes["b"].stop()
     ch.send(Tx.Commit())
     cluster.advance(30)
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
-    assert left(cluster) == [b"input"]
+    assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_a_queue_that_is_short_of_copies_takes_no_output():
+def test_a_commit_fails_and_requeues_the_input_with_too_few_replicas():
     cluster, ch = begin("c", QUORUM)
     cluster.nodes["a"].stop()
     cluster.nodes["b"].stop()
     cluster.advance(15)
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
-    assert left(cluster) == [b"input"]
+    assert surviving_bodies(cluster) == [b"input"]
 
 
 @pytest.mark.parametrize("home", "abc")
-def test_a_full_queue_takes_no_output(home):
+def test_a_commit_fails_and_requeues_the_input_if_the_output_queue_is_full(home):
     cluster, ch = begin(home, None, {"x-max-length": 0, "x-overflow": "reject-publish"})
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
-    assert left(cluster) == [b"input"]
+    assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_a_refusal_while_a_long_commit_is_carried_out():
-    """It takes several turns, and one publish is refused before the last one is sent."""
+def test_a_refusal_during_a_long_commit_requeues_the_input():
+    """The commit takes several turns, and one publish is refused before the last is sent."""
     cluster, ch = begin("c", None, {"x-max-length": 0, "x-overflow": "reject-publish"})
     channel(cluster, "c").declare_queue("more")
     for _ in range(300):
@@ -157,28 +158,28 @@ def test_a_refusal_while_a_long_commit_is_carried_out():
     cluster.nodes["c"].node.broker.turn.work_max = 64
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
-    assert left(cluster) == [b"input"]
+    assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_the_client_goes_while_its_commit_waits():
+def test_a_disconnect_during_a_commit_requeues_a_remote_input():
     cluster, ch = begin("c")
     cluster.late.add(("c", "b"))
     ch.send(Tx.Commit())
     ch.peer.drop()
-    assert left(cluster) == [b"input", b"output"]
+    assert surviving_bodies(cluster) == [b"input", b"output"]
 
 
-def test_a_commit_without_publishes_waits_for_nobody():
+def test_a_commit_without_publishes_does_not_wait_for_other_leaders():
     cluster, ch = begin("c")
     ch.call(Tx.Rollback(), Tx.RollbackOk)
     ch.ack(1)
     cluster.late.add(("b", "c"))
     ch.call(Tx.Commit(), Tx.CommitOk)
-    assert left(cluster) == []
+    assert surviving_bodies(cluster) == []
 
 
-def test_confirm_then_ack_loses_nothing_either():
-    """The same without a transaction."""
+def test_acking_after_the_confirm_keeps_the_input_or_output_in_a_crash():
+    """The same guarantee as for a commit, but without a transaction."""
     for turns in range(100):
         cluster, worker = begin("c")
         worker.peer.drop()
@@ -194,7 +195,7 @@ def test_confirm_then_ack_loses_nothing_either():
                 is_acked = True
                 ch.ack(tag)
         cluster.nodes["c"].stop()
-        found = left(cluster)
+        found = surviving_bodies(cluster)
         assert found, f"neither after {turns} turns"
         if is_acked and found == [b"output"]:
             return

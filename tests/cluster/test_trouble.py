@@ -19,7 +19,7 @@ def cluster():
     return cluster_with_queues()
 
 
-def test_confirms_of_others_do_not_wait_for_a_silent_node(cluster):
+def test_a_hung_node_does_not_delay_confirms_for_other_queues(cluster):
     ch, other = confirming(cluster), confirming(cluster)
     cluster.hung = {"b"}
     for key in ("in", "out", "in"):
@@ -39,8 +39,8 @@ def test_confirms_of_others_do_not_wait_for_a_silent_node(cluster):
     assert answers(ch)[-1][:2] == ("Ack", 6)
 
 
-def test_a_publish_to_a_node_that_dies_and_returns(cluster):
-    """Nobody else waits for its answer, before and after the node is back."""
+def test_a_publish_to_a_crashed_node_is_nacked_and_not_resent_later(cluster):
+    """The confirm for another queue does not wait for the nack."""
     ch = confirming(cluster)
     cluster.late = {("c", "b")}
     publish(ch, "out", b"1")
@@ -54,8 +54,8 @@ def test_a_publish_to_a_node_that_dies_and_returns(cluster):
     assert ch.get_bodies("out") == []
 
 
-def test_a_refused_publish_of_a_closed_channel_is_no_other_ones(cluster):
-    """The next channel has the same number, and its publishes the same numbers."""
+def test_a_nack_for_a_closed_channel_does_not_reach_its_successor(cluster):
+    """The new channel reuses the channel number and the publish sequence numbers."""
     ch = confirming(cluster)
     cluster.hung = {"b"}
     publish(ch, "out")
@@ -71,9 +71,11 @@ def test_a_refused_publish_of_a_closed_channel_is_no_other_ones(cluster):
     assert answers(ch) == [("Ack", 1)]
 
 
-def stands_still(cluster, arguments):
-    """`b` has taken a publish, and stands still. What the client hears of it, and the message that
-    is there when `b` goes on."""
+def pause_leader_after_publish(cluster, arguments):
+    """Pause leader `b` after it has accepted a publish, and resume it later.
+
+    Return the client's confirms during the pause, and the message in the queue afterwards.
+    """
     ch = confirming(cluster)
     channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
     cluster.nodes["a"].stop()
@@ -90,18 +92,18 @@ def stands_still(cluster, arguments):
 
 
 def test_nacked_but_enqueued_message_is_marked_redelivered(cluster):
-    heard, message = stands_still(cluster, None)
+    heard, message = pause_leader_after_publish(cluster, None)
     assert (heard, message.method.redelivered) == ([("Nack", 1)], True)
 
 
-def test_what_a_new_leader_refused_is_not_there(cluster):
-    """It has too few copies, and the last leader had one more message."""
-    assert stands_still(cluster, QUORUM) == ([("Nack", 1)], None)
+def test_a_publish_nacked_by_the_new_leader_does_not_reappear(cluster):
+    """The new leader has too few replicas, and only the old leader stored the message."""
+    assert pause_leader_after_publish(cluster, QUORUM) == ([("Nack", 1)], None)
 
 
 @pytest.mark.parametrize("node", "bd")
 def test_a_confirm_waits_for_enough_replicas(node):
-    """The last mirror dies before it has the message. Others do not wait for the next one."""
+    """The last mirror fails before it stores the message. Other confirms are not delayed."""
     cluster = MemoryCluster("abcd", front="d")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
     channel(cluster, "b").declare_queue("other", durable=True)
@@ -126,7 +128,7 @@ def test_a_confirm_waits_for_enough_replicas(node):
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_a_publish_that_comes_again_waits_for_the_copies_of_an_idle_leader():
+def test_a_resent_publish_is_confirmed_only_after_the_new_leader_replicates_it():
     cluster = MemoryCluster("abcd")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
@@ -145,14 +147,14 @@ def test_a_publish_that_comes_again_waits_for_the_copies_of_an_idle_leader():
     assert answers(ch) == [("Ack", 1)]
 
 
-def test_a_turn_that_is_awaited_ends_though_nothing_is_sent(cluster):
+def test_an_awaited_journal_position_is_reached_without_any_traffic(cluster):
     journal = broker(cluster, "b").journal
     journal.await_turn()
     cluster.turn()
     assert journal.barrier_position() == journal.synced_position
 
 
-def test_a_leader_knows_who_published_only_as_long_as_a_mirror_lacks_it(cluster):
+def test_a_leader_keeps_publish_origins_only_while_a_mirror_lags(cluster):
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
@@ -166,8 +168,8 @@ def test_a_leader_knows_who_published_only_as_long_as_a_mirror_lacks_it(cluster)
     assert (lead.publish_origins, answers(ch)) == ({}, [("Ack", 1)])
 
 
-def test_a_mirror_that_leaves_has_not_stored_what_it_left_out(cluster):
-    """The mirrors know of the next leader before this one does."""
+def test_appends_ignored_by_a_mirror_do_not_count_as_stored(cluster):
+    """The mirrors learn of a new term before the leader does."""
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
@@ -184,8 +186,8 @@ def test_a_mirror_that_leaves_has_not_stored_what_it_left_out(cluster):
     assert all(cluster.nodes[node].has_on_disk(b"1") for node in "abc")
 
 
-def test_a_node_that_is_no_member_gives_nobody_anything():
-    """Others may have refused what it has."""
+def test_a_node_delivers_no_messages_while_it_is_not_a_member():
+    """Other nodes may have nacked the messages that it holds."""
     cluster = MemoryCluster()
     own = channel(cluster, "b")
     own.declare_queue("q", durable=True)
@@ -210,7 +212,7 @@ def test_a_node_that_is_no_member_gives_nobody_anything():
 
 
 @pytest.mark.parametrize("node", "bd")
-def test_a_publish_that_waits_for_copies_is_confirmed_when_its_queue_is_deleted(node):
+def test_a_publish_awaiting_replicas_is_confirmed_when_its_queue_is_deleted(node):
     cluster = MemoryCluster("abcd", front="d")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)

@@ -18,7 +18,7 @@ WITH_ID = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "
 
 
 def declared(cluster, arguments):
-    """A channel on `b`, which leads the new queue `q`."""
+    """Declare the queue `q` with `b` as its leader, and return the declaring channel."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=arguments)
     cluster.advance(1.0)
@@ -56,7 +56,7 @@ def disks_catch_up(cluster):
 
 @pytest.mark.parametrize("slow", "abc")
 @pytest.mark.parametrize("node", "bc")
-def test_a_message_is_delivered_when_every_disk_has_it(cluster, slow, node):
+def test_a_message_is_delivered_only_after_every_replica_has_stored_it(cluster, slow, node):
     ch = declared(cluster, QUORUM)
     worker = consumer(cluster, node)
     cluster.slow_disks = {slow}
@@ -95,7 +95,9 @@ def test_a_mirrored_classic_queue_with_groups_delivers_only_committed_messages(c
     ("arguments", "policy"),
     [({}, {"ha-mode": "all"}), (DEDUPLICATING, {"ha-mode": "all", "replication": "async"})],
 )
-def test_other_mirrored_queues_deliver_at_once(cluster, arguments, policy):
+def test_other_replicated_classic_queues_deliver_without_waiting_for_mirrors(
+    cluster, arguments, policy
+):
     set_policy(cluster.administered, "/", "p", "^q$", policy, 0, "all")
     ch = declared(cluster, arguments)
     worker = consumer(cluster)
@@ -118,7 +120,7 @@ def test_a_policy_that_makes_replication_async_releases_uncommitted_messages(clu
     assert [each.message_count for each in received(ch)] == [0]
 
 
-def test_an_id_is_not_delivered_twice_unmarked_when_its_leader_is_lost(cluster):
+def test_a_deduplicated_message_is_delivered_once_across_a_failover(cluster):
     ch = declared(cluster, QUORUM | DEDUPLICATING)
     worker = consumer(cluster)
     cluster.late = {("b", "a"), ("b", "c")}
@@ -144,7 +146,7 @@ def test_a_new_leader_delivers_a_message_once_the_other_replica_has_it(cluster):
     assert bodies(worker) == [b"only on a"]
 
 
-def test_a_single_node_delivers_a_message_with_an_id_when_it_is_on_disk():
+def test_a_standalone_deduplicating_queue_delivers_only_after_the_fsync():
     broker = NodeBroker()
     peer = Peer(broker.transport())
     peer.handshake()
@@ -170,7 +172,7 @@ def test_a_single_node_delivers_a_message_with_an_id_when_it_is_on_disk():
         {"x-max-length-bytes": 1, "x-overflow": "reject-publish"},
     ],
 )
-def test_waiting_for_the_commit_costs_a_waiting_consumer_no_message(cluster, rule):
+def test_ttl_and_length_limits_spare_messages_that_await_their_commit(cluster, rule):
     ch = declared(cluster, QUORUM | rule)
     worker = consumer(cluster)
     cluster.slow_disks = {"c"}
@@ -180,7 +182,7 @@ def test_waiting_for_the_commit_costs_a_waiting_consumer_no_message(cluster, rul
     assert bodies(worker) == [b"1", b"2", b"3"]
 
 
-def test_an_uncommitted_message_pushes_no_committed_one_out(cluster):
+def test_an_uncommitted_message_does_not_drop_a_committed_head(cluster):
     ch = declared(cluster, QUORUM | {"x-max-length": 1})
     publish(ch, b"old")
     cluster.slow_disks = {"c"}
@@ -190,7 +192,7 @@ def test_an_uncommitted_message_pushes_no_committed_one_out(cluster):
     assert ch.get_bodies("q") == [b"new"]
 
 
-def test_an_uncommitted_high_priority_does_not_hold_up_a_committed_low_one(cluster):
+def test_an_uncommitted_high_priority_message_does_not_block_lower_priorities(cluster):
     ch = declared(cluster, DEDUPLICATING | {"x-max-priority": 3})
     worker = consumer(cluster, prefetch=1)
     publish(ch, b"first", b"low")
@@ -201,7 +203,7 @@ def test_an_uncommitted_high_priority_does_not_hold_up_a_committed_low_one(clust
 
 
 @pytest.mark.parametrize("node", "bc")
-def test_commands_see_the_publishes_before_them(cluster, node):
+def test_declare_get_and_purge_wait_for_earlier_publishes_to_commit(cluster, node):
     declared(cluster, QUORUM | {"x-max-length": 2})
     ch = channel(cluster, node)
     cluster.slow_disks = {"a"}
@@ -226,7 +228,7 @@ def test_a_consumer_gets_the_messages_published_before_its_cancel(cluster):
     assert (delivery.body, cancelled.consumer_tag) == (b"m", "t")
 
 
-def test_an_operator_waits_for_an_uncommitted_message(cluster):
+def test_a_management_get_waits_for_an_uncommitted_message(cluster):
     ch = declared(cluster, QUORUM)
     cluster.slow_disks = {"a"}
     publish(ch, b"m")
@@ -240,7 +242,7 @@ def test_an_operator_waits_for_an_uncommitted_message(cluster):
     session.close(ack=True)
 
 
-def test_a_command_does_not_wait_for_a_full_disk(cluster):
+def test_a_get_does_not_wait_for_a_message_that_a_full_disk_refused(cluster):
     ch = declared(cluster, DEDUPLICATING)
     publish(ch, b"stored")
     cluster.nodes["b"].disk_is_full = True
@@ -253,7 +255,9 @@ def test_a_command_does_not_wait_for_a_full_disk(cluster):
     "arguments", [DEDUPLICATING, DEDUPLICATING | QUORUM | {"x-quorum-initial-group-size": 2}]
 )
 @pytest.mark.parametrize("in_transaction", [False, True])
-def test_a_duplicate_is_confirmed_without_a_mirror(cluster, node, arguments, in_transaction):
+def test_a_duplicate_is_confirmed_when_the_queue_has_no_running_mirror(
+    cluster, node, arguments, in_transaction
+):
     ch = declared(cluster, arguments)
     publish(ch, b"m", properties=WITH_ID)
     placement = queue(cluster, "b").placement
@@ -285,7 +289,7 @@ def test_a_duplicate_is_not_confirmed_while_the_queue_has_too_few_replicas(clust
     assert [type(each) for each in received(ch)] == [Basic.Nack]
 
 
-def test_nothing_is_pending_after_a_reset(cluster):
+def test_a_watermark_reset_clears_its_pending_commit(cluster):
     ch = declared(cluster, QUORUM)
     cluster.slow_disks = {"a"}
     publish(ch, b"m")

@@ -12,7 +12,7 @@ from tests.support.messages import PERSISTENT
 from tests.support.queues.dead_letters import TO_DEAD
 
 
-def rejected(ch, bodies, name="q"):
+def publish_and_reject(ch, bodies, name="q"):
     for body in bodies:
         ch.publish(body, key=name, properties=PERSISTENT)
     for _ in bodies:
@@ -20,7 +20,7 @@ def rejected(ch, bodies, name="q"):
 
 
 def delayed(cluster, ch, bodies, delay_ms):
-    """Publish these to the queue `dead` through a delayed exchange."""
+    """Publish `bodies` to the queue `dead` through a delayed-message exchange."""
     arguments = {"x-delayed-type": "fanout"}
     ch.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
     ch.bind("dead", "later")
@@ -30,12 +30,12 @@ def delayed(cluster, ch, bodies, delay_ms):
         ch.publish(body, exchange="later", properties=properties)
 
 
-def limited(cluster, leader, **limit):
+def declare_limited_target(cluster, leader, **limit):
     declared(cluster, leader, "dead", **{"x-overflow": "reject-publish"}, **limit)
 
 
 def drained(cluster, leader, length_max):
-    """Empty the queue `dead` bit by bit; it never has more than its limit."""
+    """Drain the queue `dead` in rounds, checking that it never exceeds its length limit."""
     ch, found = channel(cluster, leader), []
     while True:
         cluster.advance(1.5)
@@ -51,10 +51,10 @@ BODIES = [b"%02d" % number for number in range(12)]
 
 @pytest.mark.parametrize("limit", [{"x-max-length": 5}, {"x-max-length-bytes": 10}])
 @pytest.mark.parametrize("leader", "ab")
-def test_letters_wait_for_a_full_queue_wherever_it_is_led(leader, limit):
+def test_dead_letters_wait_for_a_full_queue_with_a_local_or_remote_leader(leader, limit):
     cluster = MemoryCluster()
-    limited(cluster, leader, **limit)
-    rejected(declared(cluster, "a", **TO_DEAD), BODIES)
+    declare_limited_target(cluster, leader, **limit)
+    publish_and_reject(declared(cluster, "a", **TO_DEAD), BODIES)
     cluster.advance(0.5)
     assert (
         queue(cluster, leader, "dead").ready_count(),
@@ -65,23 +65,23 @@ def test_letters_wait_for_a_full_queue_wherever_it_is_led(leader, limit):
     assert queue(cluster, "a").blocked_dead_letters() == 0
 
 
-def test_delayed_messages_wait_for_a_full_queue_of_another_node():
+def test_delayed_messages_wait_for_a_full_remote_queue():
     cluster = MemoryCluster()
-    limited(cluster, "b", **{"x-max-length": 5})
+    declare_limited_target(cluster, "b", **{"x-max-length": 5})
     delayed(cluster, channel(cluster, "a"), BODIES, 1000)
     assert [each.body for each in drained(cluster, "b", 5)] == BODIES
 
 
 @pytest.mark.parametrize("failing", "ab")
-def test_letters_that_wait_for_room_survive_a_failover(failing):
+def test_blocked_dead_letters_survive_a_failover(failing):
     cluster = MemoryCluster()
-    limited(cluster, "b", **{"x-max-length": 5})
-    rejected(declared(cluster, "a", **TO_DEAD), BODIES)
+    declare_limited_target(cluster, "b", **{"x-max-length": 5})
+    publish_and_reject(declared(cluster, "a", **TO_DEAD), BODIES)
     cluster.advance(0.5)
     cluster.nodes[failing].stop()
     cluster.advance(5.0)
     if failing == "a":
-        # The next leader has them as ready messages.
+        # On the new leader, the blocked dead letters are ready messages again.
         ch = channel(cluster, "c")
         for _ in range(7):
             ch.reject(ch.must_get("q").tag, requeue=False)
@@ -89,43 +89,43 @@ def test_letters_that_wait_for_room_survive_a_failover(failing):
     assert [each.body for each in found] == BODIES
 
 
-def test_a_question_that_is_lost_with_its_link_is_asked_again():
+def test_a_capacity_request_is_resent_after_a_connection_reset():
     cluster = MemoryCluster()
-    limited(cluster, "b", **{"x-max-length": 5})
+    declare_limited_target(cluster, "b", **{"x-max-length": 5})
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True, arguments=TO_DEAD)
     cluster.late = {("a", "b")}
-    rejected(ch, BODIES)
+    publish_and_reject(ch, BODIES)
     cluster.cuts = {frozenset("ab")}
     cluster.run()
     cluster.cuts, cluster.late = set(), set()
     assert [each.body for each in drained(cluster, "b", 5)] == BODIES
 
 
-def test_letters_leave_their_source_when_the_full_queue_is_deleted():
+def test_blocked_dead_letters_are_released_when_their_target_is_deleted():
     cluster = MemoryCluster()
-    limited(cluster, "b", **{"x-max-length": 5})
+    declare_limited_target(cluster, "b", **{"x-max-length": 5})
     ch = declared(cluster, "a", **TO_DEAD)
-    rejected(ch, BODIES)
+    publish_and_reject(ch, BODIES)
     ch.call(Queue.Delete(queue="dead"), Queue.DeleteOk)
     cluster.advance(1.5)
     assert queue(cluster, "a").blocked_dead_letters() == 0
 
 
-def test_a_leader_of_release_0_3_is_not_asked_for_room():
+def test_a_leader_on_release_0_3_gets_no_capacity_requests():
     cluster = MemoryCluster()
     run_version(cluster, "b", "0.3.0")
-    limited(cluster, "b", **{"x-max-length": 5})
+    declare_limited_target(cluster, "b", **{"x-max-length": 5})
     ch = declared(cluster, "a", **TO_DEAD)
-    rejected(ch, BODIES)
+    publish_and_reject(ch, BODIES)
     cluster.advance(0.5)
     assert queue(cluster, "b", "dead").ready_count() == len(BODIES)
 
 
-def test_a_remote_target_is_fed_as_soon_as_it_has_room():
+def test_dead_lettering_resumes_as_soon_as_a_remote_target_has_capacity():
     """No time passes, so no retry timer fires."""
     cluster = MemoryCluster()
-    limited(cluster, "b", **{"x-max-length": 1})
-    rejected(declared(cluster, "a", **TO_DEAD), BODIES)
+    declare_limited_target(cluster, "b", **{"x-max-length": 1})
+    publish_and_reject(declared(cluster, "a", **TO_DEAD), BODIES)
     assert channel(cluster, "b").get_bodies("dead") == BODIES
     assert queue(cluster, "b", "dead").ledger.counts(reasons.REFUSALS) == {}

@@ -10,10 +10,10 @@ from tests.support.commit_errors import REFUSED, TIMED_OUT
 from tests.support.messages import PERSISTENT
 
 QUORUM = {"x-queue-type": "quorum"}
-ONE_PLACE = {"x-max-length": 1, "x-overflow": "reject-publish"}
+MAX_LENGTH_ONE = {"x-max-length": 1, "x-overflow": "reject-publish"}
 
 
-def bank(debits=QUORUM, credits=QUORUM | ONE_PLACE):
+def bank(debits=QUORUM, credits=QUORUM | MAX_LENGTH_ONE):
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("debits", durable=True, arguments=debits)
     channel(cluster, "b").declare_queue("credits", durable=True, arguments=credits)
@@ -23,7 +23,7 @@ def bank(debits=QUORUM, credits=QUORUM | ONE_PLACE):
 
 
 def transfer(cluster, home):
-    """A channel that is about to commit a message for each queue."""
+    """Return a channel with one uncommitted publish for each queue."""
     ch = channel(cluster, home)
     ch.call(Tx.Select(), Tx.SelectOk)
     for name in ("debits", "credits"):
@@ -49,8 +49,8 @@ def test_a_refused_commit_publishes_nothing(home):
     assert count(cluster, "debits") == 0
 
 
-def test_a_leader_that_has_agreed_takes_the_message_although_it_is_full_by_then():
-    cluster = bank(QUORUM | ONE_PLACE)
+def test_a_commit_succeeds_if_its_queue_fills_up_after_the_check():
+    cluster = bank(QUORUM | MAX_LENGTH_ONE)
     ch = transfer(cluster, "c")
     cluster.late.add(("a", "c"))
     ch.send(Tx.Commit())
@@ -60,8 +60,8 @@ def test_a_leader_that_has_agreed_takes_the_message_although_it_is_full_by_then(
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 2)
 
 
-def test_a_leader_keeps_its_word_although_it_has_refused_another_publish_of_that_node():
-    cluster = bank(credits=ONE_PLACE)
+def test_a_checked_commit_succeeds_after_the_leader_refuses_another_publish():
+    cluster = bank(credits=MAX_LENGTH_ONE)
     ch, other = transfer(cluster, "c"), channel(cluster, "c")
     cluster.late.add(("b", "c"))
     ch.send(Tx.Commit())
@@ -75,7 +75,7 @@ def test_a_leader_keeps_its_word_although_it_has_refused_another_publish_of_that
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-def test_the_next_leader_is_asked_if_the_first_one_dies(is_full):
+def test_a_commit_check_is_resent_to_the_new_leader_after_a_failover(is_full):
     cluster = bank()
     if is_full:
         fill(cluster)
@@ -92,7 +92,7 @@ def test_the_next_leader_is_asked_if_the_first_one_dies(is_full):
 
 
 @pytest.mark.parametrize("down_s", [0, 10])
-def test_nothing_is_published_if_the_only_node_of_a_queue_is_down(down_s):
+def test_a_commit_publishes_nothing_if_an_unreplicated_target_is_down(down_s):
     cluster = bank(credits=None)
     ch = transfer(cluster, "c")
     cluster.nodes["b"].stop()
@@ -103,7 +103,7 @@ def test_nothing_is_published_if_the_only_node_of_a_queue_is_down(down_s):
     assert count(cluster, "debits") == 0
 
 
-def test_nothing_is_published_if_a_queue_has_too_few_replicas():
+def test_a_commit_publishes_nothing_if_a_target_has_too_few_replicas():
     cluster = bank(debits=None, credits=QUORUM)
     cluster.nodes["b"].stop()
     cluster.nodes["c"].stop()
@@ -114,7 +114,7 @@ def test_nothing_is_published_if_a_queue_has_too_few_replicas():
     assert queue(cluster, "a", "debits").ready_count() == 0
 
 
-def test_a_commit_that_waits_for_its_check_outlives_the_connection():
+def test_a_commit_completes_if_the_client_disconnects_during_its_check():
     cluster = bank()
     ch = transfer(cluster, "c")
     cluster.late.add(("b", "c"))
@@ -126,7 +126,7 @@ def test_a_commit_that_waits_for_its_check_outlives_the_connection():
     assert ch.peer.transport._id not in cluster.nodes["c"].node.broker.clients
 
 
-def test_an_older_node_is_not_asked_and_its_limit_holds():
+def test_a_leader_on_release_0_3_skips_the_check_but_enforces_its_limit():
     cluster = bank()
     fill(cluster)
     run_version(cluster, "b", "0.3.0")
@@ -136,8 +136,8 @@ def test_an_older_node_is_not_asked_and_its_limit_holds():
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
 
 
-def hand_over(timeout_ms, home="c"):
-    """A worker has taken a debit, and is about to commit a credit for it."""
+def uncommitted_ack_and_publish(timeout_ms, home="c"):
+    """Return a cluster and a channel with an uncommitted debit ack and credit publish."""
     cluster = bank(QUORUM | {"x-consumer-timeout": timeout_ms})
     channel(cluster, "a").fill("debits", b"10", properties=PERSISTENT)
     ch = channel(cluster, home)
@@ -147,8 +147,8 @@ def hand_over(timeout_ms, home="c"):
     return cluster, ch
 
 
-def test_the_input_does_not_time_out_while_the_output_is_replicated():
-    cluster, ch = hand_over(500)
+def test_a_delivery_does_not_time_out_while_its_commit_is_being_replicated():
+    cluster, ch = uncommitted_ack_and_publish(500)
     cluster.slow_disks.add("b")
     ch.send(Tx.Commit())
     cluster.advance(0.9)
@@ -159,8 +159,8 @@ def test_the_input_does_not_time_out_while_the_output_is_replicated():
 
 
 @pytest.mark.parametrize("timeout_ms", [8000, 60_000])
-def test_the_next_leader_knows_whether_the_input_has_timed_out(timeout_ms):
-    cluster, ch = hand_over(timeout_ms)
+def test_a_commit_after_a_failover_fails_only_if_its_delivery_timed_out(timeout_ms):
+    cluster, ch = uncommitted_ack_and_publish(timeout_ms)
     cluster.nodes["a"].stop()
     cluster.advance(20)
     is_late = timeout_ms == 8000
@@ -173,9 +173,9 @@ def test_the_next_leader_knows_whether_the_input_has_timed_out(timeout_ms):
 
 
 @pytest.mark.parametrize("home", "bc")
-def test_a_commit_fails_if_another_worker_finished_its_input_before_a_failover(home):
-    """The next leader is the client's node in one case, and another node in the other."""
-    cluster, ch = hand_over(1000, home)
+def test_a_commit_fails_if_its_delivery_was_reassigned_before_a_failover(home):
+    """The new leader is the client's node in one case, and another node in the other."""
+    cluster, ch = uncommitted_ack_and_publish(1000, home)
     cluster.advance(2)
     assert channel(cluster, "a").get_bodies("debits") == [b"10"]
     cluster.advance(1)
@@ -187,8 +187,8 @@ def test_a_commit_fails_if_another_worker_finished_its_input_before_a_failover(h
 
 
 @pytest.mark.parametrize("home", "bc")
-def test_a_commit_in_time_succeeds_right_after_a_failover(home):
-    cluster, ch = hand_over(60_000, home)
+def test_a_commit_within_the_consumer_timeout_survives_a_failover(home):
+    cluster, ch = uncommitted_ack_and_publish(60_000, home)
     cluster.nodes["a"].stop()
     ch.send(Tx.Commit())
     cluster.advance(10)
@@ -196,8 +196,8 @@ def test_a_commit_in_time_succeeds_right_after_a_failover(home):
     assert (count(cluster, "debits"), count(cluster, "credits")) == (0, 1)
 
 
-def test_a_commit_in_time_succeeds_after_a_broken_link():
-    cluster, ch = hand_over(60_000)
+def test_a_commit_within_the_consumer_timeout_survives_a_connection_reset():
+    cluster, ch = uncommitted_ack_and_publish(60_000)
     cluster.cuts.add(frozenset("ac"))
     cluster.advance(0.1)
     cluster.cuts.clear()

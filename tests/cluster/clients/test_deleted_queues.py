@@ -38,7 +38,9 @@ def total(cluster, reason):
 
 @every_queue_kind
 @pytest.mark.parametrize("node", "bc")
-def test_a_queue_refuses_publishes_between_the_check_and_its_deletion(durable, arguments, node):
+def test_a_queue_refuses_publishes_between_the_if_empty_check_and_deletion(
+    durable, arguments, node
+):
     cluster = MemoryCluster()
     deleter, publisher = declare_on(cluster, "b", durable, arguments), publisher_on(cluster, node)
     cluster.late = {("b", "a")}
@@ -56,7 +58,9 @@ def test_a_queue_refuses_publishes_between_the_check_and_its_deletion(durable, a
 
 @every_queue_kind
 @pytest.mark.parametrize("if_empty", [True, False])
-def test_a_publish_that_arrives_after_the_deletion_is_counted(durable, arguments, if_empty):
+def test_a_publish_that_arrives_after_the_deletion_is_counted_in_the_ledger(
+    durable, arguments, if_empty
+):
     cluster = MemoryCluster()
     deleter, publisher = declare_on(cluster, "b", durable, arguments), publisher_on(cluster, "c")
     cluster.late = {("c", "b")}
@@ -69,7 +73,7 @@ def test_a_publish_that_arrives_after_the_deletion_is_counted(durable, arguments
     assert total(cluster, reasons.REFUSED if if_empty else reasons.QUEUE_DELETED) == 1
 
 
-def test_an_unsent_publish_is_refused_when_the_queue_of_a_stopped_node_is_deleted():
+def test_a_buffered_publish_is_nacked_when_its_unavailable_queue_is_deleted():
     cluster = MemoryCluster()
     declare_on(cluster, "b", arguments={})
     publisher = publisher_on(cluster, "c")
@@ -106,7 +110,7 @@ def test_a_conditional_deletion_is_cancelled_when_the_queue_gets_a_new_leader(no
     assert publisher.get_bodies("q") == [b"kept"]
 
 
-def test_a_mirror_refuses_to_purge_a_queue_or_to_judge_it_empty():
+def test_a_mirror_refuses_a_purge_and_an_if_empty_deletion():
     cluster = MemoryCluster()
     declare_on(cluster, "b").publish(b"kept", key="q", properties=PERSISTENT)
     cluster.advance(1.0)

@@ -12,7 +12,7 @@ from tests.support.messages import PERSISTENT
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_publish_that_the_next_leader_has_already_comes_once(node):
+def test_a_resent_publish_is_not_duplicated_after_a_failover(node):
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, node)
@@ -29,8 +29,8 @@ def test_a_publish_that_the_next_leader_has_already_comes_once(node):
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_a_publish_comes_once_if_an_operator_lets_the_publishers_node_lead():
-    """The leader before has stored the publish on all nodes, and does not know that yet."""
+def test_a_publish_is_not_duplicated_when_its_node_is_forced_to_lead():
+    """All replicas have stored the publish, but the old leader still lacks one mirror's ack."""
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, "a")
@@ -47,8 +47,8 @@ def test_a_publish_comes_once_if_an_operator_lets_the_publishers_node_lead():
     assert ch.get_bodies("q") == [b"m"]
 
 
-def test_a_message_that_a_leader_may_have_delivered_before_it_died_is_marked():
-    """Also if a consumer waits for messages by then."""
+def test_a_publish_resent_after_a_leader_restart_is_marked_redelivered():
+    """The flag is set even if the message goes straight to a waiting consumer."""
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     cluster.late = {("c", "b")}
@@ -63,7 +63,7 @@ def test_a_message_that_a_leader_may_have_delivered_before_it_died_is_marked():
     assert consumer.expect_delivery(b"m", "t").method.redelivered
 
 
-def test_a_message_of_another_node_expires():
+def test_a_forwarded_message_expires_after_its_ttl():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     channel(cluster, "c").publish(b"m", key="q", properties=Basic.Properties(expiration="300"))
@@ -72,7 +72,7 @@ def test_a_message_of_another_node_expires():
     assert queue(cluster, "b").line.ready.count == 0
 
 
-def test_a_dead_letter_that_an_earlier_leader_may_have_sent_is_marked():
+def test_a_dead_letter_inherited_in_a_failover_is_marked_redelivered():
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -103,7 +103,7 @@ def test_a_publish_to_a_queue_that_was_deleted_meanwhile_is_confirmed():
     assert answers(ch) == [("Ack", 1)]
 
 
-def test_a_publish_is_nacked_if_its_queue_is_deleted_while_the_leader_changes():
+def test_a_publish_is_nacked_if_its_queue_is_deleted_during_a_failover():
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, "c")
@@ -118,7 +118,7 @@ def test_a_publish_is_nacked_if_its_queue_is_deleted_while_the_leader_changes():
     assert answers(ch) == [("Nack", 1)]
 
 
-def test_a_node_that_does_not_know_the_members_yet_refuses_no_publish():
+def test_a_node_that_has_not_read_the_register_refuses_no_publishes():
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
     cluster.advance(3.0)
@@ -132,7 +132,7 @@ def test_a_node_that_does_not_know_the_members_yet_refuses_no_publish():
 
 
 @pytest.mark.parametrize("leader", "ab")
-def test_a_letter_that_need_not_arrive_is_dropped_by_a_full_queue(leader):
+def test_an_at_most_once_dead_letter_is_dropped_by_a_full_queue(leader):
     cluster = MemoryCluster()
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
     channel(cluster, leader).declare_queue("dead", durable=True, arguments=arguments)
@@ -154,8 +154,8 @@ def test_a_letter_that_need_not_arrive_is_dropped_by_a_full_queue(leader):
 
 
 @pytest.mark.parametrize("arrives", [False, True])
-def test_a_letter_under_way_to_a_node_that_dies_waits_for_its_return(arrives):
-    """Or its old queue takes it back, and nobody has it twice unmarked. Others do not wait."""
+def test_a_dead_letter_in_flight_to_a_crashed_node_arrives_after_its_restart(arrives):
+    """A duplicate is marked redelivered, and confirms for other queues are not delayed."""
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("dead", durable=True)
     ch = channel(cluster, "a")
@@ -184,8 +184,8 @@ def test_a_letter_under_way_to_a_node_that_dies_waits_for_its_return(arrives):
     assert ch.get_bodies("q") == []
 
 
-def test_a_full_queue_refuses_a_publish_only_when_no_mirror_can_have_it():
-    """The node that publishes is a mirror, too, and its link breaks: the leader asks it first."""
+def test_a_full_queue_delays_a_nack_until_no_mirror_can_have_the_publish():
+    """The publisher's node is a mirror and reconnects, so the leader must query it first."""
     cluster = MemoryCluster()
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
     declared(cluster, "b", **arguments).publish(b"1", key="q")
@@ -203,7 +203,7 @@ def test_a_full_queue_refuses_a_publish_only_when_no_mirror_can_have_it():
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_a_publish_that_comes_to_the_leader_before_is_not_refused():
+def test_a_publish_that_reaches_a_resigned_leader_is_not_nacked():
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, "c")
@@ -219,9 +219,8 @@ def test_a_publish_that_comes_to_the_leader_before_is_not_refused():
     assert answers(ch) == []
 
 
-def test_a_mirror_that_drops_a_message_takes_its_publish_again():
-    """No node has it any more. An operator lets the mirror lead before it has the queue's other
-    messages."""
+def test_a_mirror_accepts_a_resent_publish_whose_message_it_dropped():
+    """No replica has the message, and the mirror is forced to lead before it has caught up."""
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)

@@ -20,8 +20,10 @@ from tests.support.node import MemoryNode
 
 
 class Publishing:
-    """A channel with confirms that publishes to the queues `q` and `r`, which one other node
-    leads. Each publish is a turn of its own."""
+    """A confirm channel that publishes to `q` and `r`, which have the same remote leader.
+
+    Each publish takes one turn.
+    """
 
     def __init__(self):
         self.node = MemoryNode()
@@ -39,7 +41,7 @@ class Publishing:
         self.last = None
 
     def publish(self, name, *, is_connected=True, publisher=True, message=None):
-        """One more; its number."""
+        """Buffer one publish, and return its number."""
         self.position += 1
         number = len(self.kept) + 1
         message = message or Message(1, b"\0\1q", 0, b"header", b"%d" % number, True)
@@ -60,7 +62,7 @@ class Publishing:
         return number
 
     def sent(self):
-        """What the connection has for the other node: number and flags of each publish."""
+        """Take the next packet, and return the number and flags of each publish in it."""
         self.taken_at += 1
         (packet,) = PacketReader().receive(self.connection.take_packet(self.taken_at, 0.0))
         found = []
@@ -80,17 +82,17 @@ class Publishing:
                 found.append(kind)
         return found
 
-    def break_link(self):
+    def reset_connection(self):
         self.outgoing.connection_lost()
         self.connection, self.last = PeerLink("b", 0.0), None
 
     def heard(self, position):
-        """The other node has seen our packets up to this one."""
+        """Record that the leader has received our packets up to `position`."""
         self.connection.record_acks(Packet(1, position, 0, 0))
         self.outgoing.resume(self.connection, self.position)
 
     def pending(self):
-        """How many publishes the client waits for."""
+        """Return the number of unconfirmed publishes."""
         self.channel.confirms.flush(
             self.channel.client.output, 1, self.outgoing.acked_up_to() % 2**60
         )
@@ -102,26 +104,26 @@ def publishing():
     return Publishing()
 
 
-def test_each_queue_begins_with_its_oldest_publish(publishing):
+def test_the_first_publish_for_each_queue_is_flagged_as_oldest(publishing):
     for name in "qqrq":
         publishing.publish(name)
     assert publishing.sent() == [(1, OLDEST), (2, 0), (3, OLDEST), (4, 0)]
 
 
-def test_a_message_for_two_queues_goes_once(publishing):
+def test_a_message_routed_to_two_queues_is_sent_once(publishing):
     publishing.publish("q", message=Message(1, b"\0\1q", 0, b"header", b"1" * 1000, False))
     publishing.publish("r", message=publishing.kept[1].message)
     assert publishing.connection.writer.size() < 1200
     assert publishing.sent() == [(1, OLDEST), (2, OLDEST)]
 
 
-def test_what_was_not_answered_goes_again_by_the_next_link(publishing):
+def test_unacknowledged_publishes_are_resent_after_a_reconnect(publishing):
     for name in "qrq":
         publishing.publish(name)
     publishing.sent()
     publishing.outgoing.acknowledge(1)
-    publishing.break_link()
-    # It waits behind the others.
+    publishing.reset_connection()
+    # This publish is buffered behind the earlier ones.
     publishing.publish("q", is_connected=False)
     assert publishing.sent() == []
     publishing.outgoing.resend(publishing.connection, 5)
@@ -132,7 +134,7 @@ def test_what_was_not_answered_goes_again_by_the_next_link(publishing):
     assert not publishing.outgoing.publishes
 
 
-def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishing):
+def test_a_refusal_pauses_a_queue_until_the_leader_sees_it_acknowledged(publishing):
     for name in "qqr":
         publishing.publish(name)
     publishing.sent()
@@ -140,7 +142,7 @@ def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishin
     outgoing = publishing.outgoing
     assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is publishing.kept[1]
     assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is None
-    # The leader says that it did not take the next one either, and has not heard that we know.
+    # The leader skipped the next publish too, and has not seen our ack of the refusal.
     outgoing.mark_for_resend(queue_id)
     publishing.publish("q")
     publishing.publish("r")
@@ -154,7 +156,7 @@ def test_a_queue_that_refused_one_gets_no_more_before_its_leader_knows(publishin
     assert publishing.sent() == [(6, 0)]
 
 
-def test_what_is_kept_is_counted_in_bytes(publishing):
+def test_the_buffer_tracks_the_total_size_of_its_publishes(publishing):
     other = PublishBuffer()
     costs = [publishing.kept[publishing.publish(name)].message.cost for name in "qrqrq"]
     outgoing, q = publishing.outgoing, publishing.queues["q"]
@@ -172,10 +174,10 @@ def test_what_is_kept_is_counted_in_bytes(publishing):
     assert outgoing.bytes == costs[2] + costs[4]
 
 
-def test_who_published_to_others_does_not_wait_for_a_lost_link(publishing):
+def test_a_lost_connection_does_not_delay_confirms_for_other_leaders(publishing):
     publishing.publish("q")
     assert publishing.outgoing.acked_up_to() == 0
-    publishing.break_link()
+    publishing.reset_connection()
     assert publishing.outgoing.acked_up_to() == -1
     assert publishing.pending() == 1
     publishing.outgoing.resend(publishing.connection, 2)
@@ -188,14 +190,14 @@ def test_who_published_to_others_does_not_wait_for_a_lost_link(publishing):
     assert publishing.outgoing.acked_up_to() == -1
 
 
-def test_dead_letters_are_waited_for_by_their_position(publishing):
+def test_a_buffered_dead_letter_holds_back_the_acked_position(publishing):
     publishing.publish("q")
     publishing.publish("q", publisher=False)
-    publishing.break_link()
+    publishing.reset_connection()
     assert publishing.outgoing.acked_up_to() == 1
 
 
-def test_a_leader_that_does_not_answer_for_a_second_is_in_trouble(publishing):
+def test_a_leader_silent_for_a_second_stops_delaying_other_confirms(publishing):
     outgoing = publishing.outgoing
     publishing.publish("q")
     outgoing.check_progress(10.0)
@@ -212,7 +214,7 @@ def test_a_leader_that_does_not_answer_for_a_second_is_in_trouble(publishing):
     assert publishing.pending() == 0
 
 
-def test_a_queue_with_few_copies_is_waited_for_alone(publishing):
+def test_a_queue_with_too_few_replicas_delays_only_its_own_confirms(publishing):
     for name in "qr":
         publishing.publish(name)
     publishing.publish("q", publisher=False)
@@ -227,7 +229,7 @@ def test_a_queue_with_few_copies_is_waited_for_alone(publishing):
     assert publishing.pending() == 0
 
 
-def test_publishes_of_a_transaction_are_refused_if_there_are_few_copies(publishing):
+def test_a_transactional_publish_is_refused_with_too_few_replicas(publishing):
     publishing.publish("q")
     kept = publishing.kept[1]
     kept.sequence = 0
@@ -238,7 +240,7 @@ def test_publishes_of_a_transaction_are_refused_if_there_are_few_copies(publishi
 
 
 @pytest.mark.parametrize("is_led_anew", [False, True])
-def test_a_publish_that_had_few_copies_is_answered_by_the_next_link(publishing, is_led_anew):
+def test_the_too_few_replicas_state_is_reset_by_a_reconnect_or_new_leader(publishing, is_led_anew):
     publishing.publish("q")
     found = publishing.queues["q"]
     publishing.outgoing.set_too_few_replicas(found.id, True)
@@ -247,13 +249,13 @@ def test_a_publish_that_had_few_copies_is_answered_by_the_next_link(publishing, 
             publishing.outgoing.take_publishes({int(found.id): found})
         )
     else:
-        publishing.break_link()
+        publishing.reset_connection()
     publishing.outgoing.resend(publishing.connection, 5)
     publishing.outgoing.acknowledge(5)
     assert publishing.pending() == 0
 
 
-def test_a_publish_overtakes_none_that_waits_for_a_link(publishing):
+def test_a_publish_does_not_overtake_an_unsent_one_for_the_same_queue(publishing):
     publishing.publish("q", is_connected=False)
     publishing.publish("q")
     assert publishing.outgoing.acked_up_to() == -1
@@ -269,12 +271,12 @@ FIXED = b"\0" * 16 + bytes([PERSISTENT])
 @pytest.mark.parametrize(
     "body", [b"", FIXED[:16], FIXED, FIXED + b"\0\0\0\2q", FIXED + b"\0\0\0\1q\0\0\0\2h"]
 )
-def test_a_publish_that_is_cut_short_is_an_error(body):
+def test_a_truncated_publish_raises_a_packet_error(body):
     with pytest.raises(PacketError):
         read_publish(body, None)
 
 
-def test_an_empty_body_is_a_message():
+def test_a_publish_with_an_empty_body_is_decoded():
     arrived = read_publish(FIXED + b"\0\0\0\1q\0\0\0\1h", None)
     message = arrived.message
     assert (message.address, message.header, message.body) == (b"q", b"h", b"")

@@ -19,7 +19,7 @@ def cluster():
 
 @pytest.mark.parametrize("name", ["alone a", "alone b", "mirrored a", "mirrored b"])
 @pytest.mark.parametrize("node", "abc")
-def test_other_queues_are_confirmed_at_once(cluster, node, name):
+def test_a_slow_disk_does_not_delay_confirms_for_unrelated_queues(cluster, node, name):
     ch = confirming(cluster, node)
     stalled = stall(cluster)
     ch.publish(b"first", key="needs c a", properties=PERSISTENT)
@@ -32,7 +32,7 @@ def test_other_queues_are_confirmed_at_once(cluster, node, name):
 
 
 @pytest.mark.parametrize("name", ["alone a", "alone b", "mirrored a", "mirrored b"])
-def test_publishes_from_before_the_detection_are_confirmed_with_it(cluster, name):
+def test_unrelated_publishes_are_confirmed_once_the_slow_disk_is_detected(cluster, name):
     ch, other = confirming(cluster, "a"), confirming(cluster, "b")
     cluster.slow_disks = {"c"}
     for node in "ab":
@@ -44,7 +44,7 @@ def test_publishes_from_before_the_detection_are_confirmed_with_it(cluster, name
 
 
 @pytest.mark.parametrize("name", ["alone a", "alone b", "mirrored a", "mirrored b"])
-def test_a_blocked_event_loop_delays_no_other_queue(cluster, name):
+def test_a_blocked_event_loop_does_not_delay_confirms_for_unrelated_queues(cluster, name):
     scripted_confirms.blocked_event_loop(cluster, name)
 
 
@@ -62,7 +62,7 @@ def test_a_confirm_still_waits_for_each_replica_of_its_queue(cluster, node, wait
     assert confirmed(ch) == [1]
 
 
-def test_a_publish_to_several_queues_waits_for_all(cluster):
+def test_a_publish_to_several_queues_is_confirmed_once_all_have_stored_it(cluster):
     ch = confirming(cluster, "a")
     for name in ("alone a", "mirrored b", "needs c b"):
         ch.bind(name, "amq.fanout")
@@ -113,7 +113,7 @@ def test_a_publish_that_overtakes_the_declaration_of_its_queue_is_not_lost():
     scripted_confirms.publish_overtakes_declaration()
 
 
-def test_a_publish_is_answered_if_its_new_queue_is_deleted_before_the_leader_knows_it():
+def test_a_publish_is_nacked_if_its_queue_is_deleted_during_the_declaration():
     cluster = MemoryCluster()
     place(cluster, "new", "b")
     ch, other = confirming(cluster, "a"), channel(cluster, "a")

@@ -1,4 +1,4 @@
-"""Clients keep their messages and consumers across a link reset."""
+"""Clients keep their messages and consumers across a peer connection reset."""
 
 import pytest
 from pamqp.commands import Basic, Channel
@@ -15,8 +15,11 @@ ANN = Basic.Properties(delivery_mode=2, headers={"customer": "ann"})
 
 
 def workers(arguments, **flags):
-    """A queue that `b` leads, with two messages of one group. A worker on `c` has the first one,
-    and a worker on `b` waits. Returns the cluster, both channels and the delivery tag."""
+    """Set up a queue that `b` leads, with two messages of one group and two consumers.
+
+    The consumer on `c` holds the first message, and the consumer on `b` is idle. Return the
+    cluster, both channels and the delivery tag.
+    """
     cluster = MemoryCluster()
     second = channel(cluster, "b")
     second.declare_queue("q", durable=True, arguments=arguments, **flags)
@@ -32,7 +35,7 @@ def workers(arguments, **flags):
     return cluster, first, second, tag
 
 
-def reset_link(cluster, seconds=0.5):
+def reset_connection(cluster, seconds=0.5):
     cluster.cuts = {frozenset("bc")}
     cluster.advance(seconds)
     cluster.cuts = set()
@@ -47,19 +50,19 @@ def stall(cluster, node):
 
 
 FAULTS = {
-    "reset": reset_link,
-    "two resets": lambda cluster: [reset_link(cluster) for _ in range(2)],
+    "reset": reset_connection,
+    "two resets": lambda cluster: [reset_connection(cluster) for _ in range(2)],
     "leader stalls": lambda cluster: stall(cluster, "b"),
     "worker's node stalls": lambda cluster: stall(cluster, "c"),
 }
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_group_stays_with_its_worker(fault):
+def test_a_group_stays_with_its_consumer_through_resets_and_stalls(fault):
     cluster, first, second, tag = workers(QUORUM | GROUPS)
-    link = broker(cluster, "b").cluster.nodes.connections["c"]
+    connection = broker(cluster, "b").cluster.nodes.connections["c"]
     FAULTS[fault](cluster)
-    assert broker(cluster, "b").cluster.nodes.connections["c"] is not link
+    assert broker(cluster, "b").cluster.nodes.connections["c"] is not connection
     assert first.peer.waiting() == second.peer.waiting() == []
     second.peer.drop()
     first.ack(tag)
@@ -74,27 +77,27 @@ def test_a_group_stays_with_its_worker(fault):
 @pytest.mark.parametrize("arguments", [QUORUM | GROUPS, GROUPS])
 @pytest.mark.parametrize("is_early", [False, True])
 @pytest.mark.parametrize(("word", "then"), [("ack", b"2"), ("nack", b"1"), ("drop", b"1")])
-def test_a_group_goes_on_when_its_worker_is_done(arguments, is_early, word, then):
-    """It says so while the link is down, or afterwards. The queue is replicated, or not."""
+def test_a_reserved_group_is_released_when_its_delivery_is_settled(arguments, is_early, word, then):
+    """The consumer acks, nacks or disconnects, during or after the peer connection's outage."""
     cluster, first, second, tag = workers(arguments)
     first.call(Basic.Cancel("first"), Basic.CancelOk)
     cluster.cuts = {frozenset("bc")}
     cluster.advance(0.5)
     if not is_early:
-        reset_link(cluster)
+        reset_connection(cluster)
     assert second.peer.waiting() == []
     if word == "drop":
         first.peer.drop()
     else:
         getattr(first, word)(tag)
-    reset_link(cluster, 0.1)
+    reset_connection(cluster, 0.1)
     second.expect_delivery(then)
     assert queue(cluster, "b").unacked_count == 1
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_ack_from_before_a_restart_settles_no_message_of_an_unreplicated_queue():
-    """The restart lost a transient message, and another one may have its index."""
+def test_a_stale_ack_settles_nothing_after_an_unreplicated_queue_restarts():
+    """The restart loses a transient message, and a new message may reuse its index."""
     cluster = MemoryCluster()
     leading = channel(cluster, "b")
     leading.declare_queue("q", durable=True, arguments=GROUPS)
@@ -113,16 +116,16 @@ def test_an_ack_from_before_a_restart_settles_no_message_of_an_unreplicated_queu
     assert leading.get_bodies("q") == [b"new"]
 
 
-def test_a_single_active_consumer_stays_the_active_one():
+def test_a_single_active_consumer_stays_active_after_a_connection_reset():
     cluster, first, second, tag = workers(QUORUM | {"x-single-active-consumer": True})
-    reset_link(cluster)
+    reset_connection(cluster)
     first.ack(tag)
     first.expect_delivery(b"2")
     assert second.peer.waiting() == []
     assert len(queue(cluster, "b").consumers.all) == 2
 
 
-def test_messages_that_were_lost_with_the_link_come_before_later_ones():
+def test_deliveries_lost_in_a_connection_reset_are_resent_in_order():
     cluster, first, second, tag = workers(QUORUM)
     second.ack(second.expect_delivery(b"2").tag)
     second.peer.drop()
@@ -132,12 +135,12 @@ def test_messages_that_were_lost_with_the_link_come_before_later_ones():
     for body in (b"3", b"4"):
         publisher.publish(body, key="q")
     cluster.cuts, cluster.late = {frozenset("bc")}, set()
-    reset_link(cluster)
+    reset_connection(cluster)
     first.expect_delivery(b"3")
 
 
 @pytest.mark.parametrize("has_zookeeper", [True, False])
-def test_others_get_the_messages_of_a_node_that_stays_away(has_zookeeper):
+def test_messages_reserved_for_a_failed_node_are_eventually_requeued(has_zookeeper):
     cluster, _, second, _ = workers(QUORUM | GROUPS)
     cluster.register_is_away = not has_zookeeper
     cluster.nodes["c"].stop()
@@ -149,12 +152,12 @@ def test_others_get_the_messages_of_a_node_that_stays_away(has_zookeeper):
     assert second.expect_delivery(b"1").method.redelivered
 
 
-def test_a_worker_keeps_its_group_if_the_queue_is_handed_over_while_the_link_is_down():
+def test_a_consumer_keeps_its_group_through_a_handover_while_disconnected():
     cluster, first, second, tag = workers(QUORUM | GROUPS)
     cluster.cuts = {frozenset("bc")}
     cluster.run()
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    reset_link(cluster)
+    reset_connection(cluster)
     cluster.advance(1.0)
     assert first.peer.waiting() == second.peer.waiting() == []
     second.peer.drop()
@@ -162,18 +165,18 @@ def test_a_worker_keeps_its_group_if_the_queue_is_handed_over_while_the_link_is_
     first.expect_delivery(b"2")
 
 
-def test_a_queue_can_be_deleted_while_a_link_is_down():
+def test_a_queue_can_be_deleted_while_a_peer_connection_is_down():
     cluster, first, second, _ = workers(QUORUM | GROUPS)
     cluster.cuts = {frozenset("bc")}
     cluster.run()
     channel(cluster, "a").delete_queue("q")
-    reset_link(cluster)
+    reset_connection(cluster)
     assert first.expect(Basic.Cancel)
     assert second.expect(Basic.Cancel)
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_exclusive_consumer_keeps_its_auto_delete_queue():
+def test_a_reserved_exclusive_consumer_keeps_its_auto_delete_queue():
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     leading, ch = channel(cluster, "b"), channel(cluster, "c")
@@ -184,7 +187,7 @@ def test_an_exclusive_consumer_keeps_its_auto_delete_queue():
     rival = channel(cluster, "b")
     rival.send(Basic.Consume(queue="q"))
     assert rival.expect(Channel.Close).reply_code == 403
-    reset_link(cluster)
+    reset_connection(cluster)
     leading.publish(b"m", key="q")
     ch.expect_delivery(b"m")
     cluster.nodes["c"].stop()
@@ -193,8 +196,8 @@ def test_an_exclusive_consumer_keeps_its_auto_delete_queue():
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_consumers_are_not_forgotten_by_a_leader_that_never_began_to_serve(is_deleted):
-    """It still waits for the claims of `d` when it is cut off, or the queue is deleted."""
+def test_consumers_are_resumed_or_cancelled_after_an_aborted_takeover(is_deleted):
+    """The new leader is waiting for claims from `d` when it is cut off or the queue is deleted."""
     cluster = MemoryCluster("abcd")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM | GROUPS)
     cluster.advance(1.0)

@@ -9,7 +9,7 @@ from tests.support.cluster.memory import MemoryCluster
 
 
 def replace_controller(cluster):
-    """Let `b` decide from now on, which has all that `a` has told."""
+    """Make `b` the controller. It has received all changes from `a`."""
     members = cluster.register.members
     cluster.register = cluster.register.next(members, "b", cluster.nodes["b"].life)
     for each in cluster.up():
@@ -20,8 +20,8 @@ def replace_controller(cluster):
 
 
 @pytest.mark.parametrize("node", ["a", "c"])
-def test_replaced_controller_acknowledges_no_changes(node):
-    """A client of its own is closed. One of another node gets its answer from the next one."""
+def test_a_replaced_controller_does_not_acknowledge_uncommitted_changes(node):
+    """Its local client is disconnected. A remote client gets a reply from the new controller."""
     cluster = MemoryCluster()
     others = broker(cluster, "a").cluster
     assert others.is_controller()
@@ -31,7 +31,7 @@ def test_replaced_controller_acknowledges_no_changes(node):
     cluster.run()
     position = broker(cluster, "a").journal.position
     replace_controller(cluster)
-    # Administrators ask for a position.
+    # Administrative commands look up their outcome by journal position.
     assert others.why_abandoned(position)
     assert not others.why_abandoned(broker(cluster, "a").journal.position + 1)
     if node == "c":
@@ -42,7 +42,7 @@ def test_replaced_controller_acknowledges_no_changes(node):
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_exclusive_queue_ends_though_its_client_was_closed_before_it_was_certain():
+def test_an_uncommitted_exclusive_queue_is_deleted_after_a_controller_change():
     cluster = MemoryCluster()
     cluster.late = {("b", "a")}
     channel(cluster, "a").send(Queue.Declare(queue="own", exclusive=True))
@@ -51,8 +51,8 @@ def test_an_exclusive_queue_ends_though_its_client_was_closed_before_it_was_cert
     assert not any("own" in broker(cluster, node).vhosts["/"].queues for node in "abc")
 
 
-def test_a_command_is_carried_out_though_its_node_has_ended_the_session():
-    """Nothing else changes in the cluster."""
+def test_a_command_in_flight_is_executed_after_its_proxy_is_aborted():
+    """No leader or controller change triggers the retry."""
     cluster = MemoryCluster()
     leading = broker(cluster, "b")
     channel(cluster, "b").declare_queue("q", durable=True)
@@ -71,7 +71,7 @@ def test_a_command_is_carried_out_though_its_node_has_ended_the_session():
 
 
 @pytest.mark.parametrize("consumes", [False, True])
-def test_a_client_does_not_silently_lose_its_consumer_or_message_with_its_proxy(consumes):
+def test_a_client_is_disconnected_if_its_proxy_loses_a_consumer_or_delivery(consumes):
     """The replaced controller still leads the queue."""
     cluster = MemoryCluster()
     leading, ch = channel(cluster, "a"), channel(cluster, "c")

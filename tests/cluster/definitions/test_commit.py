@@ -5,9 +5,9 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from tests.support.cluster.memory import MemoryCluster
 
 
-def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():
+def test_a_member_ignores_changes_from_a_node_that_is_not_the_controller():
     commits = MemoryCluster().nodes["c"].node.cluster.commits
-    links = commits._nodes.connections
+    connections = commits._nodes.connections
     before = commits.log.known_version()
     packer = Packer()
     before.pack(packer)
@@ -16,7 +16,7 @@ def test_a_member_stores_only_the_changes_of_the_controller_that_it_follows():
     packer.number(0)
     packer.blob(pack_changes([Change(b"key", b"value", False)]))
     data = packer.take()
-    commits.on_change(links["b"], Unpacker(data))
+    commits.on_change(connections["b"], Unpacker(data))
     assert commits.log.known_version().is_same(before)
-    commits.on_change(links["a"], Unpacker(data))
+    commits.on_change(connections["a"], Unpacker(data))
     assert commits.log.known_version().is_same(after)

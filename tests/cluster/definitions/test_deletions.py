@@ -6,7 +6,7 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 
 
-def test_a_node_that_did_not_know_that_it_is_the_controller_is_asked_again():
+def test_a_deletion_is_resent_if_the_controller_did_not_know_its_role_yet():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     controller = cluster.administered.cluster.nodes
@@ -26,8 +26,8 @@ def test_a_node_that_did_not_know_that_it_is_the_controller_is_asked_again():
 
 
 @pytest.mark.parametrize("node", "bc")
-def test_the_next_controller_deletes_what_the_one_before_did_not_hear_of(node):
-    """It is the node that asks, or another one."""
+def test_a_pending_deletion_is_executed_by_the_next_controller(node):
+    """The new controller is the requesting node in one case, and another node in the other."""
     cluster = MemoryCluster()
     ch = channel(cluster, node)
     ch.declare_queue("own", exclusive=True)
@@ -38,7 +38,7 @@ def test_the_next_controller_deletes_what_the_one_before_did_not_hear_of(node):
     assert broker(cluster, node).cluster.deletions.completed_up_to() == -1
 
 
-def test_a_controller_that_does_not_answer_yet_is_asked_once():
+def test_a_deletion_is_not_resent_while_its_request_is_in_flight():
     cluster = MemoryCluster()
     ch = channel(cluster, "c")
     ch.declare_queue("own", exclusive=True)

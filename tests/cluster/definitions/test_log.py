@@ -19,7 +19,7 @@ from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 
 
 class Values(Definitions):
-    """Definitions that are a dictionary, and the records of the node."""
+    """Definitions and local records, stored in dictionaries."""
 
     def __init__(self):
         self.values, self.records, self.doubted = {}, {}, {}
@@ -67,7 +67,7 @@ def values():
 
 @pytest.fixture
 def member(values):
-    """A node that stored all definitions of the first controller."""
+    """The log of a member that has committed a snapshot from the first controller."""
     definition_log = DefinitionLog(values, NONE, [])
     assert definition_log.append(NONE, pending(Version(1, 1), is_whole=True, a="1")) > 0
     assert not definition_log.is_complete()
@@ -76,7 +76,7 @@ def member(values):
     return definition_log
 
 
-def test_changes_are_the_same_when_they_were_packed():
+def test_changes_survive_a_pack_and_read_round_trip():
     made = [Change(b"a", b"1", True), Change(b"b", None, False), Change(b"c", b"", False)]
     found = read_changes(pack_changes(made))
     assert [(each.key, each.value, each.is_transient) for each in found] == [
@@ -86,7 +86,7 @@ def test_changes_are_the_same_when_they_were_packed():
     ]
 
 
-def test_a_member_takes_only_the_change_behind_its_newest(member, values):
+def test_a_member_appends_only_the_direct_successor_of_its_newest_version(member, values):
     assert member.append(Version(1, 2), pending(Version(1, 3), c="3")) == -1
     assert str(member.known_version()) == "1.1"
     assert member.append(Version(1, 1), pending(Version(1, 2), b="2")) > 0
@@ -98,8 +98,8 @@ def test_a_member_takes_only_the_change_behind_its_newest(member, values):
     assert str(member.applied_up_to()) == "1.2"
 
 
-def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, values):
-    # More than nine: their names are not in the order of their age.
+def test_a_restarted_node_recovers_pending_entries_and_needs_a_snapshot(member, values):
+    # Use more than nine entries, so that their record names do not sort by version.
     for number in range(2, 13):
         member.append(Version(1, number - 1), pending(Version(1, number), b=str(number)))
     again = DefinitionLog.recover(values, dict(values.records))
@@ -113,7 +113,7 @@ def test_a_node_that_starts_has_what_was_pending_and_needs_all_once(member, valu
     assert not [name for name in values.records if name.startswith("cluster.pending")]
 
 
-def test_all_definitions_replace_whatever_was_pending(member, values):
+def test_a_snapshot_replaces_all_pending_entries(member, values):
     member.append(Version(1, 1), pending(Version(1, 2), b="2"))
     member.append(NONE, pending(Version(2, 3), is_whole=True, c="3"))
     assert [str(each.version) for each in member.pending_entries] == ["2.3"]
@@ -129,12 +129,12 @@ def controller(values, epoch=1):
 
 
 def change(definition_log, values, **named):
-    """The controller carries it out at once."""
+    """Apply and log a change, as the controller does."""
     values.apply(changes(**named))
     return definition_log.log_applied_changes(changes(**named))
 
 
-def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
+def test_a_lagging_member_gets_missing_entries_and_an_unknown_one_a_snapshot(values):
     definition_log = controller(values)
     for number in range(3):
         change(definition_log, values, a=str(number))
@@ -150,7 +150,7 @@ def test_whoever_lacks_some_changes_gets_those_and_others_get_all(values):
         assert [each.value for each in read_changes(whole.changes)] == [b"2"]
 
 
-def test_a_new_controller_begins_with_all_definitions_for_those_who_missed_some(values):
+def test_a_new_controller_sends_a_snapshot_only_to_lagging_members(values):
     definition_log = controller(values)
     change(definition_log, values, a="1")
     assert str(definition_log.applied_version) == "1.2"
@@ -160,7 +160,7 @@ def test_a_new_controller_begins_with_all_definitions_for_those_who_missed_some(
     assert whole.is_snapshot
 
 
-def test_old_changes_are_forgotten(values):
+def test_the_log_keeps_a_bounded_number_of_recent_entries(values):
     definition_log = controller(values)
     for number in range(RECENT_ENTRIES_MAX + 1):
         change(definition_log, values, a=str(number))
@@ -169,7 +169,7 @@ def test_old_changes_are_forgotten(values):
     assert len(definition_log.entries_since(Version(1, 2))) == RECENT_ENTRIES_MAX
 
 
-def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
+def test_a_proposal_appears_in_snapshots_but_applies_only_on_commit(values):
     definition_log = controller(values)
     change(definition_log, values, a="1", b="1")
     definition_log.propose(changes(a="2", gone="2"))
@@ -185,7 +185,7 @@ def test_a_plan_is_part_of_all_definitions_and_holds_later(values):
     assert str(definition_log.applied_up_to()) == "1.3"
 
 
-def test_a_plan_for_what_is_deleted_meanwhile_comes_to_nothing(values):
+def test_a_proposal_for_a_definition_deleted_meanwhile_is_ignored(values):
     definition_log = controller(values)
     change(definition_log, values, a="1", b="1")
     definition_log.propose(changes(a="2", b="2"))
@@ -198,13 +198,13 @@ def test_a_plan_for_what_is_deleted_meanwhile_comes_to_nothing(values):
 
 
 @pytest.mark.parametrize("epochs", [1, TAKEOVER_EPOCH_SKIP - 1, TAKEOVER_EPOCH_SKIP])
-def test_a_controller_knows_whether_an_operator_gave_definitions_up(values, epochs):
+def test_a_forced_takeover_is_recognized_by_its_skipped_epochs(values, epochs):
     definition_log = controller(values, 7)
     definition_log.begin_epoch(7 + epochs)
     assert definition_log.was_takeover_forced == (epochs == TAKEOVER_EPOCH_SKIP)
 
 
-def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
+def test_a_diverged_log_is_not_mistaken_for_an_empty_one(values):
     definition_log = controller(values)
     definition_log.mark_diverged()
     assert not definition_log.newest_version.is_same(NONE)
@@ -212,10 +212,10 @@ def test_a_node_with_definitions_that_nobody_else_has_is_no_new_one(values):
     assert not DefinitionLog.recover(values, dict(values.records)).newest_version.is_same(NONE)
 
 
-# Who must have a change, and when it is committed.
+# The in-sync set and the commit point.
 
 
-def test_whom_the_authority_was_asked_for_counts_until_its_next_version():
+def test_a_proposed_node_counts_as_in_sync_until_the_next_version():
     in_sync = InSyncSet(3, frozenset("ab"))
     in_sync.propose(frozenset("ac"))
     assert in_sync.all_nodes() == frozenset("abc")
@@ -225,7 +225,7 @@ def test_whom_the_authority_was_asked_for_counts_until_its_next_version():
     assert in_sync.all_nodes() == frozenset("a")
 
 
-def test_a_change_is_committed_when_all_who_count_have_it():
+def test_a_change_is_committed_once_all_in_sync_members_have_stored_it():
     controller = ControllerState(2)
     controller.members = {
         "a": MemberProgress(Version(2, 5), NONE),
@@ -240,7 +240,7 @@ def test_a_change_is_committed_when_all_who_count_have_it():
     assert str(controller.newest_committable_version("a")) == "2.6"
 
 
-def test_a_client_is_told_when_all_who_count_have_applied_a_change():
+def test_a_change_completes_once_all_in_sync_members_have_applied_it():
     controller = ControllerState(2)
     controller.members = {
         "a": MemberProgress(NONE, Version(2, 5)),

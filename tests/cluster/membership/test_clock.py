@@ -12,7 +12,7 @@ def ahead_ms(cluster):
 
 
 @pytest.mark.parametrize("off_s", [0, 0.3, -0.3, 2, -2, 3600, -3600])
-def test_a_late_greeting_does_not_set_the_clock_wrong(off_s):
+def test_a_delayed_hello_does_not_skew_the_clock(off_s):
     cluster = MemoryCluster()
     node = cluster.nodes["b"]
     node.stop()
@@ -27,13 +27,13 @@ def test_a_late_greeting_does_not_set_the_clock_wrong(off_s):
 
 
 @pytest.mark.parametrize(("controller_s", "correction_s"), [(9, -1), (10, 0), (12, 0), (15, 3)])
-def test_the_clock_moves_by_the_least_that_explains_the_answer(controller_s, correction_s):
+def test_the_clock_correction_is_the_smallest_that_fits_the_round_trip(controller_s, correction_s):
     clock = ClockComparison()
     clock.restart()
     assert clock.correction_s(clock.start_request(10.0), controller_s, 12.0) == correction_s
 
 
-def test_an_answer_from_before_the_last_greeting_is_ignored():
+def test_a_time_reply_from_before_the_last_hello_is_ignored():
     clock = ClockComparison()
     clock.restart()
     old = clock.start_request(10.0)
@@ -45,7 +45,7 @@ def test_an_answer_from_before_the_last_greeting_is_ignored():
 
 
 @pytest.mark.parametrize(("round_trip_s", "questions"), [(0.001, 1), (0.5, REQUESTS_MAX)])
-def test_a_node_asks_until_an_answer_comes_quickly(round_trip_s, questions):
+def test_time_requests_repeat_until_a_round_trip_is_fast(round_trip_s, questions):
     clock = ClockComparison()
     clock.restart()
     asked = 0

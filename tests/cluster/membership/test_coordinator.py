@@ -10,7 +10,7 @@ from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 
 class InMemory:
-    """Coordinators that share a shelf."""
+    """Creates coordinators that share one in-memory store."""
 
     def __init__(self):
         self.shelf = InMemoryStore()
@@ -26,7 +26,7 @@ class InMemory:
 
 
 class Real:
-    """Coordinators of one server."""
+    """Creates coordinators that share one ZooKeeper server."""
 
     def __init__(self, server):
         self.server = server
@@ -45,7 +45,7 @@ class Real:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """A real ZooKeeper for all tests here."""
+    """A real ZooKeeper server, shared by the tests of this module."""
     if not is_installed():
         pytest.skip("Debian's zookeeper is not installed")
     server = RealZooKeeper(tmp_path_factory.mktemp("zookeeper"))
@@ -56,7 +56,7 @@ def server(tmp_path_factory):
 
 @pytest.fixture(params=["in memory", "real"])
 def world(request):
-    """Where coordinators come from; nothing is written yet."""
+    """A factory of coordinators whose register is still empty."""
     if request.param == "in memory":
         return InMemory()
     server = request.getfixturevalue("server")
@@ -65,7 +65,7 @@ def world(request):
 
 
 async def opened(world):
-    """A coordinator that answers."""
+    """Return an open coordinator that has completed a read."""
     coordinator = world.access()
     await coordinator.open()
     await until_it_answers(coordinator)
@@ -93,7 +93,7 @@ def run(test, *arguments):
     anyio.run(limited)
 
 
-def test_one_of_two_writes_of_a_version_wins(world):
+def test_only_one_of_two_writes_of_the_same_version_succeeds(world):
     async def test():
         first, second = await opened(world), await opened(world)
         assert await first.read() is None
@@ -110,7 +110,7 @@ def test_one_of_two_writes_of_a_version_wins(world):
     run(test)
 
 
-def test_who_is_away_gives_no_answer_and_loses_nothing(world):
+def test_requests_fail_during_an_outage_and_the_value_survives_it(world):
     async def test():
         coordinator = await opened(world)
         assert await coordinator.write(b"kept", 1)

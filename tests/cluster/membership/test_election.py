@@ -28,7 +28,7 @@ def register(*members, controller="a", count=7, epoch=3, away=()):
 
 
 def election(me, found=None, remembered=None, now=100.0):
-    """This node, whose links to all others are good."""
+    """Return the election state of node `me`, connected to all its peers."""
     made = Election(me, 1, remembered, now)
     if found is not None:
         made.on_register_read(found, now)
@@ -37,7 +37,7 @@ def election(me, found=None, remembered=None, now=100.0):
     return made
 
 
-def test_a_member_that_runs_writes_the_register_anew_with_all_members():
+def test_a_running_member_restores_the_register_with_all_members():
     node = election(B, register(A, B, C))
     node.restore_register(100.0)
     made = node.proposal
@@ -45,13 +45,13 @@ def test_a_member_that_runs_writes_the_register_anew_with_all_members():
     assert made.epoch == 3 + 1 + RESTORE_EPOCH_SKIP
 
 
-def test_a_member_that_was_cut_off_may_not_know_the_last_definitions():
+def test_a_cut_off_member_restores_the_register_as_a_forced_takeover():
     node = election(B, register(A, B, C))
     node.restore_register(100.0 + CONTACT_TIMEOUT_S + 1)
     assert node.proposal.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
 
 
-def test_a_node_that_starts_after_the_others_stopped_remembers_the_members():
+def test_a_restarted_node_restores_the_register_from_remembered_members():
     node = election(B, remembered=register(A, B, away=[C]))
     node.restore_register(100.0)
     made = node.proposal
@@ -60,7 +60,7 @@ def test_a_node_that_starts_after_the_others_stopped_remembers_the_members():
     assert made.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
 
 
-def test_a_node_that_was_restored_from_a_backup_is_the_only_member_and_all_others_are_lost():
+def test_a_node_restored_from_backup_marks_all_other_members_as_lost():
     new = Member("new", "node-b", "elsewhere:1", 0)
     node = election(new, remembered=register(A, B, away=[C]))
     node.restore_register(100.0)
@@ -77,7 +77,7 @@ def test_a_node_that_was_restored_from_a_backup_is_the_only_member_and_all_other
     ]
 
 
-def test_a_node_goes_on_alone_and_the_others_may_return():
+def test_a_forced_takeover_marks_the_other_members_as_absent_not_lost():
     node = election(B, register(A, B))
     node.take_over(100.0)
     made = node.proposal
@@ -98,18 +98,18 @@ def test_a_node_goes_on_alone_and_the_others_may_return():
         (register(A, away=[B]), register(A), True),
         (register(A, B), register(A, away=[B]), False),
         (register(A, B), None, False),
-        # It has not been a member yet.
+        # The node has never been a member.
         (register(A), register(A), False),
         (None, register(A), False),
     ],
 )
-def test_a_node_that_was_in_the_cluster_and_is_unknown_now_was_forgotten(
+def test_a_former_member_missing_from_the_register_counts_as_forgotten(
     remembered, found, is_forgotten
 ):
     assert election(B, found, remembered).is_forgotten() == is_forgotten
 
 
-def test_a_controller_whose_disk_hangs_says_that_others_must_go_on():
+def test_a_controller_with_a_hung_disk_reports_that_it_is_stuck():
     found = register(A, B)
     controller, member = election(A, found), election(B, found)
     for node in (controller, member):
@@ -125,7 +125,7 @@ def ready(node, *members):
     return {each.id: each for each in members}
 
 
-def test_a_node_joins_once_it_has_all_definitions_unless_it_is_to_leave():
+def test_a_node_with_all_definitions_is_admitted_unless_it_is_leaving():
     node = election(A, register(A))
     node.tick(100.0, ready(node, B, C))
     assert {each.id: each.number for each in node.proposal.members.values()} == {
@@ -133,7 +133,7 @@ def test_a_node_joins_once_it_has_all_definitions_unless_it_is_to_leave():
         "b": 9,
         "c": 10,
     }
-    # From now on they count, whatever becomes of the question.
+    # Proposed members count as in sync, whether or not the proposal is accepted.
     assert node.in_sync.all_nodes() == frozenset("abc")
     other = election(A, register(A))
     other.leaving_nodes["b"] = True
@@ -141,14 +141,14 @@ def test_a_node_joins_once_it_has_all_definitions_unless_it_is_to_leave():
     assert set(other.proposal.members) == {"a", "c"}
 
 
-def test_a_member_that_must_leave_is_taken_out_and_forgotten():
+def test_leaving_members_are_removed_from_the_register():
     node = election(A, register(A, B, away=[C]))
     node.leaving_nodes = {"b": True, "c": True}
     node.tick(100.0, {})
     assert (set(node.proposal.members), set(node.proposal.absent_members)) == ({"a"}, set())
 
 
-def test_a_member_with_another_address_is_written_down():
+def test_a_changed_member_address_is_written_to_the_register():
     node = election(A, register(A, B))
     node.tick(100.0, {})
     assert node.proposal is None
@@ -158,7 +158,7 @@ def test_a_member_with_another_address_is_written_down():
     assert (moved.address, moved.number) == ("elsewhere:1", B.number)
 
 
-def test_a_silent_member_is_taken_out_after_a_while():
+def test_a_silent_member_is_marked_absent_after_the_failure_timeout():
     node = election(A, register(A, B, C))
     node.record_contact("c", 100.0 + FAILURE_TIMEOUT_S)
     node.tick(100.0 + FAILURE_TIMEOUT_S, {})
@@ -167,7 +167,7 @@ def test_a_silent_member_is_taken_out_after_a_while():
     assert (set(node.proposal.members), set(node.proposal.absent_members)) == ({"a", "c"}, {"b"})
 
 
-def test_a_register_from_the_past_changes_nothing():
+def test_an_older_version_of_the_register_is_ignored():
     node = election(A, register(A, B, count=7))
     node.update_register(register(A, count=6), 100.0)
     assert node.is_member()
@@ -177,7 +177,7 @@ def test_a_register_from_the_past_changes_nothing():
     assert not node.is_controller()
 
 
-def test_a_wish_for_the_register_that_was_must_not_replace_another():
+def test_a_pending_proposal_is_dropped_when_the_register_disappears():
     node = election(A, register(A, B))
     node.tick(101.0 + FAILURE_TIMEOUT_S, {})
     assert node.proposal.version == 8
@@ -188,7 +188,7 @@ def test_a_wish_for_the_register_that_was_must_not_replace_another():
     assert node.proposal.version == 1
 
 
-# Who takes a free election, and when.
+# Which member stands for election, and when.
 
 
 def hear(node, now, *names):
@@ -196,8 +196,8 @@ def hear(node, now, *names):
         node.record_contact(name, now)
 
 
-def wishes(node, now, until):
-    """When this node first wants another register."""
+def first_proposal_time(node, now, until):
+    """Return the time at which the node first proposes a register, or None."""
     while now < until:
         node.tick(now, {})
         if node.proposal is not None:
@@ -207,65 +207,65 @@ def wishes(node, now, until):
 
 
 def dies(node, name, now):
-    """The connection ends, and the port refuses another one."""
+    """Simulate a peer's crash: its connection closes, and its port refuses a new one."""
     node.connection_lost(name)
     node.connection_refused(name, now)
 
 
-def test_members_stand_for_election_one_after_the_other():
+def test_members_stand_for_election_in_order_of_rank():
     first, second = election(B, register(A, B, C)), election(C, register(A, B, C))
     for node in (first, second):
-        assert wishes(node, 100.0, 100.5) is None
+        assert first_proposal_time(node, 100.0, 100.5) is None
         dies(node, "a", 100.5)
-    assert wishes(first, 100.5, 102.0) == pytest.approx(100.5 + RANK_DELAY_S)
-    assert wishes(second, 100.5, 102.0) == pytest.approx(100.5 + 2 * RANK_DELAY_S)
+    assert first_proposal_time(first, 100.5, 102.0) == pytest.approx(100.5 + RANK_DELAY_S)
+    assert first_proposal_time(second, 100.5, 102.0) == pytest.approx(100.5 + 2 * RANK_DELAY_S)
     made = first.proposal
     assert (made.controller, made.epoch, set(made.members)) == ("b", 4, {"b", "c"})
     assert set(made.absent_members) == {"a"}
 
 
-def test_a_controller_that_is_back_in_time_goes_on():
+def test_no_election_starts_if_the_controller_reconnects_in_time():
     node = election(C, register(A, B, C))
     dies(node, "a", 100.0)
     node.tick(100.0, {})
     node.neighbours["a"].is_connected = True
     hear(node, 100.1, "a")
     node.tick(100.1, {})
-    # Patience begins anew.
+    # The election delay starts again.
     dies(node, "a", 101.0)
-    assert wishes(node, 101.0, 102.0) == pytest.approx(101.0 + 2 * RANK_DELAY_S)
+    assert first_proposal_time(node, 101.0, 102.0) == pytest.approx(101.0 + 2 * RANK_DELAY_S)
 
 
-def test_who_hears_fewer_members_than_it_misses_waits_longer():
+def test_a_node_in_a_minority_waits_longer_before_standing_for_election():
     node = election(B, register(A, B, C))
-    taken_at = wishes(node, 100.0, 110.0)
+    taken_at = first_proposal_time(node, 100.0, 110.0)
     assert taken_at == pytest.approx(
         100.0 + FAILURE_TIMEOUT_S + MINORITY_DELAY_S + RANK_DELAY_S, abs=0.03
     )
     node = election(B, register(A, B, C))
     hear(node, 103.0, "c")
-    taken_at = wishes(node, 103.0, 110.0)
+    taken_at = first_proposal_time(node, 103.0, 110.0)
     assert taken_at == pytest.approx(103.0 + RANK_DELAY_S, abs=0.03)
 
 
-def test_two_nodes_that_refuse_connections_may_be_behind_a_firewall():
+def test_a_node_refused_by_both_peers_waits_for_the_minority_delay():
     node = election(B, register(A, B, C))
     for name in "ac":
         dies(node, name, 100.0)
-    assert wishes(node, 100.0, 110.0) == pytest.approx(
+    assert first_proposal_time(node, 100.0, 110.0) == pytest.approx(
         100.0 + MINORITY_DELAY_S + RANK_DELAY_S, abs=0.02
     )
 
 
-def test_a_controller_that_cannot_write_lets_another_one_be_elected_and_stays_a_member():
+def test_a_stuck_controller_is_replaced_but_stays_a_member():
     node = election(B, register(A, B))
     node.controller_is_stuck = True
-    assert wishes(node, 100.0, 101.0) == pytest.approx(100.0 + RANK_DELAY_S)
+    assert first_proposal_time(node, 100.0, 101.0) == pytest.approx(100.0 + RANK_DELAY_S)
     assert set(node.proposal.members) == {"a", "b"}
     assert not node.controller_is_stuck
 
 
-def test_a_controller_that_has_started_anew_is_none():
+def test_a_restarted_controller_must_be_elected_again():
     node = election(A, register(A, B))
     assert node.is_controller()
     again = Election(A, 2, None, 100.0)
@@ -280,7 +280,7 @@ def test_a_controller_that_has_started_anew_is_none():
     )
 
 
-def test_a_controller_is_stuck_when_nobody_writes_what_it_must_have():
+def test_a_controller_is_stuck_if_its_register_write_times_out():
     node = election(A, register(A, B))
     dies(node, "b", 100.0)
     node.tick(100.0, {})
@@ -296,7 +296,7 @@ def test_a_controller_is_stuck_when_nobody_writes_what_it_must_have():
     assert node.in_sync.all_nodes() == {"a"}
 
 
-def test_the_first_node_makes_the_register():
+def test_the_first_node_creates_the_register_and_becomes_the_controller():
     node = election(Member("a", "node-a", "a:1", 0))
     node.propose_new_cluster("c1")
     made = node.proposal
@@ -307,7 +307,7 @@ def test_the_first_node_makes_the_register():
     assert (node.cluster_id, node.own_member.number) == ("c1", 1)
 
 
-def test_the_register_is_read_more_often_while_somebody_waits_to_be_let_in():
+def test_the_register_is_polled_faster_while_a_node_waits_to_join():
     node = election(A, register(A))
     node.tick(100.0, {})
     assert not node.is_register_read_due(100.01 + FAST_POLL_INTERVAL_S)
@@ -320,13 +320,13 @@ def test_the_register_is_read_more_often_while_somebody_waits_to_be_let_in():
     assert not node.is_register_read_due(200.01 + FAST_POLL_INTERVAL_S)
     node.request_register_read()
     assert node.is_register_read_due(200.0)
-    # And by a node that was left out.
+    # A node that was removed from the members also polls faster.
     node.on_register_read(register(B, controller="b", count=9), 200.0)
     node.tick(200.0, {})
     assert node.is_register_read_due(200.01 + FAST_POLL_INTERVAL_S)
 
 
-def test_of_members_that_do_not_hear_each_other_the_fewest_are_taken_out():
+def test_a_partial_partition_removes_as_few_members_as_possible():
     node = election(A, register(A, B, C))
     node.neighbours["b"].unreachable_members = frozenset("c")
     node.tick(100.0, {})
@@ -336,12 +336,12 @@ def test_of_members_that_do_not_hear_each_other_the_fewest_are_taken_out():
     node.neighbours["b"].unreachable_members = frozenset("cd")
     node.tick(100.0, {})
     assert set(node.proposal.members) == {"a", "c", "d"}
-    # The controller hears all of these.
+    # A report that the controller itself is unreachable removes no member.
     node = election(A, register(A, B, C))
     node.neighbours["b"].unreachable_members = frozenset("a")
     node.tick(100.0, {})
     assert node.proposal is None
-    # Nor does one join that they do not hear.
+    # A node that cannot reach a member is not admitted.
     node = election(A, register(A, B))
     found = ready(node, C)
     node.neighbours["c"].unreachable_members = frozenset("b")
@@ -349,7 +349,7 @@ def test_of_members_that_do_not_hear_each_other_the_fewest_are_taken_out():
     assert node.proposal is None
 
 
-def test_a_node_whose_disk_hangs_is_taken_out_and_not_let_in():
+def test_a_node_with_a_hung_disk_is_removed_or_not_admitted():
     node = election(A, register(A, B))
     found = ready(node, C)
     node.set_disk_hangs("b", hangs=True)
@@ -358,21 +358,21 @@ def test_a_node_whose_disk_hangs_is_taken_out_and_not_let_in():
     assert set(node.proposal.members) == {"a"}
 
 
-def test_who_is_no_member_wants_nothing():
+def test_a_non_member_polls_the_register_but_proposes_nothing():
     node = election(C, register(A, B))
     node.tick(200.0, {})
     assert node.proposal is None
     assert node.is_register_read_due(100.0 + 2 * FAST_POLL_INTERVAL_S)
 
 
-def test_a_node_says_whom_it_does_not_hear():
+def test_a_member_is_reported_unreachable_after_the_failure_timeout():
     node = election(A, register(A, B, C))
     hear(node, 102.0, "b")
     assert node.unreachable_members(100.0 + FAILURE_TIMEOUT_S) == frozenset()
     assert node.unreachable_members(100.1 + FAILURE_TIMEOUT_S) == frozenset("c")
 
 
-def test_a_register_that_is_not_there_is_looked_for_from_time_to_time():
+def test_a_missing_register_is_polled_periodically():
     node = election(A)
     assert node.is_register_read_due(100.0)
     node.on_register_missing(100.0)

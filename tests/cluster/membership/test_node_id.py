@@ -22,9 +22,9 @@ def test_the_id_survives_the_loss_of_the_journal():
     assert choose_node_id(FILE, recovered, "new") == OWN
 
 
-def test_a_directory_without_the_file_becomes_a_new_node():
+def test_a_data_directory_without_an_id_file_gets_a_new_id():
     assert choose_node_id(None, recovered_with(OWN), "new") == "new"
 
 
-def test_a_new_id_is_kept_although_a_crash_prevented_its_record():
+def test_the_id_file_wins_over_an_older_id_in_the_journal():
     assert choose_node_id(FILE, recovered_with(OTHER), "new") == OWN

@@ -6,8 +6,8 @@ from amqbroker.cluster.membership.register import Member
 from tests.support.cluster.memory import MemoryCluster
 
 
-def test_of_two_nodes_with_one_name_the_running_one_is_meant_or_the_other():
-    """The disk of a node was replaced: the old member is away, and has the same name."""
+def test_a_shared_node_name_resolves_to_the_running_or_the_absent_member():
+    """After a disk replacement, the absent old member has the same name as the new one."""
     cluster = MemoryCluster()
     nodes = cluster.nodes["b"].node.cluster.nodes
     register = nodes.election.register
@@ -20,7 +20,7 @@ def test_of_two_nodes_with_one_name_the_running_one_is_meant_or_the_other():
     assert nodes.member_named("node-d", is_running=True) == ""
 
 
-def test_a_node_has_a_name_before_it_knows_any_other():
+def test_a_node_knows_its_own_name_before_it_reads_the_register():
     nodes = Nodes(Election(Member("a", "node-a", "a:1", 0), 1, None, 0.0))
     assert nodes.name_of("a") == "node-a"
     assert nodes.name_of("b") == "b"

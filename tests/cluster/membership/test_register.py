@@ -10,7 +10,7 @@ from amqbroker.cluster.membership.register import Member, Register, RegisterErro
 MEMBERS = {"i1": Member("i1", "one", "host:1", 1), "i2": Member("i2", "two", "host:2", 2)}
 
 
-def test_a_register_comes_back():
+def test_a_register_survives_an_encode_and_decode_round_trip():
     found = decode(Register(7, "c", 3, "i2", 9, MEMBERS, 3).encode(), 7)
     assert (found.version, found.cluster_id, found.epoch) == (7, "c", 3)
     assert (found.controller, found.incarnation, found.next_member_number) == ("i2", 9, 3)
@@ -20,7 +20,7 @@ def test_a_register_comes_back():
     ]
 
 
-def test_a_new_controller_has_a_new_epoch():
+def test_a_controller_change_increments_the_epoch():
     before = Register(7, "c", 3, "i2", 9, MEMBERS, 3)
     after = before.next({"i1": MEMBERS["i1"]}, "i1", 4)
     assert (after.version, after.epoch, after.controller, after.incarnation) == (8, 4, "i1", 4)
@@ -38,12 +38,12 @@ def test_a_new_controller_has_a_new_epoch():
         (Register(1, "c", 1, "gone", 1, MEMBERS, 3).encode(), "not a member"),
     ],
 )
-def test_what_is_no_register_is_refused(data, why):
+def test_a_malformed_register_raises_a_register_error(data, why):
     with pytest.raises(RegisterError, match=why):
         decode(data, 1)
 
 
-def test_who_was_a_member_is_known_until_it_is_forgotten():
+def test_a_former_member_is_listed_as_absent_until_it_is_forgotten():
     alone = {"i2": MEMBERS["i2"]}
     after = Register(7, "c", 3, "i2", 9, MEMBERS, 3).next(alone)
     found = decode(after.encode(), 8)
@@ -53,7 +53,7 @@ def test_who_was_a_member_is_known_until_it_is_forgotten():
     assert found.next(alone, forgotten=["i1"]).absent_members == {}
 
 
-def test_a_lost_member_has_no_number():
+def test_a_lost_member_keeps_number_zero_in_a_round_trip():
     lost = {"i3": Member("i3", "three", "host:3", 0)}
     found = decode(Register(7, "c", 3, "i2", 9, MEMBERS, 3, 7, lost).encode(), 7)
     assert found.absent_members["i3"].number == 0
@@ -63,7 +63,7 @@ def test_a_lost_member_has_no_number():
     ("field", "value"),
     [("epoch", -1), ("epoch", True), ("epoch", "3"), ("cluster", ""), ("cluster", 3)],
 )
-def test_a_register_with_a_wrong_value_is_refused(field, value):
+def test_an_invalid_register_field_is_reported_with_its_value(field, value):
     made = json.loads(Register(7, "c", 3, "i2", 9, MEMBERS, 3).encode())
     made[field] = value
     with pytest.raises(RegisterError, match=re.escape(repr(value))):

@@ -31,18 +31,18 @@ def test_a_slow_mirror_is_reported_and_leaves_the_in_sync_set():
     assert [each.delivery_tag for each in items(traffic.ch)] == [traffic.count + 1]
 
 
-def test_a_mirror_that_has_left_is_sent_no_messages():
+def test_a_slow_mirror_receives_no_messages_while_out_of_sync():
     traffic = without_slow_mirror()
     before = bodies(traffic.cluster, "c")
     traffic.run(5)
     assert bodies(traffic.cluster, "c") == before, "the slow mirror still receives messages"
 
 
-def test_a_slow_mirror_stays_out_until_its_disk_is_fast():
+def test_a_slow_mirror_rejoins_only_after_its_disk_recovers():
     scripted_mirrors.rejoin_after_recovery()
 
 
-def test_a_disk_that_is_slow_only_under_load_rejoins_less_and_less_often():
+def test_a_mirror_that_is_slow_only_under_load_rejoins_with_backoff():
     scripted_mirrors.rejoin_with_backoff()
 
 
@@ -71,7 +71,7 @@ def test_a_paused_process_is_not_taken_for_a_slow_disk(traffic):
 
 
 @pytest.mark.parametrize("policy", [{"min-in-sync": 3}, {"replication": "async"}])
-def test_a_slow_mirror_stays_if_it_is_required_or_delays_nothing(traffic, policy):
+def test_a_slow_mirror_stays_in_sync_if_required_or_asynchronous(traffic, policy):
     set_policy(traffic.cluster.administered, "/", "p", "^q", policy)
     slow_down(traffic.cluster.nodes["c"], 2.5)
     traffic.run(20)

@@ -58,11 +58,13 @@ def verdict(register, own, versions, *, waited_s=0.0, replaced=(), **attributes)
         (["ab", "a"], "b", {"a": OLD, "b": NEW}, WAIT),
     ],
 )
-def test_the_newer_of_two_witnesses_becomes_the_controller(member_lists, own, versions, expected):
+def test_the_witness_with_newer_definitions_becomes_the_controller(
+    member_lists, own, versions, expected
+):
     assert verdict(register(*member_lists), own, versions) == expected
 
 
-def test_a_node_that_returns_with_an_empty_disk_does_not_replace_another_witness():
+def test_a_node_with_an_empty_disk_does_not_count_as_a_witness():
     assert verdict(register("abc"), "a", {"a": OLD}, replaced="b") == WAIT
 
 
@@ -100,7 +102,7 @@ def test_a_lone_node_explains_its_wait_and_continues_after_a_minute():
     assert has_logged(cluster, "b", "continues without having compared its data")
 
 
-def test_a_disk_that_starts_under_the_name_of_another_node_is_not_its_own_witness():
+def test_a_renamed_node_does_not_count_as_its_own_witness():
     cluster = MemoryCluster()
     power_cut(cluster)
     cluster.nodes["b"].start()
@@ -110,7 +112,7 @@ def test_a_disk_that_starts_under_the_name_of_another_node_is_not_its_own_witnes
     assert not node.nodes.is_ready
 
 
-def test_a_change_on_the_last_node_survives_damage_to_its_messages():
+def test_a_definition_on_the_last_node_survives_damage_to_its_messages():
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
     stop_in_turn(cluster, "cb")

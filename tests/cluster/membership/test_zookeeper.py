@@ -35,13 +35,13 @@ def running(folder, **settings):
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """One server for tests that leave it as it is."""
+    """A ZooKeeper server shared by the tests that do not disrupt it."""
     with running(tmp_path_factory.mktemp("one")) as server:
         yield server
 
 
 def ask(coordinator, question, seconds=10):
-    """What `question` finds out with an open coordinator."""
+    """Open the coordinator, run `question` with it, and return the result."""
 
     async def asked():
         with anyio.fail_after(seconds):
@@ -55,7 +55,7 @@ def ask(coordinator, question, seconds=10):
 
 
 async def read(coordinator):
-    """The value, once there is an answer."""
+    """Read the register, retrying until the read succeeds."""
     while True:
         try:
             return await coordinator.read()
@@ -63,20 +63,20 @@ async def read(coordinator):
             await anyio.sleep(0.02)
 
 
-async def trouble(coordinator):
-    """Why there is no answer."""
+async def read_error(coordinator):
+    """Return the error message of a read that must fail."""
     with pytest.raises(CoordinatorError) as caught:
         await coordinator.read()
     return str(caught.value)
 
 
-def test_servers_here_have_the_settings_that_are_recommended():
+def test_the_test_servers_use_the_settings_that_the_manual_recommends():
     page = Path(__file__).parents[3] / "docs" / "CLUSTER.md"
     assert "\n".join(SETTINGS) in page.read_text()
 
 
-def test_a_server_that_hangs_is_left_for_another_one(tmp_path):
-    # However long it lets sessions last.
+def test_the_client_fails_over_from_a_hung_zookeeper_server(tmp_path):
+    # The failover must not depend on the server's session timeout.
     with running(tmp_path, servers=3, settings=["minSessionTimeout=20000"]) as servers:
 
         async def question(coordinator):
@@ -90,13 +90,13 @@ def test_a_server_that_hangs_is_left_for_another_one(tmp_path):
         ask(ZooKeeper(ZooKeeperSettings(servers.hosts, "/amqbroker/east")), question, 30)
 
 
-def test_a_server_that_refused_a_user_is_asked_again(tmp_path):
+def test_the_client_retries_after_zookeeper_rejects_its_user(tmp_path):
     provider = "-Dzookeeper.DigestAuthenticationProvider.enabled"
     with running(tmp_path, options=[f"{provider}=false"]) as server:
         access = ZooKeeperSettings(server.hosts, "/amqbroker/east", "ann", "secret")
 
         async def question(coordinator):
-            said = await trouble(coordinator)
+            said = await read_error(coordinator)
             assert f"ZooKeeper at {server.hosts} rejected cluster.zookeeper.user" in said
             server.kill()
             server.options = [f"{provider}=true"]
@@ -111,7 +111,7 @@ def test_a_server_that_refused_a_user_is_asked_again(tmp_path):
 
 @pytest.fixture(scope="module")
 def secure(tmp_path_factory):
-    """A server that shows a certificate and wants one; `port` is the one for TLS."""
+    """A ZooKeeper server that requires mutual TLS at `secure_host`."""
     folder = tmp_path_factory.mktemp("secure")
     authority = Authority(folder)
     certificate, key = authority.issue("zookeeper")
@@ -132,7 +132,7 @@ def secure(tmp_path_factory):
         yield server
 
 
-def test_a_node_shows_a_certificate_whose_key_is_in_the_same_file(secure, tmp_path):
+def test_a_client_certificate_and_its_key_can_share_one_file(secure, tmp_path):
     certificate, key = secure.authority.issue("node")
     both = tmp_path / "node.pem"
     both.write_bytes(Path(certificate).read_bytes() + Path(key).read_bytes())
@@ -143,29 +143,29 @@ def test_a_node_shows_a_certificate_whose_key_is_in_the_same_file(secure, tmp_pa
 
 
 def test_untrusted_server_receives_no_password(secure, tmp_path, monkeypatch):
-    # The system believes that one.
+    # The system trust store accepts the server's CA, but the configured one does not.
     monkeypatch.setenv("SSL_CERT_FILE", secure.authority.file)
     said = refused(secure, Authority(tmp_path).file)
     assert said.startswith(f"TLS error connecting to ZooKeeper at {secure.secure_host}")
     assert "certificate verify failed" in said
 
 
-def test_a_node_without_a_certificate_learns_why_it_is_refused(secure):
+def test_a_missing_client_certificate_is_reported_with_the_tls_alert(secure):
     assert "bad certificate" in refused(secure, secure.authority.file)
 
 
 def refused(secure, authorities):
-    """Why a node that believes these authorities gets no answer."""
+    """Return the read error of a client that trusts the given CA file."""
     context = partial(make_client_context, Tls(ca_certificates=authorities))
     access = ZooKeeperSettings(secure.secure_host, "/amqbroker/east", "ann", "secret", context)
-    return ask(ZooKeeper(access), trouble)
+    return ask(ZooKeeper(access), read_error)
 
 
 # Users.
 
 
 def written(server, path, user="", data=b"new"):
-    """What a node with this user writes as the next version; the trouble if it cannot."""
+    """Write the next register version as `user`, and return the result or the error message."""
 
     async def question(coordinator):
         found = await coordinator.read()
@@ -180,7 +180,7 @@ def written(server, path, user="", data=b"new"):
 
 @contextmanager
 def kazoo(server, user="", **settings):
-    """Another client."""
+    """Yield an independent ZooKeeper client."""
     if user:
         settings["auth_data"] = [("digest", f"{user}:secret")]
         settings["default_acl"] = [make_digest_acl(user, "secret", all=True)]
@@ -193,8 +193,8 @@ def kazoo(server, user="", **settings):
         client.close()
 
 
-def is_closed(server, path):
-    """Whether nobody but its user can read, change or delete a register."""
+def is_protected(server, path):
+    """Return whether anonymous clients are unable to read, change or delete a register."""
     with kazoo(server) as anybody:
         for attempt in (anybody.get, anybody.get_children, lambda path: anybody.set(path, b"")):
             with suppress(NoAuthError):
@@ -210,16 +210,16 @@ def is_closed(server, path):
 
 
 @pytest.mark.parametrize("first", ["", "ann"])
-def test_each_cluster_has_a_user_of_its_own(server, first):
+def test_each_register_is_restricted_to_the_user_of_its_cluster(server, first):
     parent = f"/each{first}"
     assert written(server, f"{parent}/north", first) is True
     assert written(server, f"{parent}/east", "ann") is True
     assert written(server, f"{parent}/west", "bob") is True
     assert "denied access to" in written(server, f"{parent}/west", "ann")
-    assert is_closed(server, f"{parent}/east")
-    assert is_closed(server, f"{parent}/west")
-    assert is_closed(server, f"{parent}/north") == bool(first)
-    # Its own user can remove it.
+    assert is_protected(server, f"{parent}/east")
+    assert is_protected(server, f"{parent}/west")
+    assert is_protected(server, f"{parent}/north") == bool(first)
+    # The owner can delete the register.
     with kazoo(server, "bob") as bob:
         bob.delete(f"{parent}/west", recursive=True)
     assert written(server, f"{parent}/west", "carl") is True
@@ -228,11 +228,11 @@ def test_each_cluster_has_a_user_of_its_own(server, first):
 def test_zookeeper_user_added_later_protects_the_cluster(server):
     assert written(server, "/later/east") is True
     assert written(server, "/later/east", "ann") is True
-    assert is_closed(server, "/later/east")
+    assert is_protected(server, "/later/east")
     assert written(server, "/later/east", "ann") is True
 
 
-def test_nodes_get_a_user_one_after_the_other(server, tmp_path):
+def test_a_zookeeper_user_can_be_added_in_a_rolling_restart(server, tmp_path):
     with Processes(tmp_path, server) as cluster:
         cluster.start_all("ab")
         settings = {"hosts": cluster.hosts, "user": "ann", "password": "secret"}
@@ -240,14 +240,14 @@ def test_nodes_get_a_user_one_after_the_other(server, tmp_path):
             node = cluster.start(name, zookeeper=settings)
             node.expect_log("nodes of the cluster: a, b;")
             assert not node.find_log("denied access to")
-        assert is_closed(server, f"/amqbroker/{cluster.name}")
+        assert is_protected(server, f"/amqbroker/{cluster.name}")
 
 
-def test_a_register_of_the_first_version_lets_other_clusters_in(server):
+def test_a_legacy_register_opens_its_parent_path_to_other_clusters(server):
     with kazoo(server, "ann") as client:
         client.create("/first/east", b"old", makepath=True)
     said = written(server, "/first/west", "bob")
     assert "/first in ZooKeeper is restricted to another cluster's user" in said
     assert written(server, "/first/east", "ann") is True
     assert written(server, "/first/west", "bob") is True
-    assert is_closed(server, "/first/east")
+    assert is_protected(server, "/first/east")

@@ -19,7 +19,7 @@ def blob(data):
 
 
 def session(granted_ms=6000):
-    """A new session."""
+    """Return the reply to a ZooKeeper connect request."""
     return blob(struct.pack(">iiq", 0, granted_ms, 1) + blob(bytes(16)) + b"\0")
 
 
@@ -35,8 +35,10 @@ FOUND = VersionedValue(b"kept", 7)
 
 @asynccontextmanager
 async def serving(*scripts, host="127.0.0.1"):
-    """A server that answers the requests of each connection with one of these scripts, and is
-    silent at its end. Gives its address, and the connections that it had."""
+    """Run a fake server that replies to each connection from one script, and then goes silent.
+
+    Yield its address and the list of accepted connections.
+    """
     left, writers = list(scripts), []
 
     async def serve(reader, writer):
@@ -60,7 +62,7 @@ async def serving(*scripts, host="127.0.0.1"):
 
 @asynccontextmanager
 async def opened(*hosts):
-    """A node's access to these servers."""
+    """Yield an open coordinator for these hosts."""
     coordinator = ZooKeeper(ZooKeeperSettings(",".join(hosts), "/amqbroker/east"))
     await coordinator.open()
     try:
@@ -87,7 +89,7 @@ async def opened(*hosts):
     }.items(),
     ids=lambda item: item[0],
 )
-def test_after_any_answer_the_next_question_begins_a_new_session(script):
+def test_a_read_after_a_bad_reply_starts_a_new_session(script):
     async def test():
         async with serving(script[1], GOOD) as (address, _), opened(address) as coordinator:
             with pytest.raises(CoordinatorError):
@@ -97,7 +99,7 @@ def test_after_any_answer_the_next_question_begins_a_new_session(script):
     asyncio.run(test())
 
 
-def test_a_server_that_closed_the_connection_is_asked_again_at_once():
+def test_the_client_reconnects_at_once_after_the_server_disconnects():
     async def test():
         async with serving(GOOD, GOOD) as (address, writers), opened(address) as coordinator:
             assert await coordinator.read() == FOUND
@@ -109,7 +111,7 @@ def test_a_server_that_closed_the_connection_is_asked_again_at_once():
     asyncio.run(test())
 
 
-def test_a_question_that_was_given_up_leaves_no_answer_for_the_next():
+def test_a_cancelled_read_does_not_affect_the_next_read():
     async def test():
         silent = [session(), SYNCED]
         async with serving(silent, GOOD) as (address, _), opened(address) as coordinator:
@@ -121,7 +123,7 @@ def test_a_question_that_was_given_up_leaves_no_answer_for_the_next():
     asyncio.run(test())
 
 
-def test_a_silent_server_is_left_for_another_and_avoided(monkeypatch):
+def test_the_client_fails_over_from_a_silent_server_and_avoids_it(monkeypatch):
     monkeypatch.setattr(zookeeper, "REQUEST_TIMEOUT_S", 0.5)
     monkeypatch.setattr(zookeeper.random, "randrange", lambda _: 0)
 
@@ -140,7 +142,7 @@ def test_a_silent_server_is_left_for_another_and_avoided(monkeypatch):
     asyncio.run(test())
 
 
-def test_a_certificate_that_cannot_be_read_is_the_reason():
+def test_an_unreadable_certificate_is_named_in_the_error():
     def context():
         raise TlsError([("certificate", "it is gone")])
 
@@ -156,7 +158,7 @@ def test_a_certificate_that_cannot_be_read_is_the_reason():
     asyncio.run(test())
 
 
-def test_names_that_nobody_can_find_are_left_out():
+def test_invalid_host_names_are_skipped():
     async def test():
         names = ("a..b:2181", f"{'x' * 64}:2181")
         async with serving(GOOD) as (address, _), opened(*names, address) as coordinator:

@@ -27,8 +27,10 @@ COUNT = 300
 
 @pytest.fixture
 def leader():
-    """A mirrored queue whose oldest messages are in segments; the first one is settled. The node
-    that leads it has turns, and no other node."""
+    """A quorum queue whose oldest messages are in segments. The first message is settled.
+
+    Only the leader's node runs turns.
+    """
     cluster = MemoryCluster()
     small_memory(cluster)
     ch = declared(cluster, "b")
@@ -43,13 +45,13 @@ def leader():
     return cluster
 
 
-def fed(cluster, *ranges):
-    """The numbers of the messages that the mirror on `c` gets if it lacks these."""
+def sent_numbers(cluster, *ranges):
+    """Return the numbers of the messages that mirror `c` is sent if it lacks `ranges`."""
     return [int(each.message.body) for each in appends(cluster, *ranges)]
 
 
 def appends(cluster, *ranges):
-    """The messages that the mirror on `c` gets if it lacks these, and is there to get them."""
+    """Run a catch-up of `ranges` for mirror `c`, and return the appends that it is sent."""
     led = broker(cluster, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     copy = queue(cluster, "b").line.log.observer
@@ -75,17 +77,17 @@ def appends(cluster, *ranges):
         [(1, COUNT - 1)],
     ],
 )
-def test_a_mirror_gets_what_it_lacks_in_order(leader, ranges):
+def test_a_catch_up_sends_the_missing_messages_in_order(leader, ranges):
     assert queue(leader, "b").line.ready.on_disk_count > 0
     expected = [number for begin, end in ranges for number in range(begin, end + 1)]
-    assert fed(leader, *ranges) == expected
+    assert sent_numbers(leader, *ranges) == expected
 
 
-def test_what_was_settled_meanwhile_is_left_out(leader):
-    assert fed(leader, (0, 4)) == [1, 2, 3, 4]
+def test_a_catch_up_skips_settled_messages(leader):
+    assert sent_numbers(leader, (0, 4)) == [1, 2, 3, 4]
 
 
-def test_a_mirror_learns_how_often_messages_came_back(leader):
+def test_a_catch_up_includes_delivery_counts(leader):
     leader.is_busy = False
     ch = channel(leader, "b")
     for _ in range(2):
@@ -95,7 +97,7 @@ def test_a_mirror_learns_how_often_messages_came_back(leader):
     assert [each.deliveries for each in appends(leader, (1, 2))] == [2, 0]
 
 
-def test_a_mirror_that_left_gets_nothing(leader):
+def test_a_catch_up_stops_when_its_mirror_is_removed(leader):
     led = broker(leader, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
@@ -107,7 +109,7 @@ def test_a_mirror_that_left_gets_nothing(leader):
     assert mirror.connection.writer.size() - size < 100
 
 
-def test_only_so_much_is_under_way_to_one_node(leader):
+def test_catch_up_bytes_in_flight_are_limited_per_node(leader):
     led = broker(leader, "b").cluster.queue_leaders
     (lead,) = led.queues.values()
     mirror = lead.mirrors["c"]
@@ -123,8 +125,8 @@ def test_only_so_much_is_under_way_to_one_node(leader):
     assert not catch_ups._has_capacity(mirror)
 
 
-def test_a_mirror_gets_no_messages_that_are_acknowledged_while_they_are_read(leader):
-    """It has heard of the acknowledgements already, and the file of these messages is to go."""
+def test_a_catch_up_skips_messages_acked_during_their_disk_read(leader):
+    """The mirror already has the acks, and the segment is about to be deleted."""
     node, copy = leader.nodes["b"], queue(leader, "b").line.log.observer
     read = node._read
     leader.is_busy = False
@@ -139,7 +141,7 @@ def test_a_mirror_gets_no_messages_that_are_acknowledged_while_they_are_read(lea
         read(request)
 
     node._read = read_late
-    assert fed(leader, (1, COUNT - 1)) == []
+    assert sent_numbers(leader, (1, COUNT - 1)) == []
 
 
 def has_no_other_source(cluster):
@@ -147,8 +149,8 @@ def has_no_other_source(cluster):
     queue(cluster, "b").placement.in_sync = ["b"]
 
 
-def lose(node, segment):
-    """A segment is gone from the disk, and nobody waits until it can be read."""
+def lose_segment(node, segment):
+    """Delete a segment's file, and make its reads fail without retries."""
     del node._disk.segments[segment.name]
     read = node._read
 
@@ -160,18 +162,18 @@ def lose(node, segment):
 
 
 @pytest.mark.parametrize("is_damaged", [False, True])
-def test_a_mirror_gets_all_but_the_messages_that_cannot_be_read(leader, is_damaged):
+def test_a_catch_up_from_the_only_in_sync_replica_skips_unreadable_messages(leader, is_damaged):
     has_no_other_source(leader)
     lost = queue(leader, "b").line.log.backlog.segments[0]
     if is_damaged:
         leader.nodes["b"]._disk.segments[lost.name][-1] ^= 1
     else:
-        lose(leader.nodes["b"], lost)
+        lose_segment(leader.nodes["b"], lost)
     last = lost.last - leader.first
     assert 1 < last < COUNT - 1
-    found = fed(leader, (1, COUNT - 1))
+    found = sent_numbers(leader, (1, COUNT - 1))
     missing = [number for number in range(1, COUNT) if number not in found]
-    # Of a damaged one the last block.
+    # A damaged segment loses only its last block.
     assert missing == list(range(last - len(missing) + 1, last + 1))
     assert (0 < len(missing) < last) == is_damaged
     assert found == sorted(found)
@@ -183,8 +185,8 @@ def test_a_catch_up_stops_at_damage_while_another_replica_has_the_messages(leade
     if is_damaged:
         leader.nodes["b"]._disk.segments[segment.name][-1] ^= 1
     else:
-        lose(leader.nodes["b"], segment)
-    found = fed(leader, (1, COUNT - 1))
+        lose_segment(leader.nodes["b"], segment)
+    found = sent_numbers(leader, (1, COUNT - 1))
     assert found == list(range(1, len(found) + 1))
     assert len(found) < segment.last - leader.first
     assert segment.is_damaged
@@ -196,14 +198,14 @@ def test_a_catch_up_continues_after_a_truncated_segment(leader, size):
     truncated = queue(leader, "b").line.log.backlog.segments[0]
     del leader.nodes["b"]._disk.segments[truncated.name][size:]
     following = list(range(truncated.last - leader.first + 1, COUNT))
-    found = fed(leader, (1, COUNT - 1))
+    found = sent_numbers(leader, (1, COUNT - 1))
     intact_count = len(found) - len(following)
     assert found == [*range(1, intact_count + 1), *following]
     assert (intact_count > 0) == (size == -1)
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
-def test_a_message_that_came_again_is_between_those_of_its_segment(leader, is_readable):
+def test_a_catch_up_merges_a_restored_message_into_its_segment_in_order(leader, is_readable):
     copy = queue(leader, "b").line.log.observer
     copy.drop(leader.first + 5, leader.first + 5)
     copy.put(make_message(b"5"), leader.first + 5, 0, 0)
@@ -211,11 +213,11 @@ def test_a_message_that_came_again_is_between_those_of_its_segment(leader, is_re
     leader.nodes["b"].node.cluster.take_outputs(leader.now)
     if not is_readable:
         has_no_other_source(leader)
-        lose(leader.nodes["b"], queue(leader, "b").line.log.backlog.segments[0])
-    assert fed(leader, (3, 8)) == ([3, 4, 5, 6, 7, 8] if is_readable else [5])
+        lose_segment(leader.nodes["b"], queue(leader, "b").line.log.backlog.segments[0])
+    assert sent_numbers(leader, (3, 8)) == ([3, 4, 5, 6, 7, 8] if is_readable else [5])
 
 
-def test_a_mirror_gets_messages_that_are_larger_than_one_read():
+def test_a_catch_up_sends_messages_larger_than_one_disk_read():
     cluster = MemoryCluster()
     small_memory(cluster)
     ch = declared(cluster, "b")
@@ -244,8 +246,8 @@ def test_a_mirror_gets_messages_that_are_larger_than_one_read():
 
 
 @pytest.mark.parametrize("is_small", [False, True])
-def test_a_mirror_learns_how_often_messages_came_back_while_it_was_away(is_small):
-    """They are in memory, or in segments."""
+def test_a_reconnected_mirror_receives_the_delivery_counts_that_it_missed(is_small):
+    """The messages are in memory in one case, and in segments in the other."""
     cluster = MemoryCluster()
     if is_small:
         small_memory(cluster)
@@ -264,7 +266,7 @@ def test_a_mirror_learns_how_often_messages_came_back_while_it_was_away(is_small
     assert [copy.deliveries_of(first + place) for place in range(11)] == [1] * 10 + [0]
 
 
-def test_a_mirror_lets_go_of_a_priority_that_its_leader_does_not_know():
+def test_a_mirror_drops_messages_of_a_priority_that_its_leader_lacks():
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 3})
@@ -278,7 +280,7 @@ def test_a_mirror_lets_go_of_a_priority_that_its_leader_does_not_know():
     at_rest.check_copies(cluster)
 
 
-def test_remembered_ids_go_to_a_mirror_in_pieces():
+def test_deduplication_ids_are_sent_to_a_mirror_in_chunks():
     cluster = MemoryCluster()
     declared(cluster, "b")
     (lead,) = broker(cluster, "b").cluster.queue_leaders.queues.values()

@@ -10,14 +10,14 @@ from tests.support.cluster.replicas import QUORUM
 
 
 def endangered(cluster, *, can_change):
-    """The queues that need `b`."""
+    """Return the names of the queues that depend on node `b`."""
     found = broker(cluster, "b")
     queues = queues_depending_on_node(found, found.cluster.nodes, can_change=can_change)
     return sorted(each.name for each in queues)
 
 
 @pytest.mark.parametrize("dead", ["", "a"])
-def test_those_with_too_few_other_copies(dead):
+def test_queues_with_too_few_other_replicas_depend_on_a_node(dead):
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "two", "^two", {"ha-mode": "exactly", "ha-params": 2})
     ch = channel(cluster, "b")

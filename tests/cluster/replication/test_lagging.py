@@ -15,7 +15,7 @@ def behind(cluster, name):
 
 
 @pytest.mark.parametrize(("away_s", "replication"), [(5.0, "sync"), (5.0, "async"), (70.0, "sync")])
-def test_a_returning_node_is_behind_until_it_is_in_sync(away_s, replication):
+def test_a_restarted_node_reports_lagging_queues_until_it_is_in_sync(away_s, replication):
     cluster = MemoryCluster(front="a")
     definition = {"ha-mode": "all", "replication": replication}
     set_policy(cluster.administered, "/", "all", "^all", definition)
@@ -38,7 +38,7 @@ def test_a_returning_node_is_behind_until_it_is_in_sync(away_s, replication):
     assert all("b" in queues[name].placement.in_sync for name in ("all", "quorum"))
 
 
-def test_nobody_waits_for_a_queue_whose_messages_are_away():
+def test_a_queue_without_a_running_in_sync_replica_is_not_reported_as_lagging():
     cluster = MemoryCluster()
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "two", "", definition)

@@ -7,7 +7,7 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import bodies, declared
 
 
-def test_messages_are_confirmed_up_to_the_slowest_disk():
+def test_the_confirmed_position_follows_the_slowest_mirror():
     cluster = MemoryCluster()
     declared(cluster, "b")
     led = broker(cluster, "b").cluster.queue_leaders
@@ -32,7 +32,7 @@ def test_messages_are_confirmed_up_to_the_slowest_disk():
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_a_mirror_that_returns_keeps_a_message_until_it_has_the_one_that_pushed_it_out(limit):
+def test_a_rejoining_mirror_drops_the_head_only_after_storing_its_replacement(limit):
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{limit: 1})
     ch.publish(b"1", key="q")
@@ -49,7 +49,7 @@ def test_a_mirror_that_returns_keeps_a_message_until_it_has_the_one_that_pushed_
     assert bodies(cluster, "c") == [b"2"]
 
 
-def test_a_mirror_keeps_a_message_until_its_disk_has_the_one_that_pushed_it_out():
+def test_mirrors_drop_the_head_only_after_all_have_stored_its_replacement():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 1})
     ch.publish(b"1", key="q")
@@ -63,7 +63,7 @@ def test_a_mirror_keeps_a_message_until_its_disk_has_the_one_that_pushed_it_out(
     assert (bodies(cluster, "a"), bodies(cluster, "c")) == ([b"2"], [b"2"])
 
 
-def test_a_node_that_is_drained_waits_for_no_queue_that_it_alone_has():
+def test_draining_a_node_does_not_wait_for_single_replica_queues():
     cluster = MemoryCluster()
     led = broker(cluster, "b").cluster.queue_leaders
     declared(cluster, "b", "own", **{"x-quorum-initial-group-size": 1})

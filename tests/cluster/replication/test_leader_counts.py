@@ -9,7 +9,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def check_loads(cluster):
-    """Each node that is up knows what a count would say."""
+    """Check that each running node's leader counts match a full recount."""
     for node in cluster.up():
         queues = node.node.broker.queues_by_id.values()
         counted = Counter(queue.leader for queue in queues)
@@ -17,7 +17,7 @@ def check_loads(cluster):
         assert loads == {name: counted[name] for name in "abc"}
 
 
-def test_the_loads_follow_new_deleted_and_moved_queues():
+def test_leader_counts_follow_declarations_deletions_and_failovers():
     cluster = MemoryCluster()
     check_loads(cluster)
     for node in "abc":
@@ -41,7 +41,7 @@ def test_the_loads_follow_new_deleted_and_moved_queues():
 
 
 class Watched(dict):
-    """Notes how often somebody looks at all that it has."""
+    """A dictionary that counts how often it is iterated."""
 
     looks = 0
 
@@ -54,7 +54,7 @@ class Watched(dict):
         return super().__iter__()
 
 
-def test_a_new_queue_costs_no_look_at_all_others(monkeypatch):
+def test_declaring_a_queue_does_not_iterate_over_all_queues(monkeypatch):
     # The harness's own check of the ledgers iterates over all queues.
     monkeypatch.setattr("tests.support.balance.QUEUES_CHECKED_PER_TURN_MAX", -1)
     cluster = MemoryCluster()
@@ -72,7 +72,7 @@ def test_a_new_queue_costs_no_look_at_all_others(monkeypatch):
     assert [each.looks for each in watched] == [0] * 6
 
 
-def test_time_has_work_only_with_queues_that_lack_copies():
+def test_periodic_checks_visit_only_under_replicated_queues():
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     for number in range(5):
@@ -80,7 +80,7 @@ def test_time_has_work_only_with_queues_that_lack_copies():
     led = broker(cluster, "a").cluster.queue_leaders
     led.queues = Watched(led.queues)
     cluster.advance(2.0)
-    # The log tells of copies that are late, after a look once a second.
+    # Only the log report about lagging replicas scans all queues, once per second.
     assert (len(led.queues), len(led.under_replicated_queues)) == (5, 0)
     assert led.queues.looks <= 2
     cluster.nodes["c"].stop()

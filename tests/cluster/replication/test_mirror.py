@@ -13,7 +13,7 @@ from tests.support.messages import PERSISTENT
 
 @pytest.fixture
 def cluster():
-    """`b` leads a queue, and asks its mirror `c`, which waits for its disk."""
+    """`b` leads a queue. Its mirror `c` has a FOLLOW request, and is waiting for its disk."""
     cluster = MemoryCluster()
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -34,8 +34,8 @@ def cluster():
     return cluster
 
 
-def test_a_mirror_answers_as_soon_as_it_can(cluster):
-    """It is not asked again before."""
+def test_a_mirror_answers_a_follow_request_as_soon_as_its_disk_catches_up(cluster):
+    """The answer comes before the leader would repeat the request."""
     ch = channel(cluster, "b")
     ch.confirm()
     ch.publish(b"3", key="q", properties=PERSISTENT)
@@ -45,8 +45,8 @@ def test_a_mirror_answers_as_soon_as_it_can(cluster):
     ch.expect_confirms(1)
 
 
-def test_a_mirror_that_was_asked_twice_knows_all_publishes(cluster):
-    """The first question came before it could answer. Then it leads, and gets one once more."""
+def test_a_mirror_keeps_its_publish_numbers_after_a_repeated_follow_request(cluster):
+    """After a repeated FOLLOW, a promoted mirror still drops a resent publish."""
     copied = queue(cluster, "c")
     cluster.slow_disks = set()
     cluster.until(lambda: not _is_settling(copied))
@@ -65,7 +65,7 @@ def test_a_mirror_that_was_asked_twice_knows_all_publishes(cluster):
     assert ch.get_bodies("q") == [b"3", b"4"]
 
 
-def test_a_mirror_that_has_lost_its_messages_is_not_in_sync_until_it_has_them_again():
+def test_a_mirror_that_lost_its_messages_is_out_of_sync_until_it_catches_up():
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     copied = queue(cluster, "c")

@@ -12,14 +12,14 @@ from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
 from tests.support.messages import PERSISTENT
 
 
-def test_a_decision_that_came_to_nothing_is_forgotten():
+def test_uncommitted_placements_are_discarded_after_a_controller_change():
     cluster = MemoryCluster()
     declared(cluster, "b")
     placements, found = broker(cluster, "a").cluster.placements, queue(cluster, "a")
     cluster.cuts = {frozenset("ab"), frozenset("ac")}
     cluster.run()
     placement = found.placement
-    # More of them than the next controllers make.
+    # Propose more versions than the later controllers will create.
     for _ in range(20):
         placement = placement.next_version(["b"], ["b"])
         placements.propose(found, placement)
@@ -38,7 +38,7 @@ def test_a_decision_that_came_to_nothing_is_forgotten():
     assert placements.latest_placement(found).replicas == found.placement.replicas != ["b"]
 
 
-def test_a_node_keeps_its_copy_until_those_that_are_to_have_one_do():
+def test_an_old_replica_is_kept_until_its_replacement_is_in_sync():
     cluster = MemoryCluster("abcd", front="a")
 
     def place(*names):
@@ -59,8 +59,8 @@ def test_a_node_keeps_its_copy_until_those_that_are_to_have_one_do():
     assert queue(cluster, "a").placement.replicas == ["b", "d"]
 
 
-def test_a_new_controller_decides_again_what_the_one_before_did_not_commit():
-    """A mirror is in sync again."""
+def test_a_new_controller_repeats_an_uncommitted_placement_change():
+    """The change returns a mirror to the in-sync set."""
     cluster = MemoryCluster("abcd", front="d")
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -77,7 +77,7 @@ def test_a_new_controller_decides_again_what_the_one_before_did_not_commit():
     assert in_sync(cluster, "b") == "bc"
 
 
-def test_the_last_node_in_sync_leads_what_is_left_if_it_has_lost_messages():
+def test_the_only_in_sync_replica_starts_one_new_term_after_losing_messages():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "exactly", "ha-params": 1})
@@ -87,14 +87,14 @@ def test_the_last_node_in_sync_leads_what_is_left_if_it_has_lost_messages():
     placement = queue(cluster, "a").placement
     assert placement.in_sync == ["b"]
     for _ in range(2):
-        # It says so until it hears of the decision.
+        # The node repeats its report until it sees the new placement.
         placements._handle_lost_replica("b", queue(cluster, "a").id)
     cluster.advance(1.0)
     assert queue(cluster, "a").placement.term == placement.term + 1
     channel(cluster, "c").fill("q", b"m")
 
 
-# Absent nodes count among the copies of a queue, however long they are away.
+# Absent nodes count as replicas of a queue, however long they are down.
 
 POLICIES = [
     {"ha-mode": "all"},
@@ -104,7 +104,7 @@ POLICIES = [
 
 
 def lose(cluster, names):
-    """Stop these nodes, and wait until their copies are due to be replaced."""
+    """Stop these nodes, and wait until their replicas are due to be replaced."""
     for name in names:
         cluster.nodes[name].stop()
         cluster.advance(1.0)
@@ -118,20 +118,20 @@ def is_confirmed(cluster, body=b"m"):
     return isinstance(ch.expect((Basic.Ack, Basic.Nack)), Basic.Ack)
 
 
-def copy_nodes(cluster):
+def replica_nodes(cluster):
     return "".join(sorted(queue(cluster, "a").placement.replicas))
 
 
-def lacking(cluster):
+def under_replicated_count(cluster):
     return broker(cluster, "a").cluster.statuses.status_of("a").under_replicated_count
 
 
-def test_a_quorum_queue_never_confirms_with_one_disk_of_three():
+def test_a_quorum_queue_never_confirms_with_one_replica_of_three():
     cluster = MemoryCluster()
     declared(cluster, "a")
     lose(cluster, "c")
     assert is_confirmed(cluster, b"1")
-    assert (copy_nodes(cluster), lacking(cluster)) == ("abc", 1)
+    assert (replica_nodes(cluster), under_replicated_count(cluster)) == ("abc", 1)
     lose(cluster, "b")
     assert not is_confirmed(cluster)
     cluster.nodes["c"].start()
@@ -141,7 +141,7 @@ def test_a_quorum_queue_never_confirms_with_one_disk_of_three():
 
 
 @pytest.mark.parametrize("policy", [None, *POLICIES])
-def test_a_queue_that_is_declared_on_the_last_node_waits_for_a_second_one(policy):
+def test_a_queue_declared_on_the_last_running_node_nacks_until_a_second_starts(policy):
     cluster = MemoryCluster()
     if policy:
         set_policy(cluster.administered, "/", "ha", "^q", policy)
@@ -151,11 +151,15 @@ def test_a_queue_that_is_declared_on_the_last_node_waits_for_a_second_one(policy
     cluster.nodes["b"].start()
     cluster.advance(3.0)
     assert is_confirmed(cluster)
-    assert (copy_nodes(cluster), in_sync(cluster), lacking(cluster)) == ("abc", "ab", 1)
+    assert (replica_nodes(cluster), in_sync(cluster), under_replicated_count(cluster)) == (
+        "abc",
+        "ab",
+        1,
+    )
 
 
 @pytest.mark.parametrize("remedy", ["forget", "policy"])
-def test_an_operator_lets_the_last_node_confirm(remedy):
+def test_the_last_node_confirms_after_a_forget_or_a_lower_min_in_sync(remedy):
     cluster = MemoryCluster()
     ch = declared(cluster, "a")
     arguments = {"x-delayed-type": "direct"}
@@ -173,26 +177,34 @@ def test_an_operator_lets_the_last_node_confirm(remedy):
     cluster.advance(2.0)
     assert is_confirmed(cluster)
     if remedy == "forget":
-        assert (copy_nodes(cluster), lacking(cluster), refused_publishes_warning(home, "a")) == (
+        assert (
+            replica_nodes(cluster),
+            under_replicated_count(cluster),
+            refused_publishes_warning(home, "a"),
+        ) == (
             "a",
             0,
             "",
         )
 
 
-def test_a_node_that_joins_takes_the_place_of_an_absent_one():
+def test_a_joining_node_takes_over_the_replica_of_an_absent_node():
     cluster = MemoryCluster()
     declared(cluster, "a")
     lose(cluster, "c")
     cluster.nodes["d"] = ClusterNode(cluster, "d")
     cluster.nodes["d"].now = cluster.now
     cluster.advance(5.0)
-    assert (copy_nodes(cluster), in_sync(cluster), lacking(cluster)) == ("abd", "abd", 0)
+    assert (replica_nodes(cluster), in_sync(cluster), under_replicated_count(cluster)) == (
+        "abd",
+        "abd",
+        0,
+    )
 
 
-def test_one_node_of_two_confirms_alone():
+def test_a_two_node_cluster_confirms_with_one_node_down():
     cluster = MemoryCluster("ab", front="b")
     declared(cluster, "a")
     lose(cluster, "b")
     assert is_confirmed(cluster)
-    assert lacking(cluster) == 1
+    assert under_replicated_count(cluster) == 1

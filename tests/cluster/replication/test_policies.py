@@ -13,7 +13,7 @@ ANY = {"x-queue-master-locator": "random"}
 
 @pytest.fixture
 def cluster():
-    """Three nodes that all may lead."""
+    """Three nodes, none of which is draining."""
     cluster = MemoryCluster()
     broker(cluster, "c").cluster.is_draining = False
     cluster.advance(0.5)
@@ -21,7 +21,7 @@ def cluster():
 
 
 def leaders(cluster, arguments, count=6, name="q"):
-    """Who leads queues that clients of `b` declare."""
+    """Declare queues through node `b`, and return their leaders."""
     ch = channel(cluster, "b")
     names = [f"{name}{number}" for number in range(count)]
     for each in names:
@@ -29,7 +29,7 @@ def leaders(cluster, arguments, count=6, name="q"):
     return "".join(queue(cluster, "a", each).leader for each in names)
 
 
-def test_a_queue_is_led_where_its_client_is(cluster):
+def test_a_new_queue_is_led_by_the_declaring_node_by_default(cluster):
     assert leaders(cluster, {}) == "bbbbbb"
     assert leaders(cluster, {"x-queue-type": "quorum"}, name="r") == "bbbbbb"
 
@@ -38,7 +38,7 @@ def test_a_queue_is_led_where_its_client_is(cluster):
 def test_locator_picks_the_node_with_fewest_leaders(cluster, arguments):
     found = leaders(cluster, arguments)
     assert sorted(found) == list("aabbcc")
-    # Of several the one where the client is.
+    # The client's node wins a tie.
     assert found[0] == "b"
 
 
@@ -61,7 +61,7 @@ def test_the_queues_of_a_dead_node_are_spread_over_the_others(cluster):
     assert sorted(each.leader for each in queues) == list("aaaccc")
     for node in "ac":
         status = broker(cluster, "ca"["ac".index(node)]).cluster.statuses.status_of(node)
-        # All of them lack the copy of the dead node.
+        # Every queue lacks its replica on the failed node.
         assert (status.leader_count, status.under_replicated_count) == (3, 3)
 
 
@@ -75,13 +75,13 @@ def test_policies_can_set_the_leader_locator(cluster):
     assert leaders(cluster, {"x-queue-master-locator": "client-local"}, 2, "m-own") == "bb"
 
 
-def test_nodes_that_a_policy_names_lead(cluster):
+def test_a_nodes_policy_restricts_the_leader_to_the_named_nodes(cluster):
     definition = {"ha-mode": "nodes", "ha-params": ["rabbit@node-c", "node-a"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
     assert set(leaders(cluster, {})) <= set("ac")
 
 
-def test_only_nodes_that_are_there_and_not_drained_lead(cluster):
+def test_stopped_and_draining_nodes_lead_no_new_queues(cluster):
     cluster.nodes["c"].stop()
     cluster.advance(5.0)
     broker(cluster, "a").cluster.is_draining = True
@@ -90,7 +90,7 @@ def test_only_nodes_that_are_there_and_not_drained_lead(cluster):
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_the_parts_of_a_partitioned_queue_are_led_in_turn(cluster, durable):
+def test_the_leaders_of_durable_partitions_are_assigned_round_robin(cluster, durable):
     ch = channel(cluster, "b")
     ch.declare_exchange("x", "x-consistent-hash", durable=durable, arguments={"x-partitions": 6})
     found = "".join(queue(cluster, "b", f"x-{number}").leader for number in range(6))

@@ -14,9 +14,9 @@ OWN_SOURCE = 99
 
 
 def restart(disk, numbers):
-    """Write all that waits, and start again from the disk."""
+    """Write all pending records, and recover the publish numbers from the disk."""
     numbers.flush()
-    # Numbers go with messages or definitions.
+    # Numbers are only written together with messages or definitions.
     numbers._journal.define(b"key", b"value")
     batch = numbers._journal.take_batch()
     # The next batch does not write them again.
@@ -37,7 +37,7 @@ def replica_with_publish_5(disk):
     return numbers
 
 
-def test_a_publish_that_a_mirror_had_to_drop_may_come_again_after_a_restart():
+def test_a_dropped_publish_number_stays_forgotten_after_a_restart():
     disk = MemoryDisk()
     numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)
@@ -45,7 +45,7 @@ def test_a_publish_that_a_mirror_had_to_drop_may_come_again_after_a_restart():
     assert not numbers.has_received(QUEUE, SOURCE, 5)
 
 
-def test_each_publish_comes_in_once_whatever_comes_between():
+def test_publish_numbers_are_tracked_per_queue_and_source():
     random = Random(1)
     numbers = PublishNumbers(MemoryDisk().open()[0], {}, OWN_SOURCE)
     last = {}
@@ -61,7 +61,7 @@ def test_each_publish_comes_in_once_whatever_comes_between():
         assert not numbers.has_received(*place, last[place] + 1)
 
 
-def test_a_mirror_that_lacks_messages_knows_those_that_it_has():
+def test_a_catch_up_records_only_the_numbers_of_messages_before_the_gap():
     numbers = PublishNumbers(MemoryDisk().open()[0], {}, OWN_SOURCE)
     numbers.begin_catch_up(QUEUE)
     numbers.record_replicated(QUEUE, SOURCE, 9, is_catch_up=False)
@@ -91,7 +91,7 @@ def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders
     assert not PublishNumbers(journal, recovered.numbers, OWN_SOURCE).has_received(QUEUE, SOURCE, 5)
 
 
-def test_two_replacements_before_a_batch_both_reach_the_disk():
+def test_two_number_replacements_in_one_batch_both_reach_the_disk():
     disk = MemoryDisk()
     numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)
@@ -99,7 +99,7 @@ def test_two_replacements_before_a_batch_both_reach_the_disk():
     assert not restart(disk, numbers).has_received(QUEUE, SOURCE, 5)
 
 
-def test_a_process_keeps_its_own_numbers_only_in_memory():
+def test_a_node_does_not_journal_its_own_publish_numbers():
     journal = MemoryDisk().open()[0]
     numbers = PublishNumbers(journal, {}, SOURCE)
     numbers.record(QUEUE, SOURCE, 5)

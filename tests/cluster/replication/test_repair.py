@@ -94,7 +94,7 @@ def test_a_restart_during_the_repair_does_not_hide_the_damage(cluster):
     assert contents(cluster, "c") == list(range(6))
 
 
-def test_the_last_in_sync_replica_waits_at_its_damage_for_the_eligible_one(cluster):
+def test_the_last_in_sync_replica_waits_for_an_eligible_one_to_repair_it(cluster):
     stop_in_turn(cluster, "cb")
     find_damage(cluster, "a")
     cluster.advance(HEAL_S)
@@ -103,7 +103,7 @@ def test_the_last_in_sync_replica_waits_at_its_damage_for_the_eligible_one(clust
     assert (in_sync(cluster), contents(cluster, "a")) == ("ab", list(range(6)))
 
 
-def test_an_operator_can_give_up_the_damaged_messages(cluster):
+def test_forcing_a_damaged_replica_to_lead_discards_its_damaged_messages(cluster):
     stop_in_turn(cluster, "cb")
     find_damage(cluster, "a")
     cluster.advance(1.0)

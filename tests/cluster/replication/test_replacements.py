@@ -34,14 +34,14 @@ def test_a_node_remembers_all_ids_that_its_data_has_had():
 @pytest.mark.parametrize(
     ("node", "name", "expected"), [("new", "b", ["old"]), ("new", "c", []), ("old", "b", [])]
 )
-def test_the_data_of_an_older_version_is_known_by_the_name_of_its_node(node, name, expected):
+def test_an_older_releases_former_id_is_found_by_node_name(node, name, expected):
     other = Member("other", "a", "a:1", 1)
     remembered = register(other, OLD)
     me = Member(node, name, "b:1", 0)
     assert former_ids(Records(), {}, me, remembered) == expected
 
 
-def test_a_replacement_has_all_messages_only_if_nobody_else_has():
+def test_a_replacement_node_is_in_sync_only_if_no_other_replica_is():
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
     own = queue(cluster, "a")
@@ -64,7 +64,7 @@ def test_a_replacement_has_all_messages_only_if_nobody_else_has():
     assert replacements.updated_placement(own, Placement(4, 2, "b", 5, ["b"], ["b"])) is None
 
 
-def test_a_member_needs_no_replacement():
+def test_a_current_member_is_never_replaced():
     cluster = MemoryCluster()
     nodes = broker(cluster, "a").cluster.nodes
     nodes.election.neighbours["c"].former_ids = ["b"]

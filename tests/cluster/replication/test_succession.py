@@ -1,4 +1,4 @@
-"""After restarts, the replica that has the most leads, and no queue waits without need."""
+"""After restarts, the most complete replica leads, and no queue waits unnecessarily."""
 
 import pytest
 
@@ -66,7 +66,7 @@ def test_replicas_of_a_priority_queue_are_compared_across_all_priorities():
     assert contents(cluster, "c") == [5]
 
 
-def test_a_reverted_replica_does_not_lose_the_name_of_a_stream_consumer():
+def test_a_named_stream_offset_survives_the_revert_of_one_replica():
     cluster = MemoryCluster()
     declared(cluster, "b", **{"x-queue-type": "stream"})
     confirmed(cluster, "b", range(2))
@@ -79,7 +79,7 @@ def test_a_reverted_replica_does_not_lose_the_name_of_a_stream_consumer():
     assert [(row.name, row.offset) for row in stream.named_offsets()] == [("billing", 1)]
 
 
-def test_a_replica_that_was_once_dropped_does_not_claim_its_old_messages():
+def test_a_replica_reverted_to_its_removed_state_is_not_chosen_as_leader():
     cluster = MemoryCluster()
     everywhere = {"ha-mode": "all"}
     set_policy(cluster.administered, "/", "ha", "^q", everywhere)
@@ -128,7 +128,7 @@ def test_the_replica_that_left_last_stays_eligible_until_two_are_in_sync_again()
     assert (in_sync(cluster), queue(cluster, "a").placement.eligible) == ("ac", [])
 
 
-def test_the_wait_for_a_witness_starts_anew_when_the_waiting_replica_restarts():
+def test_the_witness_timeout_restarts_when_the_waiting_replica_restarts():
     cluster = MemoryCluster("abcd", front="d")
     declared(cluster, "a")
     files = snapshot(cluster, "a")

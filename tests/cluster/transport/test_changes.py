@@ -59,7 +59,7 @@ def test_consecutive_messages_form_one_run():
     "difference",
     [{"index": 2}, {"line": QUEUE + 1}, {"source": 8}, {"expires_at": 1}, {"deliveries": 1}],
 )
-def test_any_other_metadata_starts_a_new_run(difference):
+def test_a_change_in_message_metadata_starts_a_new_run(difference):
     connection = PeerLink("b", 0.0)
     append(connection, 0)
     append(connection, **{"index": 1} | difference)
@@ -89,7 +89,7 @@ def test_a_message_that_the_mirror_needs_is_not_omitted(needed):
     assert bodies(runs(connection)[0])[needed] == b"%d" % needed
 
 
-def test_other_messages_do_not_overtake_changes():
+def test_control_messages_do_not_overtake_buffered_queue_changes():
     connection = PeerLink("b", 0.0)
     append(connection, 0)
     assert not connection.is_packet_due()

@@ -11,7 +11,7 @@ messages = st.lists(st.tuples(st.integers(1, 255), st.binary(max_size=50)), max_
 
 
 @given(st.lists(messages, max_size=4), st.data())
-def test_packets_come_whole_and_in_order(turns, data):
+def test_packets_are_reassembled_in_order_from_any_fragmentation(turns, data):
     sent = b""
     for position, turn in enumerate(turns, 1):
         writer = PacketWriter()
@@ -29,7 +29,7 @@ def test_packets_come_whole_and_in_order(turns, data):
 
 
 @pytest.mark.parametrize("data", [b"\0" * 40, b"\xff" * 40, b"\0\0\0\x22" + b"\0" * 32 + b"\1\2"])
-def test_other_bytes_are_refused(data):
+def test_malformed_packets_raise_a_packet_error(data):
     with pytest.raises(PacketError):
         PacketReader().receive(data)
 
@@ -44,7 +44,7 @@ def test_a_message_that_is_longer_than_its_packet_is_refused(size):
         PacketReader().receive(bytes(data))
 
 
-def test_values_come_back_and_nothing_more():
+def test_packed_values_round_trip_and_overreads_raise_an_error():
     packer = Packer()
     packer.number(-5)
     packer.text("ü")

@@ -5,13 +5,13 @@ from amqbroker.cluster.transport.peer_link import IN_FLIGHT_BYTES_MAX, UNACKED_B
 from tests.cluster.transport.take_packet import take
 
 
-def carry_out(connection, theirs, ours, *, is_awaited=True, size=100):
+def record_processed(connection, theirs, ours, *, is_awaited=True, size=100):
     packet = Packet(theirs, 0, 0, 0)
     packet.size = size
     connection.record_processed(packet, ours, is_awaited=is_awaited)
 
 
-def test_a_link_is_full_until_the_other_node_has_seen_enough():
+def test_a_peer_connection_is_full_until_the_peer_acknowledges_enough_bytes():
     connection = PeerLink("b", 0.0)
     for position in (1, 2):
         connection.send(9, bytes(IN_FLIGHT_BYTES_MAX // 2 - 5))
@@ -21,18 +21,18 @@ def test_a_link_is_full_until_the_other_node_has_seen_enough():
     assert connection.is_full()
     connection.record_acks(Packet(1, 1, 0, 0))
     assert not connection.is_full()
-    # Nobody goes back.
+    # An older ack does not move the position backwards.
     connection.record_acks(Packet(1, 0, 0, 0))
     assert connection.peer_seen_position == 1
     connection.send(9, bytes(IN_FLIGHT_BYTES_MAX // 2))
     assert connection.is_full()
 
 
-def test_answers_say_what_is_on_disk_and_what_is_done():
+def test_acks_report_the_seen_stored_and_done_positions():
     connection = PeerLink("b", 0.0)
     assert not connection.ack_due
     for theirs, ours in ((10, 1), (11, 2), (12, 3)):
-        carry_out(connection, theirs, ours)
+        record_processed(connection, theirs, ours)
     packet = take(connection)
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 0, 0)
     assert (connection.ack_due, connection.last_sent_at) == (False, 5.0)
@@ -44,35 +44,35 @@ def test_answers_say_what_is_on_disk_and_what_is_done():
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 11, 10)
     connection.advance_acks(2, 1)
     assert not connection.ack_due
-    # What is done is on disk as well.
+    # The done position implies the stored position.
     connection.advance_acks(2, 3)
     packet = take(connection)
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 12, 12)
 
 
-def test_an_answer_that_nobody_waits_for_comes_with_the_next_packet():
+def test_an_unawaited_ack_is_piggybacked_on_the_next_packet():
     connection = PeerLink("b", 0.0)
-    carry_out(connection, 10, 1, is_awaited=False)
+    record_processed(connection, 10, 1, is_awaited=False)
     connection.advance_acks(1, 1)
     assert not connection.is_packet_due()
     connection.send(9, b"")
     assert connection.is_packet_due()
     packet = take(connection)
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (10, 10, 10)
-    # The other node counts what is under way.
-    carry_out(connection, 11, 2, is_awaited=False, size=UNACKED_BYTES_MAX)
+    # The peer limits its bytes in flight, so enough unacked bytes force an ack.
+    record_processed(connection, 11, 2, is_awaited=False, size=UNACKED_BYTES_MAX)
     assert not connection.is_packet_due()
-    carry_out(connection, 12, 2, is_awaited=False, size=1)
+    record_processed(connection, 12, 2, is_awaited=False, size=1)
     assert connection.is_packet_due()
     take(connection)
     connection.advance_acks(2, 2)
     assert not connection.is_packet_due()
 
 
-def test_an_answer_is_awaited_whatever_came_since():
+def test_an_awaited_ack_is_sent_even_if_unawaited_packets_follow():
     connection = PeerLink("b", 0.0)
-    carry_out(connection, 10, 1)
-    carry_out(connection, 11, 2, is_awaited=False)
+    record_processed(connection, 10, 1)
+    record_processed(connection, 11, 2, is_awaited=False)
     take(connection)
     for stored, done in ((1, 0), (1, 1)):
         connection.advance_acks(stored, done)
@@ -82,7 +82,7 @@ def test_an_answer_is_awaited_whatever_came_since():
     assert not connection.is_packet_due()
 
 
-def test_a_message_that_can_wait_makes_no_packet():
+def test_a_deferred_message_does_not_trigger_a_packet():
     connection = PeerLink("b", 0.0)
     connection.send_later(9, b"first")
     connection.send_later(9, b"second")
@@ -98,7 +98,7 @@ def test_a_message_that_can_wait_makes_no_packet():
     assert not connection.is_packet_due()
 
 
-def test_replicated_messages_are_acknowledged_before_they_fill_the_link():
+def test_replicated_messages_are_acknowledged_before_the_send_window_fills():
     connection = PeerLink("b", 0.0)
     packet = Packet(1, 0, 0, 0)
     packet.size = IN_FLIGHT_BYTES_MAX // 2
