@@ -41,7 +41,7 @@ def version_1(source, destination="192.0.2.1"):
 
 
 def version_2(source, destination="192.0.2.1", padding=0):
-    """Build a binary header. `padding` is the size of an extension that means nothing."""
+    """Build a binary header. `padding` is the size of a no-op extension."""
     body = ip_address(source).packed + ip_address(destination).packed
     body += struct.pack("!HH", 1234, 5672)
     if padding:

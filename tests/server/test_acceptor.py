@@ -42,7 +42,9 @@ def server(request, authority, tmp_path_factory):
 
 @pytest.mark.parametrize("has_tls", [False, True])
 @pytest.mark.parametrize("version", [version_1, version_2])
-def test_the_log_has_the_clients_address(server, authority, version, has_tls):
+def test_the_log_shows_the_client_address_from_the_proxy_header(
+    server, authority, version, has_tls
+):
     host = f"203.0.113.{version.__name__[-1]}{has_tls:d}"
     port, tls = (server.tls_port, authority.client()) if has_tls else (server.port, None)
     peer = connect(port, version(host), tls=tls)
@@ -55,7 +57,7 @@ def test_the_log_has_the_clients_address(server, authority, version, has_tls):
 @pytest.mark.parametrize(
     "header", [version_1("127.0.0.1"), version_2("::1", "::1"), UNKNOWN, LOCAL], ids=range(4)
 )
-def test_a_proxied_client_is_never_local(server, header):
+def test_a_proxied_client_never_counts_as_a_loopback_client(server, header):
     peer = connect(server.port, header)
     peer.greet()
     peer.log_in("guest", "guest")
@@ -63,7 +65,7 @@ def test_a_proxied_client_is_never_local(server, header):
     peer.drop()
 
 
-def test_other_addresses_connect_directly(server):
+def test_a_client_outside_the_proxy_networks_needs_no_header(server):
     peer = connect(server.port, b"", source="127.0.0.1")
     peer.handshake("guest", "guest")
     peer.close()
@@ -92,7 +94,7 @@ def test_an_unfinished_header_times_out(caplog):
     assert "PROXY protocol header, but none arrived within 1 s" in caplog.text
 
 
-def test_listings_have_the_clients_address_also_after_the_listeners_resume():
+def test_listings_show_the_proxied_address_after_listeners_are_resumed():
     with broker(
         listeners=LISTENERS, management={"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     ) as started:
@@ -112,7 +114,7 @@ def test_listings_have_the_clients_address_also_after_the_listeners_resume():
         peer.close()
 
 
-def test_a_cluster_knows_the_clients_address():
+def test_every_cluster_node_sees_the_proxied_client_address():
     with cluster(2, listeners=LISTENERS, users=USERS) as nodes:
         first, second = (int(url.rpartition(":")[2].partition("/")[0]) for url in nodes.urls)
         for port in (first, second):
@@ -142,7 +144,7 @@ def test_a_cluster_knows_the_clients_address():
         local.close()
 
 
-def test_a_missing_extra_stops_the_start(monkeypatch):
+def test_a_missing_proxy_extra_prevents_startup(monkeypatch):
     monkeypatch.setitem(extras.MODULES_BY_EXTRA, "proxy", ("not_installed",))
     with (
         pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[proxy\]'"),

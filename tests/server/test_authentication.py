@@ -54,7 +54,7 @@ def by_command(running, name, password):
 
 
 @pytest.mark.parametrize("log_in", [over_amqp, over_http, by_command])
-def test_logins(running, log_in):
+def test_external_and_internal_users_log_in_only_with_valid_passwords(running, log_in):
     for password in ("wrong", "crash", "token:guest"):
         assert not log_in(running, "bob", password)
     assert not log_in(running, "unknown", "unknown")
@@ -70,7 +70,7 @@ def test_http_commands_run_with_the_external_permissions(running):
 
 
 @pytest.mark.parametrize(("password", "hashes"), [(b"wrong", 1), (b"crash", 1), (b"bob", 0)])
-def test_an_external_refusal_costs_one_hash(monkeypatch, password, hashes):
+def test_a_refused_external_login_computes_one_password_hash(monkeypatch, password, hashes):
     calls = []
     real = passwords.hash_secret
     monkeypatch.setattr(

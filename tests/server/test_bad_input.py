@@ -27,7 +27,7 @@ MIB = 1024 * 1024
 
 @pytest.fixture(scope="module")
 def process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    """One broker for all tests here: what one leaves behind, the next ones suffer from."""
+    """One broker for the whole module, so that a leak in one test affects the later ones."""
     with broker_process(
         tmp_path_factory.mktemp("data"),
         limits={"handshake_timeout_s": HANDSHAKE_TIMEOUT_S, "outbox_bytes_max": 65_536},
@@ -37,7 +37,7 @@ def process(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]
 
 @pytest.fixture
 def broker(process: BrokerProcess) -> Iterator[BrokerProcess]:
-    """The broker; it must serve a normal client afterwards."""
+    """Yield the shared broker, and check afterwards that it still serves a normal client."""
     yield process
     serve_a_client(process)
     process.drop_clients()
@@ -45,7 +45,7 @@ def broker(process: BrokerProcess) -> Iterator[BrokerProcess]:
 
 
 def steady_bytes(broker: BrokerProcess) -> int:
-    """What of the broker is in memory, once it does not grow by what is on its way to disk."""
+    """Return the broker's resident memory once it has stopped changing."""
     last = broker.resident_bytes()
     same = 0
 
@@ -61,7 +61,7 @@ def steady_bytes(broker: BrokerProcess) -> int:
 
 
 def serve_a_client(broker: BrokerProcess) -> None:
-    """A message goes through a queue."""
+    """Publish and consume one message."""
     ch = broker.channel()
     ch.declare_queue("normal", durable=True)
     ch.confirm()
@@ -75,23 +75,22 @@ def serve_a_client(broker: BrokerProcess) -> None:
 
 
 def name_of(peer: Peer) -> str:
-    """What the broker calls this connection, as a regular expression."""
+    """Return a regular expression for the connection's name in the broker's log."""
     assert isinstance(peer.transport, SocketTransport)
     host, port = peer.transport._socket.getsockname()[:2]
     return f"{host}:{port} -> ".replace(".", r"\.")
 
 
 def socket_of(peer: Peer) -> socket.socket:
-    """The socket under a peer."""
     assert isinstance(peer.transport, SocketTransport)
     return peer.transport._socket
 
 
-# What comes instead of AMQP 0-9-1.
+# Protocols other than AMQP 0-9-1.
 
 
 def client_hello() -> bytes:
-    """What a TLS client says first."""
+    """Return a TLS ClientHello."""
     outgoing = ssl.MemoryBIO()
     tls = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="x")
     with pytest.raises(ssl.SSLWantReadError):
@@ -112,7 +111,7 @@ def client_hello() -> bytes:
     ],
     ids=["garbage", "zeros", "tls", "http", "amqp-1.0", "amqp-1.0-sasl", "proxy"],
 )
-def test_what_is_not_amqp_gets_our_header_and_is_named(
+def test_another_protocol_gets_the_amqp_header_and_is_named_in_the_log(
     broker: BrokerProcess, data: bytes, diagnosis: str
 ) -> None:
     peer = broker.raw()
@@ -142,7 +141,7 @@ def test_a_peer_that_stops_in_the_handshake_is_dropped(broker: BrokerProcess) ->
     broker.expect_log(rf"{name}.* refused: no connection.open within 1 s \(state tuning\)")
 
 
-def test_a_handshake_byte_by_byte_has_no_more_time(broker: BrokerProcess) -> None:
+def test_a_slow_handshake_does_not_extend_the_handshake_timeout(broker: BrokerProcess) -> None:
     peer = broker.raw()
     name = name_of(peer)
     started_at = time.monotonic()
@@ -157,7 +156,7 @@ def test_a_handshake_byte_by_byte_has_no_more_time(broker: BrokerProcess) -> Non
     broker.expect_log(f"{name}.* refused: no connection.open within 1 s")
 
 
-def test_a_load_balancer_that_only_connects_is_no_warning(broker: BrokerProcess) -> None:
+def test_a_tcp_health_check_is_logged_at_debug_level(broker: BrokerProcess) -> None:
     peer = broker.raw()
     name = name_of(peer)
     peer.drop()
@@ -174,7 +173,7 @@ def test_a_wrong_password_is_logged_without_the_password(broker: BrokerProcess) 
     assert not broker.find_log("s3cret")
 
 
-# Frames that are none.
+# Malformed frames.
 
 
 @pytest.mark.parametrize(
@@ -188,7 +187,9 @@ def test_a_wrong_password_is_logged_without_the_password(broker: BrokerProcess) 
     ],
     ids=["unknown type", "wrong end", "4 GiB", "over frame_max", "full heartbeat"],
 )
-def test_a_frame_that_is_none_closes_with_501(broker: BrokerProcess, data: bytes) -> None:
+def test_a_malformed_frame_closes_the_connection_with_501(
+    broker: BrokerProcess, data: bytes
+) -> None:
     peer = broker.connect()
     name = name_of(peer)
     peer.send_raw(data)
@@ -197,7 +198,7 @@ def test_a_frame_that_is_none_closes_with_501(broker: BrokerProcess, data: bytes
     broker.expect_log(f"ERROR .*{name}.* FRAME_ERROR")
 
 
-def test_one_line_for_the_open_and_one_for_the_end(broker: BrokerProcess) -> None:
+def test_a_connection_logs_one_line_on_open_and_one_on_close(broker: BrokerProcess) -> None:
     start = len(broker.lines)
     peer = broker.connect()
     name = name_of(peer)
@@ -214,11 +215,11 @@ def test_one_line_for_the_open_and_one_for_the_end(broker: BrokerProcess) -> Non
     ]
 
 
-# Peers that do not listen.
+# Peers that do not read.
 
 
-def deaf_peer(broker: BrokerProcess) -> Peer:
-    """A connection whose end does not read, with as little room in between as the system allows."""
+def non_reading_peer(broker: BrokerProcess) -> Peer:
+    """Return a connection with the smallest receive buffer, for a client that never reads."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     sock.connect((broker.host, broker.port))
@@ -240,13 +241,13 @@ def fill(ch: Channel, queue: str, count: int, size: int) -> None:
     ch.expect_confirms(count)
 
 
-def test_a_consumer_that_never_reads_costs_no_memory_and_holds_up_nobody(
+def test_a_consumer_that_never_reads_uses_bounded_memory_and_blocks_no_others(
     broker: BrokerProcess,
 ) -> None:
     publisher = broker.channel()
     fill(publisher, "backlog", 2000, 32_768)
     before = steady_bytes(broker)
-    deaf = deaf_peer(broker).open_channel()
+    deaf = non_reading_peer(broker).open_channel()
     deaf.send(commands.Basic.Consume(queue="backlog"))
     other = broker.channel()
     other.send(commands.Basic.Qos(prefetch_count=10))
@@ -258,15 +259,17 @@ def test_a_consumer_that_never_reads_costs_no_memory_and_holds_up_nobody(
     serve_a_client(broker)
     assert broker.resident_bytes() - before < 8 * MIB
     left = publisher.declare_queue("backlog", passive=True).message_count or 0
-    assert left > 1000  # most was not sent to the one who does not read
+    assert left > 1000  # Most messages were never sent to the stalled consumer.
     deaf.peer.drop()
     other.peer.close()
     publisher.delete_queue("backlog")
 
 
-def test_a_peer_that_asks_and_never_listens_is_not_read_any_more(broker: BrokerProcess) -> None:
+def test_the_broker_stops_reading_from_a_peer_that_ignores_its_replies(
+    broker: BrokerProcess,
+) -> None:
     before = broker.resident_bytes()
-    ch = deaf_peer(broker).open_channel()
+    ch = non_reading_peer(broker).open_channel()
     question = frame.marshal(commands.Queue.Declare(queue="asked", exclusive=True), 1)
     sock = socket_of(ch.peer)
     sock.settimeout(0.5)
@@ -283,10 +286,12 @@ def test_a_peer_that_asks_and_never_listens_is_not_read_any_more(broker: BrokerP
     ch.peer.drop()
 
 
-# Peers that go, and many of them.
+# Abrupt disconnects.
 
 
-def test_a_connection_lost_in_the_middle_of_a_large_body(broker: BrokerProcess) -> None:
+def test_a_disconnect_in_the_middle_of_a_large_body_discards_the_message(
+    broker: BrokerProcess,
+) -> None:
     watcher = broker.channel()
     watcher.declare_queue("large")
     before = broker.resident_bytes()
@@ -303,7 +308,7 @@ def test_a_connection_lost_in_the_middle_of_a_large_body(broker: BrokerProcess) 
     watcher.delete_queue("large")
 
 
-def test_a_thousand_connections_at_once(broker: BrokerProcess) -> None:
+def test_a_thousand_aborted_connections_leak_no_sockets(broker: BrokerProcess) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     soft = max(1200, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
     if hard < soft:

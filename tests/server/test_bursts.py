@@ -1,4 +1,4 @@
-"""Only complete bursts from the only active client may be written on the event loop."""
+"""Only complete bursts from the sole active client may be journaled on the event loop."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def with_sole_client():
 
 
 @pytest.mark.parametrize("input_bytes", [0, 8])
-def test_traffic_of_another_client_restarts_the_count(input_bytes):
+def test_traffic_from_another_client_resets_the_burst_count(input_bytes):
     bursts = with_sole_client()
     bursts.record_traffic(2, input_bytes)
     assert not any(send_burst(bursts) for _ in range(SOLE_BURSTS_MIN - 1))
@@ -28,7 +28,7 @@ def test_traffic_of_another_client_restarts_the_count(input_bytes):
 
 
 @pytest.mark.parametrize("size", [BURST_BYTES_MIN - 1, BURST_BYTES_MAX])
-def test_little_or_endless_input_is_not_a_burst(size):
+def test_input_below_or_above_the_size_limits_is_not_a_burst(size):
     assert not send_burst(with_sole_client(), size)
 
 

@@ -16,7 +16,7 @@ from amqbroker.node import PeerInfo
 from amqbroker.server.acceptor import Acceptor
 from amqbroker.server.cluster.handshake import PeerHandshake
 from amqbroker.server.runner import Runner
-from tests.server.cluster.linked_nodes import Node, are_linked, until
+from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.server.empty_files import read_nothing
 from tests.support.auth.certificates import LOOPS, Authority
 from tests.support.node import MemoryNode
@@ -61,7 +61,7 @@ def test_a_cancelled_attempt_leaves_no_peer_connection(run, has_tls, tmp_path):
         with closing(first.peers), closing(second.peers):
             for iterations in range(ITERATIONS):
                 if not await cancel_after(iterations, first.peers.connect("b", second.address)):
-                    await until(lambda: are_linked(first, second))
+                    await until(lambda: are_connected(first, second))
                     first.peers.connections["b"].drop()
                 await until(lambda: not first.peers.open_connections)
                 await until(lambda: not second.peers.open_connections)

@@ -24,7 +24,7 @@ from tests.support.transports import SocketTransport
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BrokerProcess]:
-    """One broker for all tests here."""
+    """One broker, shared by the tests of this module."""
     with broker_process(tmp_path_factory.mktemp("data")) as process:
         yield process
 
@@ -36,7 +36,7 @@ def _no_client_stays(broker: BrokerProcess) -> Iterator[None]:
 
 
 def receive_all(sock: socket.socket) -> bytes:
-    """What comes until the broker closes."""
+    """Read until the broker closes the connection."""
     received = b""
     while data := sock.recv(65536):
         received += data
@@ -47,7 +47,7 @@ CLOSE_OK = frame.marshal(commands.Connection.CloseOk(), 0)
 
 
 def half_close(broker: BrokerProcess, data: bytes) -> bytes:
-    """Send this on a running connection, end our side at once, and read the rest."""
+    """Send `data` on an open connection, half-close it, and return the broker's reply."""
     peer = broker.connect()
     assert isinstance(peer.transport, SocketTransport)
     sock = peer.transport._socket
@@ -57,13 +57,17 @@ def half_close(broker: BrokerProcess, data: bytes) -> bytes:
         return receive_all(sock)
 
 
-def test_a_client_that_ends_its_side_behind_its_close_gets_close_ok(broker: BrokerProcess) -> None:
+def test_a_client_that_half_closes_after_connection_close_gets_close_ok(
+    broker: BrokerProcess,
+) -> None:
     for _ in range(20):
         close = frame.marshal(commands.Connection.Close(200, "", 0, 0), 0)
         assert half_close(broker, close) == CLOSE_OK
 
 
-def test_a_client_that_ends_its_side_behind_a_mistake_hears_of_it(broker: BrokerProcess) -> None:
+def test_a_client_that_half_closes_after_a_protocol_error_gets_the_error(
+    broker: BrokerProcess,
+) -> None:
     answer = half_close(broker, frame.marshal(commands.Basic.Qos(), 1))
     _, _, close = frame.unmarshal(answer)
     assert isinstance(close, commands.Connection.Close)
@@ -80,7 +84,7 @@ def test_no_socket_outlives_its_connection(broker: BrokerProcess) -> None:
     wait_until(lambda: broker.open_sockets() == before, f"{before} sockets are open again")
 
 
-def test_a_client_that_only_ends_its_side_has_left(broker: BrokerProcess) -> None:
+def test_a_half_close_ends_the_connection_and_requeues_its_messages(broker: BrokerProcess) -> None:
     ch, watcher = broker.channel(), broker.channel()
     watcher.declare_queue("unacked")
     watcher.fill("unacked", b"m")
@@ -94,7 +98,7 @@ def test_a_client_that_only_ends_its_side_has_left(broker: BrokerProcess) -> Non
     watcher.delete_queue("unacked")
 
 
-def test_a_large_message_comes_through_whole(broker: BrokerProcess) -> None:
+def test_a_large_message_is_delivered_intact(broker: BrokerProcess) -> None:
     ch = broker.channel()
     ch.declare_queue("large", exclusive=True)
     body = bytes(range(256)) * 40_960
@@ -102,7 +106,7 @@ def test_a_large_message_comes_through_whole(broker: BrokerProcess) -> None:
     assert ch.must_get("large").body == body
 
 
-def test_small_and_large_messages_of_two_clients_do_not_mix(broker: BrokerProcess) -> None:
+def test_small_and_large_messages_of_two_clients_are_not_mixed_up(broker: BrokerProcess) -> None:
     large, small = broker.channel(), broker.channel()
     large.declare_queue("of-large", exclusive=True)
     small.declare_queue("of-small", exclusive=True)
@@ -116,7 +120,7 @@ def test_small_and_large_messages_of_two_clients_do_not_mix(broker: BrokerProces
         assert large.must_get("of-large", no_ack=True).body == body
 
 
-def test_a_client_may_speak_byte_by_byte(broker: BrokerProcess) -> None:
+def test_frames_sent_byte_by_byte_are_reassembled(broker: BrokerProcess) -> None:
     peer = broker.raw()
     for byte in PROTOCOL_HEADER:
         peer.send_raw(bytes([byte]))
@@ -131,8 +135,8 @@ def test_a_client_may_speak_byte_by_byte(broker: BrokerProcess) -> None:
     assert ch.must_get("q").body == b"bytes"
 
 
-def test_a_client_may_say_everything_at_once(broker: BrokerProcess) -> None:
-    """As fast clients do: nothing in AMQP makes them wait between open and channel.open."""
+def test_a_fully_pipelined_handshake_is_accepted(broker: BrokerProcess) -> None:
+    """AMQP does not require a client to wait for open-ok before it sends channel.open."""
     peer = broker.raw()
     peer.send_raw(PROTOCOL_HEADER)
     peer.log_in()
@@ -155,10 +159,10 @@ LIMITED = {
 
 @pytest.mark.parametrize("buffer_bytes", [0, 1_000_000])
 @pytest.mark.parametrize("end", ["reset", "close", "half-close"])
-def test_throttled_publishes_outlive_their_socket(
+def test_throttled_publishes_are_enqueued_after_their_socket_closes(
     tmp_path: Path, end: str, buffer_bytes: int
 ) -> None:
-    """Without a buffer they are still in the socket when the broker fails to send a confirm."""
+    """Without a buffer, the publishes are still in the socket when sending a confirm fails."""
     limits = {"publish_buffer_bytes_max": buffer_bytes}
     with broker_process(tmp_path, limits=limits, **LIMITED) as process:
         ch, watcher = process.channel(), process.channel()
@@ -182,7 +186,7 @@ def test_throttled_publishes_outlive_their_socket(
         )
 
 
-def test_a_reset_socket_is_not_processed_in_one_callback() -> None:
+def test_the_unread_input_of_a_reset_socket_is_processed_over_several_turns() -> None:
     """Its receive buffer can hold enough commands to stall all other clients for seconds."""
     node = MemoryNode()
     ch = node.channel()

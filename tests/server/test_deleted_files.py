@@ -30,7 +30,7 @@ def publish(node, queue, body):
     ch.expect_confirms(1)
 
 
-def test_a_node_whose_files_were_deleted_joins_again_after_a_crash(cluster):
+def test_a_node_whose_files_were_deleted_rejoins_after_a_crash(cluster):
     first, _, third = cluster.start_all("abc")
     publish(first, "before", b"1")
     third.stop()

@@ -30,10 +30,10 @@ BODY_BYTES = 10_000
 SMALL_DISK_BYTES = 2 * 1024 * 1024
 
 
-# Folders that cannot be had.
+# Unusable data directories.
 
 
-def test_a_data_folder_in_use_names_the_process(tmp_path: Path) -> None:
+def test_a_locked_data_directory_is_reported_with_the_owners_pid(tmp_path: Path) -> None:
     with broker_process(tmp_path) as first, broker_process(tmp_path) as second:
         assert second.failed
         assert second.wait() == 1
@@ -46,8 +46,9 @@ def test_a_data_folder_in_use_names_the_process(tmp_path: Path) -> None:
 
 @contextmanager
 def small_disk(folder: Path, options: str) -> Iterator[Callable[[str], None]]:
-    """A file system in memory, with a function that changes its options; without the right to mount
-    a developer's machine skips, CI does not.
+    """Mount a tmpfs, and yield a function that remounts it with other options.
+
+    Without the right to mount, the test is skipped on a developer's machine and fails in CI.
     """
     mount = ["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(folder)]
     if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode:
@@ -63,13 +64,13 @@ def _run(*command: str) -> None:
     subprocess.run(command, check=True, capture_output=True)
 
 
-def test_a_read_only_data_folder_is_refused(tmp_path: Path) -> None:
+def test_a_read_only_data_directory_is_refused(tmp_path: Path) -> None:
     with small_disk(tmp_path, "ro"), broker_process(tmp_path) as process:
         assert process.wait() == 1
         assert process.lines[0] == f"amqbroker: cannot lock {tmp_path}/lock: Read-only file system"
 
 
-def test_a_folder_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"")
     with broker_process(path) as process:
@@ -77,7 +78,7 @@ def test_a_folder_that_is_a_file_is_refused(tmp_path: Path) -> None:
         assert process.lines[0] == f"amqbroker: the data directory {path} is not a directory"
 
 
-def test_what_a_broken_disk_did_not_take_can_be_looked_at(
+def test_peek_works_on_messages_that_could_not_be_written_to_disk(
     amqp_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(_descriptor: int, _chunks: list[bytes]) -> int:
@@ -104,14 +105,12 @@ def test_what_a_broken_disk_did_not_take_can_be_looked_at(
 
 
 def publish(ch: Channel, number: int) -> None:
-    """A message of some size, which begins with its number."""
+    """Publish a persistent message whose body starts with its number."""
     ch.publish(b"%06d" % number + bytes(BODY_BYTES), key="kept", properties=PERSISTENT)
 
 
 def fill_disk(broker: BrokerProcess) -> tuple[Channel, int, int]:
-    """Publish until the broker takes no more: the channel, how many messages were confirmed, and
-    how many were sent.
-    """
+    """Publish until the disk is full. Return the channel, and the confirmed and sent counts."""
     ch = broker.channel()
     ch.declare_queue("kept", durable=True)
     ch.confirm()
@@ -129,12 +128,12 @@ def fill_disk(broker: BrokerProcess) -> tuple[Channel, int, int]:
 
 
 def numbers_in(ch: Channel, queue: str) -> list[bytes]:
-    """All messages of a queue, acked."""
+    """Consume a queue, and return the numbers of its messages."""
     return [body[:6] for body in ch.get_bodies(queue)]
 
 
 def check_blocked(broker: BrokerProcess, cause: str = "the broker is low on disk") -> Channel:
-    """Publishers are blocked and told why, everybody else goes on: a publisher."""
+    """Check that a new publisher is blocked but other clients are not. Return its channel."""
     start = len(broker.lines)
     late = broker.channel()
     late.publish(b"late", key="kept", properties=PERSISTENT)
@@ -145,7 +144,7 @@ def check_blocked(broker: BrokerProcess, cause: str = "the broker is low on disk
 
 
 def drain(broker: BrokerProcess, first: int, count: int) -> None:
-    """So many messages, in order, acked."""
+    """Consume and ack `count` messages, checking that they are numbered from `first`."""
     consumer = broker.channel()
     consumer.qos(100)
     consumer.consume("kept", "c")
@@ -164,7 +163,7 @@ SMALL_FILES = {"journal_file_size_bytes": 1024 * 1024}
 
 @contextmanager
 def full_disk(folder: Path, **settings: object) -> Iterator[tuple[BrokerProcess, Path]]:
-    """A broker on a small disk, part of which is a file that can go."""
+    """Yield a broker on a small disk, and a ballast file whose deletion frees space."""
     with small_disk(folder, "size=14m"):
         ballast = folder / "ballast"
         ballast.write_bytes(bytes(4 * 1024 * 1024))
@@ -172,7 +171,7 @@ def full_disk(folder: Path, **settings: object) -> Iterator[tuple[BrokerProcess,
             yield process, ballast
 
 
-def test_a_full_disk_blocks_until_there_is_room(tmp_path: Path) -> None:
+def test_a_full_disk_blocks_publishers_until_space_is_freed(tmp_path: Path) -> None:
     with full_disk(tmp_path) as (process, ballast):
         ch, confirmed, sent = fill_disk(process)
         assert confirmed * BODY_BYTES > 7 * 1024 * 1024
@@ -201,7 +200,7 @@ def test_a_full_disk_blocks_until_there_is_room(tmp_path: Path) -> None:
             ]
 
 
-def test_consumers_make_room_on_a_full_disk(tmp_path: Path) -> None:
+def test_consuming_frees_space_on_a_full_disk_and_unblocks_publishers(tmp_path: Path) -> None:
     with full_disk(tmp_path, store=SMALL_FILES) as (process, _):
         ch, confirmed, sent = fill_disk(process)
         ch.peer.expect(commands.Connection.Blocked)
@@ -216,7 +215,9 @@ def test_consumers_make_room_on_a_full_disk(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("settings", [{}, {"memory": {"queue_bytes_max": "1MiB"}}])
-def test_a_kill_on_a_full_disk_loses_nothing(tmp_path: Path, settings: dict[str, object]) -> None:
+def test_a_kill_on_a_full_disk_loses_no_confirmed_messages(
+    tmp_path: Path, settings: dict[str, object]
+) -> None:
     with full_disk(tmp_path, store=SMALL_FILES, **settings) as (process, ballast):
         _, confirmed, sent = fill_disk(process)
         process.expect_log(FULL)
@@ -224,7 +225,7 @@ def test_a_kill_on_a_full_disk_loses_nothing(tmp_path: Path, settings: dict[str,
         process.wait()
         process.drop_clients()
         with broker_process(tmp_path / "data", disk={"free_limit": 0}) as again:
-            # Still full: the reserve has room for a start.
+            # The disk is still full, but the reserve leaves enough space to start.
             assert not again.failed
             found = again.channel().declare_queue("kept", passive=True).message_count or 0
             assert confirmed <= found <= sent
@@ -240,8 +241,8 @@ def test_a_kill_on_a_full_disk_loses_nothing(tmp_path: Path, settings: dict[str,
 
 
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
-def test_a_start_on_a_disk_that_others_have_filled(tmp_path: Path, stop: int) -> None:
-    """Not a byte is left. The broker serves what it has, and goes on writing when there is room."""
+def test_the_broker_starts_on_a_completely_full_disk(tmp_path: Path, stop: int) -> None:
+    """The broker serves its stored messages, and resumes writing when space is freed."""
     with full_disk(tmp_path, store=SMALL_FILES) as (process, ballast):
         _, confirmed, sent = fill_disk(process)
         process.expect_log(FULL)
@@ -269,7 +270,7 @@ def test_a_start_on_a_disk_that_others_have_filled(tmp_path: Path, stop: int) ->
             assert numbers_in(again.channel(), "kept") == [b"%06d" % number for number in numbers]
 
 
-def test_an_alarm_comes_before_the_disk_is_full(tmp_path: Path) -> None:
+def test_the_disk_alarm_blocks_publishers_below_the_free_limit(tmp_path: Path) -> None:
     with small_disk(tmp_path, "size=24m"):
         ballast = tmp_path / "ballast"
         ballast.write_bytes(bytes(16 * 1024 * 1024))
@@ -286,7 +287,7 @@ def test_an_alarm_comes_before_the_disk_is_full(tmp_path: Path) -> None:
 
 @contextmanager
 def confirming(process: BrokerProcess, timeout_s: float) -> Iterator[BlockingConnection]:
-    """A connection of pika's, which limits the time for which it is blocked."""
+    """Yield a pika connection with a blocked-connection timeout."""
     parameters = pika.ConnectionParameters(
         process.host, process.port, blocked_connection_timeout=timeout_s
     )
@@ -299,14 +300,14 @@ def confirming(process: BrokerProcess, timeout_s: float) -> Iterator[BlockingCon
 
 
 def publish_until(channel: BlockingChannel, is_over: Callable[[], bool]) -> None:
-    """One message after the other, each confirmed."""
+    """Publish messages one at a time with confirms, until `is_over` returns true."""
     channel.confirm_delivery()
     channel.queue_declare("q", durable=True)
     while not is_over():
         channel.basic_publish("", "q", bytes(1_000_000), pika.BasicProperties(delivery_mode=2))
 
 
-def test_a_publisher_gives_up_when_the_disk_stays_full(tmp_path: Path) -> None:
+def test_a_blocked_pika_publisher_times_out_if_the_disk_stays_full(tmp_path: Path) -> None:
     with (
         small_disk(tmp_path, "size=24m"),
         broker_process(tmp_path / "data", disk={"free_limit": 0}) as process,
@@ -316,7 +317,7 @@ def test_a_publisher_gives_up_when_the_disk_stays_full(tmp_path: Path) -> None:
         publish_until(connection.channel(), lambda: False)
 
 
-def test_a_publisher_goes_on_when_the_disk_has_room(tmp_path: Path) -> None:
+def test_a_blocked_pika_publisher_resumes_when_space_is_freed(tmp_path: Path) -> None:
     ballast = tmp_path / "ballast"
     heard: list[str] = []
 
@@ -338,12 +339,12 @@ def test_a_publisher_goes_on_when_the_disk_has_room(tmp_path: Path) -> None:
             helper.join()
             while not heard or heard[-1] == "blocked":
                 connection.process_data_events(1)
-            # Single messages may find some room before.
+            # The connection may be blocked and unblocked several times.
             assert heard == ["blocked", "unblocked"] * (len(heard) // 2)
 
 
-def test_no_publisher_is_faster_than_the_alarm(tmp_path: Path) -> None:
-    """With the default limit, one writes as fast as it can: the disk is never full."""
+def test_the_disk_alarm_stops_a_fast_publisher_before_the_disk_fills(tmp_path: Path) -> None:
+    """The test uses the default free space limit."""
     with small_disk(tmp_path, "size=160m"), broker_process(tmp_path / "data") as process:
         ch = process.channel()
         ch.declare_queue("q", durable=True)
@@ -352,19 +353,19 @@ def test_no_publisher_is_faster_than_the_alarm(tmp_path: Path) -> None:
         publisher.start()
         process.expect_log("WARNING amqbroker the broker is low on disk: publishers are blocked")
         process.expect_log("is blocked: it is publishing while the broker is low on disk")
-        # It is answered when all that came before it is on disk.
+        # The reply comes once all earlier messages are on disk.
         process.channel().declare_queue("last", durable=True)
         assert shutil.disk_usage(tmp_path).free > 1_000_000
         assert not [line for line in process.lines if "the disk is full" in line]
 
 
 def publish_for_ever(ch: Channel, body: bytes) -> None:
-    """Until the socket is closed."""
+    """Publish until the socket is closed."""
     while not ch.peer.transport.closed:
         ch.publish(body, key="q", properties=PERSISTENT)
 
 
-def test_a_limit_on_files_is_a_broken_disk(tmp_path: Path) -> None:
+def test_a_file_size_limit_is_handled_as_a_write_failure(tmp_path: Path) -> None:
     with broker_process(tmp_path, file_size_bytes_max=SMALL_DISK_BYTES) as process:
         ch, confirmed, sent = fill_disk(process)
         assert confirmed > 100
@@ -383,7 +384,7 @@ def test_a_limit_on_files_is_a_broken_disk(tmp_path: Path) -> None:
 
 
 class SlowDisk:
-    """Syncs that wait until they may go on."""
+    """Blocks every `fdatasync` while `go` is cleared."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.go = threading.Event()
@@ -400,7 +401,7 @@ class SlowDisk:
         monkeypatch.setattr(os, "fdatasync", slow_sync)
 
 
-def test_a_slow_disk_holds_publishers_back_and_nobody_else(
+def test_a_slow_disk_applies_backpressure_only_to_publishers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = SlowDisk(monkeypatch)
@@ -414,13 +415,13 @@ def test_a_slow_disk_holds_publishers_back_and_nobody_else(
             ch, other = peer.open_channel(), watcher.open_channel()
             ch.declare_queue("q", durable=True)
             other.declare_queue("transient")
-            # The watcher publishes nothing itself: whoever publishes is held back.
+            # The watcher must not publish, because every publisher is paused.
             ch.publish(b"quick", key="transient")
             ch.confirm()
             disk.go.clear()
             published = _publish_until_blocked(ch, transport)
             assert disk.waiting.is_set()
-            # What the broker took is bounded: the rest waits in the sockets.
+            # The broker accepts a bounded amount. The rest waits in the socket buffers.
             taken = other.declare_queue("q", passive=True).message_count or 0
             assert taken * 100_000 < 4_000_000
             assert other.must_get("transient").body == b"quick"
@@ -437,8 +438,9 @@ def test_a_slow_disk_holds_publishers_back_and_nobody_else(
 
 
 def _publish_until_blocked(ch: Channel, transport: SocketTransport) -> int:
-    """Publish until the socket takes no more for a while; the broken message is sent to its end
-    later, by a thread.
+    """Publish until the socket blocks, and return the number of messages.
+
+    A thread finishes sending the last message.
     """
     whole = _published_bytes(ch)
     sock = transport._socket
@@ -457,7 +459,7 @@ def _publish_until_blocked(ch: Channel, transport: SocketTransport) -> int:
 
 
 def _published_bytes(ch: Channel) -> bytes:
-    """A persistent message of 100,000 bytes to the queue q."""
+    """Return the frames of a persistent 100,000-byte publish to the queue `q`."""
     kept: list[bytes] = []
 
     class Sink:

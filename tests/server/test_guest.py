@@ -35,7 +35,7 @@ from amqbroker.store.journal import Journal
         ({"listeners": ["0.0.0.0:5672"], "users": [{"name": "ann", "password": "guest"}]}, ""),
     ],
 )
-def test_an_open_broker_warns_of_the_password_that_everybody_knows(
+def test_a_public_listener_with_the_default_guest_password_logs_a_warning(
     settings: dict[str, object], warning: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = Node(load(options=settings), Journal(), None, Random(1), 0.0)

@@ -21,7 +21,7 @@ ONCE = {"x-message-deduplication": True}
 
 
 class Workshop:
-    """A publisher and a worker, which connect to the broker that runs."""
+    """A publisher and a worker that reconnect to whichever broker process is running."""
 
     def __init__(self) -> None:
         self.process: BrokerProcess | None = None
@@ -29,7 +29,7 @@ class Workshop:
         self.published = 0
 
     def keep_on(self, work: str) -> None:
-        """Do this work, again and again with a new connection if the broker dies."""
+        """Call the method named `work` in a loop, and reconnect whenever the broker dies."""
         while not self.is_over.is_set():
             process = self.process
             if process is None:
@@ -43,7 +43,7 @@ class Workshop:
                     getattr(self, work)(channel)
 
     def publish(self, channel: BlockingChannel) -> None:
-        """Publish all numbers, ten at a time, each until its commit is answered."""
+        """Publish all numbers in transactions of ten, and repeat a transaction until it commits."""
         while self.published < COUNT:
             for number in range(self.published, self.published + 10):
                 send(channel, "in", str(number))
@@ -52,7 +52,7 @@ class Workshop:
         self.is_over.wait(0.1)
 
     def hand_over(self, channel: BlockingChannel) -> None:
-        """Publish a result for each input, whose id it has."""
+        """Publish a result with the same id for each input, and ack it in the same transaction."""
         for method, properties, _ in channel.consume("in", inactivity_timeout=0.1):
             if self.is_over.is_set():
                 return
@@ -71,7 +71,7 @@ def ready(ch: Channel, queue: str) -> int:
     return ch.declare_queue(queue, passive=True).message_count or 0
 
 
-def test_each_piece_of_work_is_done_once(tmp_path: Path) -> None:
+def test_each_job_is_processed_exactly_once_across_broker_kills(tmp_path: Path) -> None:
     workshop = Workshop()
     with ThreadPoolExecutor(2) as pool:
         try:

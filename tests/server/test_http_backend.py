@@ -74,7 +74,7 @@ def open_channel(running, name, password=None):
 
 
 @pytest.mark.parametrize("method", ["post", "get"])
-def test_the_requests_have_rabbitmqs_fields(service, method):
+def test_auth_requests_have_the_same_fields_as_rabbitmq_s(service, method):
     name = "ann &=+%é"
     service.respond = lambda kind, _: "Allow  Monitoring x\n" if kind == "user" else (201, "ALLOW")
     with broker(auth={"http": service.settings(method=method)}) as started:
@@ -100,7 +100,7 @@ def test_the_requests_have_rabbitmqs_fields(service, method):
     ["deny", "allowed nobody", "", (500, "allow"), (302, "allow"), "allow " * RESPONSE_BYTES_MAX],
     ids=range(6),
 )
-def test_only_allow_admits_a_user(running, service, response, request):
+def test_only_an_allow_response_admits_a_user(running, service, response, request):
     service.respond = lambda kind, _: response if kind == "user" else "allow"
     assert not logs_in(running, request.node.name)
     assert len(service.requests) == 1
@@ -153,7 +153,7 @@ def test_a_hanging_service_delays_only_the_clients_that_wait_for_it(running, ser
         peer.drop()
 
 
-def test_a_timeout_refuses_the_command(service, caplog):
+def test_an_auth_service_timeout_refuses_the_command(service, caplog):
     with broker(auth={"http": service.settings(timeout_s=1)}) as started:
         ch = open_channel(started, "ann")
         service.hangs = lambda kind, fields: True
@@ -198,7 +198,9 @@ URLS = dict.fromkeys(("user_path", "vhost_path", "resource_path"), "https://127.
         ({"listeners": LISTENERS}, "amqbroker[proxy]"),
     ],
 )
-def test_check_config_reports_what_would_stop_the_start(tmp_path, monkeypatch, settings, error):
+def test_check_config_reports_errors_that_would_prevent_startup(
+    tmp_path, monkeypatch, settings, error
+):
     monkeypatch.setitem(sys.modules, "proxyprotocol", None)
     file = tmp_path / "amqbroker.yaml"
     file.write_text(json.dumps(settings))
@@ -207,7 +209,7 @@ def test_check_config_reports_what_would_stop_the_start(tmp_path, monkeypatch, s
     assert error in result.output
 
 
-def test_the_example_in_the_manual():
+def test_the_example_auth_service_in_the_manual_works():
     section = MANUAL.read_text().partition("## HTTP back end")[2]
     settings, program = re.findall(r"```(?:yaml|python)\n(.*?)```", section, re.DOTALL)[:2]
     example = {"__name__": "example"}
@@ -260,7 +262,7 @@ def certificate_settings(authority):
     return {"tls": tls, "tls_listeners": ["127.0.0.1:0"]}
 
 
-def test_the_service_decides_about_the_name_in_a_certificate(service, tmp_path):
+def test_the_service_authorizes_the_name_in_a_client_certificate(service, tmp_path):
     service.respond = lambda kind, fields: (
         "allow" if fields["username"] == "device" and "password" not in fields else "deny"
     )

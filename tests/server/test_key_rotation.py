@@ -25,7 +25,7 @@ def key_usage(process: BrokerProcess) -> dict[str, int]:
     return {key["id"]: key["bytes"] for key in ask(process, "status")["result"]["encryption_keys"]}
 
 
-def test_no_file_reveals_a_body_a_name_or_a_hash(tmp_path: Path) -> None:
+def test_no_encrypted_file_reveals_a_body_a_name_or_a_password_hash(tmp_path: Path) -> None:
     settings = {
         "encryption": {"keys": ONE.hex()},
         "memory": {"queue_bytes_max": 1 << 20},
@@ -79,7 +79,7 @@ def test_a_key_is_replaced_without_a_restart(tmp_path: Path) -> None:
         assert process.channel().get_bodies("q") == [b"old"]
 
 
-def test_the_operator_decides_whether_damaged_data_is_skipped(tmp_path: Path) -> None:
+def test_damaged_encrypted_data_prevents_startup_unless_on_damage_is_skip(tmp_path: Path) -> None:
     data, encryption = tmp_path / "data", {"keys": ONE.hex()}
     with broker_process(data, encryption=encryption) as process:
         channel = process.channel()

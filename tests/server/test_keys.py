@@ -14,7 +14,7 @@ from tests.support.process import broker_process
 KEY = "5e" * 32
 
 
-def test_each_source_gives_the_keys(tmp_path: Path) -> None:
+def test_keys_load_from_the_configuration_a_file_or_a_command(tmp_path: Path) -> None:
     file = tmp_path / "my keys"
     file.write_text(f"{KEY}\n")
     for source in ({"keys": KEY}, {"key_file": str(file)}, {"key_command": f"cat '{file}'"}):
@@ -35,7 +35,7 @@ def test_each_source_gives_the_keys(tmp_path: Path) -> None:
         ("key_command", f"yes {KEY}", "more than 65536 bytes"),
     ],
 )
-def test_a_bad_source_is_named_without_its_content(
+def test_a_key_source_error_names_the_setting_but_reveals_no_key(
     source: str,
     value: str,
     error: str,
@@ -55,7 +55,9 @@ def test_a_command_that_hangs_is_killed(script: str, tmp_path: Path) -> None:
         load_keys(Encryption(key_command=f"sh -c '{script}'"), tmp_path, timeout_s=0.05)
 
 
-def test_a_missing_extra_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_encryption_extra_names_the_install_command(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "cryptography", None)
     with pytest.raises(KeySourceError, match=r"pip install 'amqbroker\[encryption\]'"):
         load_keys(Encryption(keys=KEY), tmp_path)
@@ -72,7 +74,7 @@ def test_a_missing_extra_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         ("key_command", "/missing/command", 2),
     ],
 )
-def test_only_a_permanent_failure_exits_with_the_status_that_prevents_a_restart(
+def test_only_a_permanent_key_source_failure_exits_with_status_2(
     source: str, value: str, status: int, tmp_path: Path
 ) -> None:
     with broker_process(tmp_path / "data", encryption={source: value}) as process:

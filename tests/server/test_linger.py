@@ -19,20 +19,20 @@ from tests.support.auth.certificates import LOOPS, Authority, Running, running
 from tests.support.peer import PROTOCOL_HEADER, Peer
 from tests.support.transports import SocketTransport
 
-# More than the sockets of both sides hold.
-MUCH = 10_000_000
+# More bytes than the socket buffers of both sides can hold.
+OVERFLOW_BYTES = 10_000_000
 CLOSE_OK = frame.marshal(commands.Connection.CloseOk(), 0)
 
 
 class Brokers:
-    """A broker on one event loop, and connections with or without TLS."""
+    """Opens plain or TLS connections to a running broker."""
 
     def __init__(self, broker: Running, context: ssl.SSLContext | None) -> None:
         self._broker = broker
         self._context = context
 
     def transport(self) -> SocketTransport:
-        """A new connection."""
+        """Open a new connection."""
         if self._context is None:
             return SocketTransport("127.0.0.1", self._broker.port)
         transport = SocketTransport("127.0.0.1", self._broker.tls_port)
@@ -44,7 +44,7 @@ class Brokers:
 
 @pytest.fixture(params=[(loop, way) for loop in LOOPS for way in ("plain", "tls")], ids="-".join)
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Brokers]:
-    """Each event loop, with and without TLS."""
+    """A broker on each event loop, with and without TLS."""
     loop, way = request.param
     authority = Authority(tmp_path)
     with running(loop, tmp_path, tls=authority.tls()) as started:
@@ -52,7 +52,7 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Brokers]:
 
 
 def read_to_end(sock: socket.socket) -> bytes:
-    """What comes until the broker closes its side."""
+    """Read until the broker closes its side."""
     received = b""
     while data := sock.recv(65536):
         received += data
@@ -60,7 +60,6 @@ def read_to_end(sock: socket.socket) -> bytes:
 
 
 def read_exactly(sock: socket.socket, size: int) -> bytes:
-    """So many bytes."""
     received = b""
     while len(received) < size:
         data = sock.recv(size - len(received))
@@ -70,12 +69,12 @@ def read_exactly(sock: socket.socket, size: int) -> bytes:
 
 
 def send_for_ever(sock: socket.socket) -> None:
-    """Send until the broker's side is gone."""
+    """Send until the broker closes the socket."""
     while True:
         sock.sendall(b"x")
 
 
-def test_a_client_that_still_sends_behind_its_close_gets_close_ok(broker: Brokers) -> None:
+def test_a_client_that_keeps_sending_after_connection_close_gets_close_ok(broker: Brokers) -> None:
     transport = broker.transport()
     peer = Peer(transport)
     peer.handshake()
@@ -84,13 +83,13 @@ def test_a_client_that_still_sends_behind_its_close_gets_close_ok(broker: Broker
     publish += wire.body(number, bytes(1000))
     with closing(transport._socket) as sock:
         sock.sendall(frame.marshal(commands.Connection.Close(200, "", 0, 0), 0))
-        for _ in range(MUCH // 100_000):
+        for _ in range(OVERFLOW_BYTES // 100_000):
             sock.sendall(publish * 100)
         assert read_exactly(sock, len(CLOSE_OK)) == CLOSE_OK
 
 
-def test_each_thread_of_a_client_may_close_the_connection(broker: Brokers) -> None:
-    """They wait for an answer each, and the client closes the socket."""
+def test_every_repeated_connection_close_gets_a_close_ok(broker: Brokers) -> None:
+    """Several threads of a client may each send a close and wait for the reply."""
     transport = broker.transport()
     Peer(transport).handshake()
     close = frame.marshal(commands.Connection.Close(200, "", 0, 0), 0)
@@ -101,17 +100,17 @@ def test_each_thread_of_a_client_may_close_the_connection(broker: Brokers) -> No
         assert read_exactly(sock, len(CLOSE_OK)) == CLOSE_OK
 
 
-def test_a_client_that_still_sends_behind_its_mistake_hears_of_it(broker: Brokers) -> None:
+def test_a_client_that_keeps_sending_after_a_bad_header_gets_the_reply(broker: Brokers) -> None:
     transport = broker.transport()
     with closing(transport._socket) as sock:
         sock.sendall(b"GET / HTTP/1.1\r\n\r\n")
-        for _ in range(MUCH // 100_000):
+        for _ in range(OVERFLOW_BYTES // 100_000):
             sock.sendall(bytes(100_000))
         assert read_to_end(sock) == PROTOCOL_HEADER
 
 
 @pytest.mark.parametrize("sends", [False, True], ids=["quiet", "sending"])
-def test_a_client_that_never_closes_is_not_waited_for_for_ever(
+def test_a_lingering_socket_is_closed_after_a_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, sends: bool
 ) -> None:
     monkeypatch.setattr(server_closing, "LINGER_S_MAX", 0.1)

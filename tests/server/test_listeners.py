@@ -19,7 +19,7 @@ from tests.support.transports import SocketTransport
 
 
 def has_ipv6() -> bool:
-    """Whether this machine has the loopback address of IPv6."""
+    """Return whether this machine has an IPv6 loopback address."""
     try:
         with socket.create_server(("::1", 0), family=socket.AF_INET6):
             return True
@@ -27,7 +27,7 @@ def has_ipv6() -> bool:
         return False
 
 
-def test_clients_come_by_every_address(tmp_path: Path) -> None:
+def test_every_configured_listener_accepts_clients(tmp_path: Path) -> None:
     listeners = ["127.0.0.1:0", "127.0.0.2:0", *(["[::1]:0"] if has_ipv6() else [])]
     with broker_process(tmp_path, listeners=listeners) as process:
         ready = re.search(r" ready on (.*) after ", process.find_log(" ready on "))
@@ -52,7 +52,9 @@ def test_clients_come_by_every_address(tmp_path: Path) -> None:
         ("no-such-host.invalid:5672", r".*: the host name cannot be resolved"),
     ],
 )
-def test_an_address_that_cannot_be_had_is_named(tmp_path: Path, listener: str, reason: str) -> None:
+def test_an_address_that_cannot_be_bound_is_named_in_the_error(
+    tmp_path: Path, listener: str, reason: str
+) -> None:
     with broker_process(tmp_path, listeners=[listener]) as process:
         assert process.failed
         assert process.wait() == 1
@@ -60,13 +62,13 @@ def test_an_address_that_cannot_be_had_is_named(tmp_path: Path, listener: str, r
         assert process.lines[-1] == ""
 
 
-def test_a_broker_without_an_address_says_so(tmp_path: Path) -> None:
+def test_a_broker_without_listeners_logs_a_warning(tmp_path: Path) -> None:
     with broker_process(tmp_path, wait=False, listeners=[]) as process:
         process.expect_log("WARNING .* no client can connect: listeners and tls_listeners are")
         process.expect_log("ready on no address")
 
 
-def test_names_that_stand_for_one_address_are_one_mistake(tmp_path: Path) -> None:
+def test_listeners_that_resolve_to_the_same_address_are_a_config_error(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     listeners = [f"localhost:{port}", f"127.0.0.1:{port}"]
@@ -77,8 +79,8 @@ def test_names_that_stand_for_one_address_are_one_mistake(tmp_path: Path) -> Non
         assert process.lines[-2] == f"amqbroker: {text}"
 
 
-def test_an_address_that_another_process_takes_during_the_start() -> None:
-    """Until they listen, several sockets may have it."""
+def test_an_address_taken_between_bind_and_listen_fails_startup() -> None:
+    """With SO_REUSEADDR, several sockets can bind one address until one of them listens."""
 
     async def start(port: int, rival: socket.socket) -> None:
         listeners = Listeners(cast("Runner", None))
@@ -96,7 +98,7 @@ def test_an_address_that_another_process_takes_during_the_start() -> None:
         asyncio.run(start(rival.getsockname()[1], rival))
 
 
-def test_without_one_address_none_is_served(tmp_path: Path) -> None:
+def test_one_failed_listener_closes_all_listeners(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.create_server(("", 0)) as free:
         port = free.getsockname()[1]
         free.close()
@@ -106,6 +108,6 @@ def test_without_one_address_none_is_served(tmp_path: Path) -> None:
             assert process.wait() == 1
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection(("127.0.0.1", port))
-    # The data folder was let go.
+    # The data directory's lock was released.
     with broker_process(tmp_path) as process:
         assert not process.failed

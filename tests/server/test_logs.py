@@ -16,7 +16,7 @@ from amqbroker.server import logs
 
 @pytest.fixture(autouse=True)
 def _unconfigured() -> Iterator[None]:
-    """Leave the logger as it was."""
+    """Restore the logger's configuration after the test."""
     logger = logging.getLogger(logs.ROOT_LOGGER)
     before = (list(logger.handlers), logger.level, logger.propagate)
     yield
@@ -29,7 +29,7 @@ def configured(log_format: str, level: str = "info") -> tuple[io.StringIO, loggi
     return stream, logging.getLogger("amqbroker.test")
 
 
-def test_text_is_time_level_logger_message_and_fields() -> None:
+def test_a_text_line_has_the_time_level_logger_message_and_fields() -> None:
     stream, logger = configured("text")
     logger.info("client %s", "connected", extra={"peer": "127.0.0.1:1", "user": "ann b", "n": 0})
     assert re.fullmatch(
@@ -39,7 +39,7 @@ def test_text_is_time_level_logger_message_and_fields() -> None:
     )
 
 
-def test_text_names_a_fact_once() -> None:
+def test_a_text_line_omits_fields_that_its_message_already_contains() -> None:
     stream, logger = configured("text")
     facts = {"connection": "a:1 -> b:2", "user": "ann", "vhost": "/", "channel": 1}
     logger.info("connection a:1 -> b:2 opened: user 'ann', vhost '/'", extra=facts)
@@ -53,7 +53,7 @@ def test_text_names_a_fact_once() -> None:
     ]
 
 
-def test_a_client_cannot_forge_a_line() -> None:
+def test_control_characters_are_escaped_to_prevent_log_injection() -> None:
     stream, logger = configured("text")
     logger.info("hello\nworld", extra={"user": 'a\nb\x1b[2J\u2028 "x" \\', "empty": ""})
     line = stream.getvalue()
@@ -63,7 +63,7 @@ def test_a_client_cannot_forge_a_line() -> None:
     assert 'empty=""' in line
 
 
-def test_a_traceback_stays_on_the_line() -> None:
+def test_a_traceback_is_logged_on_a_single_line() -> None:
     stream, logger = configured("text")
     try:
         raise ValueError("no")
@@ -74,7 +74,7 @@ def test_a_traceback_stays_on_the_line() -> None:
     assert "ValueError: no" in line
 
 
-def test_json_has_the_same_facts() -> None:
+def test_a_json_line_has_the_time_level_logger_message_and_fields() -> None:
     stream, logger = configured("json")
     logger.warning("client connected", extra={"peer": "127.0.0.1:1", "channels": 3})
     event = json.loads(stream.getvalue())
@@ -88,7 +88,7 @@ def test_json_has_the_same_facts() -> None:
     }
 
 
-def test_json_carries_a_traceback() -> None:
+def test_a_json_line_includes_the_traceback() -> None:
     stream, logger = configured("json")
     try:
         raise ValueError("no")
@@ -100,7 +100,7 @@ def test_json_carries_a_traceback() -> None:
 @pytest.mark.parametrize(
     ("level", "seen"), [("debug", 4), ("info", 3), ("warning", 2), ("error", 1)]
 )
-def test_the_level_decides_what_is_seen(level: str, seen: int) -> None:
+def test_the_log_level_filters_out_less_severe_events(level: str, seen: int) -> None:
     stream, logger = configured("text", level)
     for number in (logging.DEBUG, logging.INFO, logging.WARNING, logging.ERROR):
         logger.log(number, "event")
@@ -108,7 +108,7 @@ def test_the_level_decides_what_is_seen(level: str, seen: int) -> None:
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
-def test_a_line_from_the_core_looks_like_any_other(log_format: str) -> None:
+def test_core_log_lines_are_formatted_like_logger_records(log_format: str) -> None:
     stream, _ = configured(log_format)
     line = LogLine(logging.WARNING, "100% of\nuser 'ann'", {"user": "ann", "vhost": "a b"})
     logs.write_line(LogLine(logging.DEBUG, "below the level", {}))

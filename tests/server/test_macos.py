@@ -20,7 +20,7 @@ F_FULLFSYNC = 51
 
 
 class Drive:
-    """Knows the size of each file at its last full sync."""
+    """Simulates F_FULLFSYNC, and records each file's size at its last full sync."""
 
     def __init__(self):
         self.flushed = {}
@@ -48,7 +48,7 @@ def drive(monkeypatch, tmp_path):
     return made
 
 
-def test_a_confirm_follows_a_full_sync_and_ctl_reaches_a_long_path(drive, tmp_path):
+def test_confirms_use_f_fullfsync_and_ctl_works_with_a_long_socket_path(drive, tmp_path):
     folder = tmp_path / ("long" * 30)
     with broker(data_dir=str(folder)) as running:
         with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
@@ -87,7 +87,9 @@ def test_memory_is_read_without_proc():
         (20_000, sys.maxsize, 20_000),
     ],
 )
-def test_the_file_limit_stays_finite(monkeypatch, soft, hard, expected):
+def test_the_open_file_limit_is_raised_to_a_value_that_macos_accepts(
+    monkeypatch, soft, hard, expected
+):
     limits = [soft, hard]
 
     def setrlimit(_kind, wanted):

@@ -31,7 +31,9 @@ GIB = 1 << 30
 MACHINE = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
-def test_resident_memory_is_what_the_system_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_resident_memory_is_reported_or_none_if_it_cannot_be_measured(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     resident = resident_bytes()
     assert resident is not None
     assert 1024 * 1024 < resident < 8 * GIB
@@ -44,24 +46,24 @@ def test_resident_memory_is_what_the_system_says(monkeypatch: pytest.MonkeyPatch
 
 
 def cgroup_file(folder: Path, text: str) -> Path:
-    """What /proc/self/cgroup says."""
+    """Write a stand-in for /proc/self/cgroup, and return its path."""
     path = folder / "cgroup"
     path.write_text(text)
     return path
 
 
 def write(path: Path, text: str) -> None:
-    """A file, with the folders around it."""
+    """Write a file, creating its parent directories."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text)
 
 
-def test_without_cgroups_the_machine_counts(tmp_path: Path) -> None:
+def test_physical_memory_is_used_without_a_cgroup_limit(tmp_path: Path) -> None:
     assert machine_memory_bytes(tmp_path / "cgroup", tmp_path) == MACHINE
     assert machine_memory_bytes(cgroup_file(tmp_path, "0::/a\nnonsense\n"), tmp_path) == MACHINE
 
 
-def test_the_smallest_limit_around_the_process_counts(tmp_path: Path) -> None:
+def test_the_smallest_limit_of_all_enclosing_cgroups_applies(tmp_path: Path) -> None:
     root = tmp_path / "root"
     write(root / "a/b/memory.max", "max\n")
     write(root / "a/memory.max", "1000000\n")
@@ -69,21 +71,21 @@ def test_the_smallest_limit_around_the_process_counts(tmp_path: Path) -> None:
     assert machine_memory_bytes(cgroup_file(tmp_path, "0::/a/b\n"), root) == 1_000_000
 
 
-def test_cgroups_of_version_1(tmp_path: Path) -> None:
+def test_a_cgroup_v1_memory_limit_is_detected(tmp_path: Path) -> None:
     root = tmp_path / "root"
     write(root / "memory/a/memory.limit_in_bytes", "3000000\n")
     text = "9:cpu,memory:/a\n3:cpuset:/b\n0::/\n"
     assert machine_memory_bytes(cgroup_file(tmp_path, text), root) == 3_000_000
 
 
-def test_in_a_container_the_root_is_its_own(tmp_path: Path) -> None:
+def test_the_root_cgroup_limit_applies_inside_a_container(tmp_path: Path) -> None:
     root = tmp_path / "root"
     write(root / "memory.max", "4000000\n")
     text = "0::/system.slice/docker-1.scope\n"
     assert machine_memory_bytes(cgroup_file(tmp_path, text), root) == 4_000_000
 
 
-def test_a_limit_beyond_the_machine_is_none(tmp_path: Path) -> None:
+def test_a_cgroup_limit_above_physical_memory_is_ignored(tmp_path: Path) -> None:
     write(tmp_path / "root/memory/memory.limit_in_bytes", "9223372036854771712\n")
     text = "9:memory:/\n"
     assert machine_memory_bytes(cgroup_file(tmp_path, text), tmp_path / "root") == MACHINE
@@ -92,7 +94,7 @@ def test_a_limit_beyond_the_machine_is_none(tmp_path: Path) -> None:
 # Limits.
 
 
-def test_the_defaults_are_rabbitmqs() -> None:
+def test_the_default_resource_limits_match_rabbitmq() -> None:
     limits = ResourceLimits(Config(), 10 * GIB)
     assert limits.memory_bytes_max == 4 * GIB
     assert limits.disk_free_bytes_min == 50_000_000
@@ -104,14 +106,16 @@ def test_the_disk_limit_may_be_relative_to_memory() -> None:
     assert ResourceLimits(config, 10 * GIB).disk_free_bytes_min == 15 * GIB
 
 
-def test_queues_go_to_disk_long_before_the_watermark(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_queue_memory_limit_is_capped_at_half_the_high_watermark(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     config = Config(memory=Memory(high_watermark=Amount(100 * 1024**2)))
     with caplog.at_level(logging.WARNING):
         assert ResourceLimits(config, GIB).queue_bytes_max == 50 * 1024**2
     assert "memory.queue_bytes_max is 134217728 bytes, too close" in caplog.text
 
 
-def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCaptureFixture) -> None:
+def test_the_high_watermark_is_capped_at_physical_memory(caplog: pytest.LogCaptureFixture) -> None:
     config = Config(memory=Memory(high_watermark=Amount(GIB)))
     with caplog.at_level(logging.WARNING):
         assert ResourceLimits(config, GIB // 2).memory_bytes_max == GIB // 2
@@ -121,17 +125,17 @@ def test_a_watermark_beyond_the_machine_is_the_machine(caplog: pytest.LogCapture
     )
 
 
-# Memory that is free.
+# Returning free heap memory to the operating system.
 
 
-def test_memory_is_asked_back_when_it_is_much_and_not_twice_in_vain() -> None:
+def test_a_heap_trim_is_due_only_after_enough_new_memory_is_free() -> None:
     trimming = TrimPolicy()
     assert not trimming.is_due(TRIM_BYTES - 1, 0)
     assert trimming.is_due(TRIM_BYTES, 0)
     trimming.record_trim(TRIM_BYTES)
     assert not any(trimming.is_due(2 * TRIM_BYTES - 1, 0) for _ in range(3 * TRIM_INTERVALS))
     assert trimming.is_due(2 * TRIM_BYTES, 0)
-    # Not too often, whatever there is.
+    # Trims are rate-limited, however much memory is free.
     trimming.record_trim(0)
     assert [trimming.is_due(GIB, 0) for _ in range(TRIM_INTERVALS)] == [
         *[False] * (TRIM_INTERVALS - 1),
@@ -139,12 +143,12 @@ def test_memory_is_asked_back_when_it_is_much_and_not_twice_in_vain() -> None:
     ]
 
 
-def test_of_a_large_heap_a_share_is_worth_looking_for() -> None:
+def test_the_trim_threshold_grows_with_the_heap_size() -> None:
     assert not TrimPolicy().is_due(GIB // TRIM_DIVISOR - 1, GIB)
     assert TrimPolicy().is_due(GIB // TRIM_DIVISOR, GIB)
 
 
-def test_what_was_kept_and_went_by_itself_is_asked_back_when_it_is_there_again() -> None:
+def test_the_trim_baseline_drops_when_untrimmable_memory_is_released() -> None:
     trimming = TrimPolicy()
     assert trimming.is_due(GIB, 0)
     trimming.record_trim(GIB)
@@ -152,7 +156,7 @@ def test_what_was_kept_and_went_by_itself_is_asked_back_when_it_is_there_again()
     assert trimming.is_due(TRIM_BYTES, 0)
 
 
-# A broker that measures itself.
+# Alarms from real measurements.
 
 
 @pytest.mark.parametrize(
@@ -162,7 +166,7 @@ def test_what_was_kept_and_went_by_itself_is_asked_back_when_it_is_there_again()
         ({"disk": {"free_limit": "1000000GB"}}, "low on disk"),
     ],
 )
-def test_what_is_short_blocks_publishers(
+def test_low_memory_or_disk_space_blocks_publishers(
     tmp_path: Path, settings: dict[str, object], reason: str
 ) -> None:
     with broker_process(tmp_path, **settings) as process:

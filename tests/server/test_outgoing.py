@@ -54,7 +54,7 @@ def _without_shovel(broker):
     thread.call(lambda: thread.runner.administer(lambda b: clear_parameter(b, "/", "shovel", "s")))
 
 
-def test_messages_pass_through_tcp_and_tls(broker, authority, tmp_path):
+def test_a_shovel_moves_messages_over_tcp_and_tls(broker, authority, tmp_path):
     (tmp_path / "password").write_text("s3cret\n")
     certificate, key = authority.issue("maker")
     source = f"amqp://maker@localhost:{broker.port}?password_file={tmp_path}/password"
@@ -63,7 +63,7 @@ def test_messages_pass_through_tcp_and_tls(broker, authority, tmp_path):
         f"&certfile={certificate}&keyfile={key}&auth_mechanism=external"
     )
     assert outcome(broker, src_uri=source, dest_uri=destination) == ("running", "")
-    # Together they are larger than the window.
+    # The total size exceeds the shovel's window.
     bodies = [bytes([number]) * 3_000_000 for number in range(5)]
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
@@ -101,6 +101,6 @@ def test_connection_failures_are_explained(broker, authority, uri, reason):
     assert "s3cret" not in actual
 
 
-def test_the_resolved_address_of_a_policymakers_host_is_checked(broker):
+def test_a_policymakers_shovel_is_checked_against_links_allowed_after_dns(broker):
     uri = f"amqp://maker:s3cret@localhost:{broker.port}"
     assert "it is not in links.allowed" in outcome(broker, "maker", dest_uri=uri)[1]

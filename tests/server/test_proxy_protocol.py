@@ -44,7 +44,7 @@ def read(data, step=1 << 20):
     ],
     ids=["v1", "v2", "v2-largest", "v1-ipv6", "v2-mapped", "unknown", "local"],
 )
-def test_exactly_the_header_is_consumed(header, name, step):
+def test_reading_a_header_consumes_no_bytes_after_it(header, name, step):
     peer, rest = read(header + b"AMQP", step)
     assert (str(peer), peer.load_balancer, rest) == (name, "127.0.0.1", b"AMQP")
 
@@ -69,7 +69,7 @@ def test_an_invalid_header_is_refused(data, problem):
         read(data)
 
 
-def test_a_truncated_header_is_a_disconnect():
+def test_a_truncated_header_is_treated_as_a_disconnect():
     with pytest.raises(ConnectionResetError):
         read(version_2("203.0.113.7")[:-1])
 

@@ -35,7 +35,7 @@ from tests.support.transports import SocketTransport
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
-def test_the_journal_confirms_what_it_has_written(amqp_broker: Broker) -> None:
+def test_persistent_publishes_are_confirmed_and_retrievable_in_order(amqp_broker: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_broker.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q", durable=True)
@@ -47,12 +47,12 @@ def test_the_journal_confirms_what_it_has_written(amqp_broker: Broker) -> None:
 
 
 @pytest.mark.amqp_broker(limits={"handshake_timeout_s": 1})
-def test_the_clock_ends_a_handshake_that_does_not_go_on(amqp_broker: Broker) -> None:
+def test_an_idle_connection_is_closed_after_the_handshake_timeout(amqp_broker: Broker) -> None:
     with socket.create_connection((amqp_broker.host, amqp_broker.port), timeout=30) as client:
         assert client.recv(1) == b""
 
 
-def test_a_wrong_password_is_refused_and_a_right_one_is_not(amqp_broker: Broker) -> None:
+def test_only_the_correct_password_is_accepted(amqp_broker: Broker) -> None:
     parameters = pika.URLParameters(amqp_broker.url)
     parameters.credentials = pika.PlainCredentials("guest", "wrong")
     with pytest.raises(ProbableAuthenticationError):
@@ -60,7 +60,7 @@ def test_a_wrong_password_is_refused_and_a_right_one_is_not(amqp_broker: Broker)
     pika.BlockingConnection(pika.URLParameters(amqp_broker.url)).close()
 
 
-def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None:
+def test_a_batch_that_completes_after_the_runner_aborts_is_ignored() -> None:
     node = MemoryNode()
     written: list[runner.WriteCallback] = []
 
@@ -81,7 +81,7 @@ def test_a_batch_that_is_written_when_the_node_is_gone_troubles_nobody() -> None
 @pytest.mark.parametrize(
     ("has_backlog", "bursts", "turns"), [(False, 2, 1), (True, 2, 3), (True, 9, 4)]
 )
-def test_a_burst_for_a_backlog_postpones_the_batch_briefly(
+def test_a_burst_into_a_growing_backlog_briefly_postpones_the_batch(
     has_backlog: bool, bursts: int, turns: int
 ) -> None:
     """The batch starts once the input pauses, or has reached the size of one socket read."""
@@ -149,32 +149,31 @@ class Peers:
         self._transports: list[SocketTransport] = []
 
     def raw(self) -> Peer:
-        """A connected peer that has not sent a byte."""
+        """Return a connected peer that has sent nothing yet."""
         self._transports.append(SocketTransport(self._broker.host, self._broker.port))
         return Peer(self._transports[-1])
 
     def connect(self) -> Peer:
-        """A peer with an open connection."""
+        """Return a peer that has completed the handshake."""
         peer = self.raw()
         peer.handshake()
         return peer
 
     def close(self) -> None:
-        """Drop them all."""
+        """Close all sockets."""
         for transport in self._transports:
             transport.close()
 
 
 @pytest.fixture
 def peers(amqp_broker: Broker) -> Iterator[Peers]:
-    """Clients of the broker of the test."""
     peers = Peers(amqp_broker)
     yield peers
     peers.close()
 
 
 @needs_interpreted
-def test_a_turn_that_a_thread_asked_for_starts_tasks(
+def test_a_turn_scheduled_from_a_threads_context_can_start_tasks(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where sniffio is installed, anyio marks the contexts of its threads."""
@@ -193,7 +192,7 @@ def test_a_turn_that_a_thread_asked_for_starts_tasks(
 
 
 @needs_interpreted
-def test_a_password_check_holds_up_nobody_else(
+def test_a_slow_password_check_does_not_block_other_clients(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go = threading.Event()
@@ -208,7 +207,7 @@ def test_a_password_check_holds_up_nobody_else(
     try:
         for number, peer in enumerate(logging_in):
             peer.greet()
-            # A password that was right once is not checked again.
+            # Use wrong passwords, because a correct one is cached.
             peer.log_in("guest", f"wrong {number}")
         other.declare_queue("q")
         other.publish(b"quick", key="q")
@@ -220,7 +219,7 @@ def test_a_password_check_holds_up_nobody_else(
         assert peer.expect(commands.Connection.Close).reply_code == 403
 
 
-def test_what_one_read_brings_is_one_batch_for_the_disk_and_one_confirm(
+def test_publishes_that_arrive_together_share_fsyncs_and_confirms(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     syncs: list[int] = []
@@ -250,8 +249,8 @@ def test_what_one_read_brings_is_one_batch_for_the_disk_and_one_confirm(
     assert 0 < len(syncs) < 20
 
 
-def test_a_read_that_needs_another_one_gets_it_at_once() -> None:
-    """Nothing else may happen for long."""
+def test_a_disk_read_triggered_by_another_read_starts_immediately() -> None:
+    """No other event is needed to wake the runner."""
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("dead")
@@ -283,7 +282,7 @@ def test_a_read_that_needs_another_one_gets_it_at_once() -> None:
     anyio.run(run)
 
 
-def test_a_bug_in_the_broker_ends_one_connection_and_no_other(
+def test_an_internal_error_closes_only_the_affected_connection(
     peers: Peers, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def broken(channel: object, frame: object) -> None:
@@ -299,7 +298,7 @@ def test_a_bug_in_the_broker_ends_one_connection_and_no_other(
     assert "an internal error closed a connection" in caplog.text
 
 
-def test_who_waits_for_a_broken_journal_is_told(
+def test_a_control_command_reports_a_failed_journal_write(
     amqp_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(_descriptor: int, _chunks: list[bytes]) -> int:

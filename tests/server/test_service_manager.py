@@ -13,7 +13,7 @@ from tests.support.process import broker_process
 
 
 @pytest.mark.parametrize("prefix", ["", "@"], ids=["path", "abstract"])
-def test_systemd_hears_when_the_broker_serves(tmp_path_factory, monkeypatch, prefix):
+def test_systemd_is_notified_when_the_broker_is_ready(tmp_path_factory, monkeypatch, prefix):
     folder = tmp_path_factory.mktemp("n")
     name = f"{prefix}{folder}/n"
     monkeypatch.setenv("NOTIFY_SOCKET", name)
@@ -24,7 +24,7 @@ def test_systemd_hears_when_the_broker_serves(tmp_path_factory, monkeypatch, pre
             assert manager.recv(100) == b"READY=1"
 
 
-def test_a_missing_socket_is_a_warning(tmp_path, monkeypatch, caplog):
+def test_a_missing_notify_socket_logs_a_warning(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "none"))
     notify_ready()
     assert "cannot report readiness" in caplog.text

@@ -39,7 +39,7 @@ def raw(running: Broker) -> socket.socket:
     return socket.create_connection((running.host, running.port), timeout=30)
 
 
-def test_bytes_may_come_one_by_one(running: Broker) -> None:
+def test_a_protocol_header_sent_byte_by_byte_is_accepted(running: Broker) -> None:
     with raw(running) as client:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         for byte in PROTOCOL_HEADER:
@@ -56,13 +56,13 @@ def test_a_wrong_header_is_answered_and_the_socket_closed(running: Broker) -> No
         assert client.recv(1) == b""
 
 
-def test_a_client_that_ends_without_a_word_is_let_go(running: Broker) -> None:
+def test_a_client_that_half_closes_without_sending_is_disconnected(running: Broker) -> None:
     with raw(running) as client:
         client.shutdown(socket.SHUT_WR)
         assert client.recv(1) == b""
 
 
-def test_a_reset_gives_unacked_messages_back(running: Broker) -> None:
+def test_a_tcp_reset_requeues_unacked_messages(running: Broker) -> None:
     with connected(running) as other:
         lost = connected(running)
         channel = lost.channel()
@@ -79,7 +79,7 @@ def test_a_reset_gives_unacked_messages_back(running: Broker) -> None:
         assert method.redelivered
 
 
-def test_a_client_that_does_not_read_holds_up_nobody_else(running: Broker) -> None:
+def test_a_client_that_does_not_read_does_not_block_other_clients(running: Broker) -> None:
     with connected(running) as slow, connected(running) as fast:
         channel = slow.channel()
         channel.queue_declare("q")
@@ -90,12 +90,12 @@ def test_a_client_that_does_not_read_holds_up_nobody_else(running: Broker) -> No
         for _ in range(200):
             publisher.basic_publish("", "q", bytes(100_000))
             publisher.basic_publish("", "other", b"x")
-        # What the slow one's socket and outbox do not hold waits in the queue.
+        # Messages that do not fit into the slow client's socket and outbox stay in the queue.
         assert publisher.queue_declare("q", passive=True).method.message_count > 0
         assert publisher.queue_declare("other", passive=True).method.message_count == 200
 
 
-def test_a_consumer_that_vanishes_while_messages_come_harms_nobody(running: Broker) -> None:
+def test_a_consumer_disconnect_during_delivery_loses_no_messages(running: Broker) -> None:
     with connected(running) as other:
         channel = other.channel()
         channel.queue_declare("q")
@@ -105,14 +105,14 @@ def test_a_consumer_that_vanishes_while_messages_come_harms_nobody(running: Brok
         lost = Peer(transport)
         lost.handshake()
         lost.open_channel().send(Basic.Consume(queue="q"))
-        # The broker reads the end while it delivers.
+        # The broker sees the disconnect while it is delivering.
         transport.close()
         received = [*islice(channel.consume("q", inactivity_timeout=30), 30)]
         assert [body for _, _, body in received] == [bytes(100_000)] * 30
 
 
-def test_a_worker_need_not_read_while_it_writes(running: Broker) -> None:
-    """It has more tasks on the way than its socket takes, and publishes large results."""
+def test_a_consumer_with_a_full_socket_can_still_publish(running: Broker) -> None:
+    """The worker's deliveries fill its socket while it publishes large results without reading."""
     transport = SocketTransport(running.host, running.port)
     with closing(transport._socket) as sock:
         peer = Peer(transport)
@@ -133,7 +133,7 @@ def test_a_worker_need_not_read_while_it_writes(running: Broker) -> None:
         ch.wait_ready("results", 200)
 
 
-def test_connections_leave_files_to_the_journal(tmp_path: Path) -> None:
+def test_connections_cannot_exhaust_the_file_descriptors_of_the_journal(tmp_path: Path) -> None:
     small_files = {"journal_file_size_bytes": 65_536}
     with broker_process(tmp_path, store=small_files) as process:
         ch = process.channel()

@@ -14,19 +14,19 @@ from tests.support.peer import Channel
 from tests.support.process import BrokerProcess, broker_process, wait_until
 from tests.support.transports import SocketTransport
 
-# Together more than the sockets of both sides hold.
+# In total, more bytes than the socket buffers of both sides can hold.
 BODIES = [bytes(1_000_000)] * 20
 
 
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
-    """It waits for clients for a second, and not for 30."""
+    """A broker with a send timeout of one second."""
     with broker_process(tmp_path, limits={"send_timeout_s": 1}) as process:
         yield process
 
 
 def hung_consumer(broker: BrokerProcess, watcher: Channel, heartbeat: int) -> Channel:
-    """The active consumer of the queue `q` stops to read while messages come to it."""
+    """Return the single active consumer of `q`, which has stopped reading its deliveries."""
     watcher.declare_queue("q", arguments={"x-single-active-consumer": True})
     watcher.fill("q", *BODIES)
     ch = broker.connect(heartbeat=heartbeat).open_channel()
@@ -38,7 +38,7 @@ def hung_consumer(broker: BrokerProcess, watcher: Channel, heartbeat: int) -> Ch
 
 
 def has_full_socket(broker: BrokerProcess) -> bool:
-    """Whether bytes wait for any client."""
+    """Return whether any connection has unsent output."""
     rows: list[list[object]] = []
     with ControlClient(broker.data_dir, 15) as client:
         client.ask("list_connections", {"columns": ["send_pend"]}, rows.extend)
@@ -46,13 +46,13 @@ def has_full_socket(broker: BrokerProcess) -> bool:
 
 
 def expect_all(watcher: Channel) -> None:
-    """What the other consumer held comes to this one, and its exclusive queue is gone."""
+    """Check that the hung consumer's messages are redelivered and its exclusive queue is gone."""
     assert [watcher.expect_delivery().body for _ in BODIES] == BODIES
     assert not watcher.queue_exists("own")
 
 
 def is_reset(ch: Channel) -> bool:
-    """Whether the first byte that this client sends is refused."""
+    """Return whether the broker has reset this client's socket."""
     assert isinstance(ch.peer.transport, SocketTransport)
     try:
         ch.peer.transport._socket.send(b"\x08")
@@ -70,8 +70,7 @@ def test_missed_heartbeats_end_a_connection_with_a_full_socket(tmp_path: Path) -
         assert is_reset(hung)
 
 
-def test_missed_heartbeats_end_a_connection_that_is_not_read(tmp_path: Path) -> None:
-    """An alarm is on all the time."""
+def test_missed_heartbeats_end_a_connection_that_is_blocked_by_an_alarm(tmp_path: Path) -> None:
     settings = {"disk": {"free_limit": 1 << 50}, "limits": {"heartbeat_s": 1}}
     with broker_process(tmp_path, **settings) as broker:
         live, hung = broker.connect(heartbeat=1), broker.connect(heartbeat=1)
@@ -88,7 +87,7 @@ def test_missed_heartbeats_end_a_connection_that_is_not_read(tmp_path: Path) -> 
         assert not live.transport.closed
 
 
-def test_a_client_that_accepts_nothing_is_dropped_though_it_has_heartbeats(
+def test_a_client_that_never_reads_is_dropped_despite_its_heartbeats(
     broker: BrokerProcess,
 ) -> None:
     watcher = broker.channel()

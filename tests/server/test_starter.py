@@ -12,12 +12,12 @@ from pathlib import Path
 from tests.support.process import broker_process, wait_until
 
 
-def facts(pid: int, data_dir: Path) -> dict[str, object]:
-    """What a broker has from the process that started it, and its files outside of its folder."""
+def process_state(pid: int, data_dir: Path) -> dict[str, object]:
+    """Return the state that a broker process inherits, and its open files outside `data_dir`."""
     process = Path(f"/proc/{pid}")
     files = []
     for each in process.joinpath("fd").iterdir():
-        # Some are open for a moment only.
+        # A descriptor may close while the list is being read.
         with suppress(FileNotFoundError):
             files.append(os.readlink(each))
     return {
@@ -31,7 +31,7 @@ def facts(pid: int, data_dir: Path) -> dict[str, object]:
     }
 
 
-def test_a_forked_broker_is_like_the_command(tmp_path: Path) -> None:
+def test_a_forked_broker_has_the_same_process_state_as_a_normal_one(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "amqbroker", "--bind", "127.0.0.1:0", "--data-dir"]
     silent = {
         "AMQBROKER_MANAGEMENT_LISTENERS": "[]",
@@ -52,8 +52,8 @@ def test_a_forked_broker_is_like_the_command(tmp_path: Path) -> None:
             assert any(b" ready on " in line for line in started.stderr)
             wait_until(
                 lambda: (
-                    facts(forked.pid, tmp_path / "forked")
-                    == facts(started.pid, tmp_path / "started")
+                    process_state(forked.pid, tmp_path / "forked")
+                    == process_state(started.pid, tmp_path / "started")
                 ),
                 "both are alike",
             )
@@ -61,7 +61,7 @@ def test_a_forked_broker_is_like_the_command(tmp_path: Path) -> None:
             started.kill()
 
 
-def test_a_starter_ends_with_its_test_process() -> None:
+def test_the_fork_server_exits_with_its_test_process() -> None:
     code = "from tests.support.fork_server import starter; starter(); print(flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -69,5 +69,5 @@ def test_a_starter_ends_with_its_test_process() -> None:
         assert process.stdout is not None
         assert process.stdout.readline() == b"\n"
         process.kill()
-        # The starter has this pipe as well.
+        # The fork server holds this pipe too, so EOF means that it has exited.
         assert process.stdout.read() == b""

@@ -22,8 +22,8 @@ from amqbroker.testing import broker
 from tests.support.process import broker_process
 
 
-def test_a_start_with_too_few_files_is_one_line(tmp_path: Path) -> None:
-    """Not even the event loop can start with fewer."""
+def test_too_low_a_file_limit_fails_startup_with_a_one_line_error(tmp_path: Path) -> None:
+    """Below 12 files, even the event loop cannot start."""
     program = ["sh", "-c", 'ulimit -n 12; exec "$@"', "sh", sys.executable, "-m", "amqbroker"]
     ended = subprocess.run(
         [*program, "--data-dir", str(tmp_path), "--bind", "127.0.0.1:0"],
@@ -38,7 +38,7 @@ def test_a_start_with_too_few_files_is_one_line(tmp_path: Path) -> None:
     )
 
 
-def test_a_start_that_fails_is_one_line(tmp_path: Path) -> None:
+def test_an_address_in_use_fails_startup_with_a_one_line_error(tmp_path: Path) -> None:
     program = [sys.executable, "-m", "amqbroker", "--data-dir", str(tmp_path)]
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -51,10 +51,10 @@ def test_a_start_that_fails_is_one_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", [None, "{", '{"queues": [{"name": "q", "vhost": "none"}]}'])
-def test_definitions_that_cannot_be_imported_are_a_wrong_configuration(
+def test_an_invalid_definitions_file_exits_with_the_config_error_status(
     tmp_path: Path, text: str | None
 ) -> None:
-    """Another start would fail alike: systemd is told not to try."""
+    """A restart would fail too, and status 2 tells systemd not to try."""
     definitions, file = tmp_path / "definitions.json", tmp_path / "amqbroker.yaml"
     if text is not None:
         definitions.write_text(text)
@@ -68,7 +68,7 @@ def test_definitions_that_cannot_be_imported_are_a_wrong_configuration(
         assert line.startswith(f"amqbroker: {definitions}: ")
 
 
-def test_every_listener_takes_clients() -> None:
+def test_a_broker_starts_with_several_listeners() -> None:
     with broker(listeners=["127.0.0.1:0", "127.0.0.2:0"]) as running:
         pika.BlockingConnection(pika.URLParameters(running.url)).close()
         assert [str(listener) for listener in running.config.listeners] == [
@@ -77,7 +77,7 @@ def test_every_listener_takes_clients() -> None:
         ]
 
 
-def test_a_stop_tells_clients_320() -> None:
+def test_shutdown_closes_connections_with_320() -> None:
     with ThreadPoolExecutor(1) as thread:
         with broker() as running:
             connection = pika.BlockingConnection(pika.URLParameters(running.url))
@@ -87,7 +87,7 @@ def test_a_stop_tells_clients_320() -> None:
     assert caught.value.reply_code == 320
 
 
-def test_a_data_folder_serves_one_broker(tmp_path: Path) -> None:
+def test_a_second_broker_cannot_use_the_same_data_directory(tmp_path: Path) -> None:
     folder = str(tmp_path)
     with (
         broker(data_dir=folder),
@@ -97,7 +97,7 @@ def test_a_data_folder_serves_one_broker(tmp_path: Path) -> None:
         pass
 
 
-def test_a_start_that_fails_lets_the_data_folder_go(tmp_path: Path) -> None:
+def test_a_failed_startup_releases_the_data_directory_lock(tmp_path: Path) -> None:
     with broker() as running:
         taken = f"127.0.0.1:{running.port}"
         with (
@@ -110,20 +110,22 @@ def test_a_start_that_fails_lets_the_data_folder_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_is_a_clean_stop(tmp_path: Path, number: signal.Signals) -> None:
+def test_sigterm_and_sigint_shut_the_broker_down_cleanly(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     command = [sys.executable, "-m", "amqbroker", "--bind", "127.0.0.1:0"]
     with subprocess.Popen(
         [*command, "--data-dir", str(tmp_path)], stderr=subprocess.PIPE, text=True
     ) as process:
         assert process.stderr is not None
-        # Before that it may say that another broker has the port of the HTTP API.
+        # An earlier line may report that the HTTP API's port is in use.
         assert any(" ready on 127.0.0.1:" in line for line in process.stderr)
         process.send_signal(number)
         assert process.stderr.read().rstrip().endswith("stopped")
         assert process.wait() == 0
 
 
-def test_the_ready_line_says_where_and_after_how_long(
+def test_the_ready_line_shows_the_address_startup_time_and_data_directory(
     tmp_path: Path, record_property: Callable[[str, object], None]
 ) -> None:
     with broker_process(tmp_path) as process:
@@ -133,7 +135,7 @@ def test_the_ready_line_says_where_and_after_how_long(
         record_property("start_s", f"{process.start_s:.2f}")
 
 
-def test_every_file_that_the_system_allows_is_used(tmp_path: Path) -> None:
+def test_the_open_file_limit_is_raised_to_the_hard_limit(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         limits = Path(f"/proc/{process.pid}/limits").read_text()
         files = re.search(r"Max open files +(\d+) +(\d+)", limits)
@@ -141,7 +143,7 @@ def test_every_file_that_the_system_allows_is_used(tmp_path: Path) -> None:
         assert files[1] == files[2]
 
 
-def test_what_a_crash_left_is_one_warning(tmp_path: Path) -> None:
+def test_a_torn_journal_tail_is_logged_only_on_the_first_restart(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         ch = process.channel()
         ch.declare_queue("q", durable=True)

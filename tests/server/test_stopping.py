@@ -17,7 +17,7 @@ both_signals = pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT]
 
 
 @both_signals
-def test_clients_are_told_and_what_was_confirmed_is_kept(
+def test_shutdown_notifies_clients_and_keeps_confirmed_messages(
     tmp_path: Path, number: signal.Signals
 ) -> None:
     with broker_process(tmp_path) as process:
@@ -44,7 +44,7 @@ def test_clients_are_told_and_what_was_confirmed_is_kept(
         ch = process.channel()
         messages = [ch.must_get("q") for _ in range(3)]
         assert [message.body for message in messages] == [b"2", b"3", b"4"]
-        # A clean stop remembers who was delivered before.
+        # A clean shutdown records exactly which messages were delivered.
         assert [message.redelivered for message in messages] == [True, False, False]
 
 
@@ -57,7 +57,9 @@ def test_an_idle_broker_stops_at_once(tmp_path: Path, number: signal.Signals) ->
 
 
 @both_signals
-def test_a_second_signal_does_no_harm(tmp_path: Path, number: signal.Signals) -> None:
+def test_a_second_signal_does_not_interrupt_the_shutdown(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     with broker_process(tmp_path) as process:
         ch = process.channel()
         ch.declare_queue("q", durable=True)
@@ -65,7 +67,7 @@ def test_a_second_signal_does_no_harm(tmp_path: Path, number: signal.Signals) ->
         ch.publish(b"1", key="q", properties=PERSISTENT)
         ch.expect_confirms(1)
         process.send_signal(number)
-        # This client does not answer, so that the stop takes its time.
+        # This client never sends close-ok, which prolongs the shutdown.
         ch.peer.expect(commands.Connection.Close)
         process.send_signal(number)
         assert process.wait() == 0
@@ -74,7 +76,7 @@ def test_a_second_signal_does_no_harm(tmp_path: Path, number: signal.Signals) ->
         assert process.channel().get_bodies("q") == [b"1"]
 
 
-def test_clients_that_do_not_answer_or_read_hold_it_up_for_seconds_only(tmp_path: Path) -> None:
+def test_unresponsive_clients_delay_shutdown_by_only_a_few_seconds(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         silent = process.channel()
         silent.declare_queue("q")
@@ -93,7 +95,7 @@ def test_clients_that_do_not_answer_or_read_hold_it_up_for_seconds_only(tmp_path
         assert not process.find_log("ERROR|Traceback")
 
 
-def test_new_clients_are_not_accepted_while_it_stops(tmp_path: Path) -> None:
+def test_new_connections_are_refused_during_shutdown(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         ch = process.channel()
         process.send_signal(signal.SIGTERM)
@@ -104,7 +106,7 @@ def test_new_clients_are_not_accepted_while_it_stops(tmp_path: Path) -> None:
         assert process.wait() == 0
 
 
-def test_a_port_in_use_is_named(tmp_path: Path) -> None:
+def test_a_port_in_use_is_named_in_the_startup_error(tmp_path: Path) -> None:
     with broker_process(tmp_path / "one") as first:
         address = f"127.0.0.1:{first.port}"
         with broker_process(tmp_path / "two", listeners=[address]) as second:

@@ -11,7 +11,7 @@ from amqbroker.server.tasks import start
 
 
 class Compiled:
-    """What a call of a compiled `async def` returns, as far as `await` sees it."""
+    """An awaitable like the one that a mypyc-compiled `async def` returns."""
 
     def __init__(self, done: list[str], name: str) -> None:
         self._done = done
@@ -22,7 +22,7 @@ class Compiled:
         self._done.append(self._name)
 
 
-def test_a_task_of_a_compiled_function() -> None:
+def test_a_compiled_async_function_can_be_started_as_a_task() -> None:
     done: list[str] = []
 
     async def run() -> None:

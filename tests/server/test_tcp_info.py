@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tell
 
 
 async def connect() -> tuple[asyncio.Transport, socket.socket]:
-    """The broker's side of a connection, which is not read, and the client's."""
+    """Return the broker's transport, with reading paused, and the client's socket."""
     client = socket.socket()
     with socket.create_server(("127.0.0.1", 0)) as listening:
         client.connect(listening.getsockname())
@@ -26,13 +26,13 @@ async def connect() -> tuple[asyncio.Transport, socket.socket]:
 
 
 def grow_silent(transport: asyncio.Transport) -> float:
-    """Wait until the client was not heard for a moment; for how long."""
+    """Wait until the client has been idle for 50 ms, and return the idle time."""
     while (silence := tcp_info.seconds_since_activity(transport)) < 0.05:
         pass
     return silence
 
 
-def test_a_client_is_heard_though_it_is_not_read() -> None:
+def test_client_activity_is_detected_while_reading_is_paused() -> None:
     async def run() -> None:
         transport, client = await connect()
         with client:
@@ -45,7 +45,7 @@ def test_a_client_is_heard_though_it_is_not_read() -> None:
 
 
 @pytest.mark.parametrize("unread", [100, tcp_info.UNREAD_BYTES_THRESHOLD])
-def test_a_client_that_may_be_unable_to_send_is_heard_by_its_system(unread: int) -> None:
+def test_tcp_acks_count_as_activity_if_the_client_may_be_unable_to_send(unread: int) -> None:
     async def run() -> None:
         transport, client = await connect()
         with client:
@@ -59,7 +59,7 @@ def test_a_client_that_may_be_unable_to_send_is_heard_by_its_system(unread: int)
     asyncio.run(run())
 
 
-def test_what_a_client_accepts_is_counted() -> None:
+def test_acknowledged_and_unsent_output_is_reported() -> None:
     async def run() -> None:
         transport, client = await connect()
         with client:

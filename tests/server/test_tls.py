@@ -34,7 +34,7 @@ def problems(**settings: object) -> list[tuple[str, str]]:
     return caught.value.problems
 
 
-def test_the_defaults_are_modern(authority: Authority) -> None:
+def test_the_default_context_requires_tls_1_2_and_standard_ciphers(authority: Authority) -> None:
     context = make_context(Tls(*authority.issue("broker")))
     assert context.minimum_version == ssl.TLSVersion.TLSv1_2
     assert context.verify_mode == ssl.CERT_NONE
@@ -42,7 +42,7 @@ def test_the_defaults_are_modern(authority: Authority) -> None:
     assert context.get_ciphers() == usual.get_ciphers()
 
 
-def test_every_setting_counts(authority: Authority) -> None:
+def test_every_tls_setting_is_applied_to_the_context(authority: Authority) -> None:
     certificate, key = authority.issue("broker")
     context = make_context(
         Tls(
@@ -75,7 +75,9 @@ def test_the_key_may_be_in_the_certificates_file(authority: Authority, tmp_path:
     ]
 
 
-def test_files_that_are_not_there_are_told_at_once(authority: Authority, tmp_path: Path) -> None:
+def test_all_invalid_tls_settings_are_reported_together(
+    authority: Authority, tmp_path: Path
+) -> None:
     none = str(tmp_path / "none.pem")
     assert problems(
         certificate=none,
@@ -95,7 +97,7 @@ def test_files_that_are_not_there_are_told_at_once(authority: Authority, tmp_pat
     ]
 
 
-def test_a_key_of_another_certificate_is_named(authority: Authority) -> None:
+def test_a_key_that_does_not_match_the_certificate_is_reported(authority: Authority) -> None:
     certificate, _ = authority.issue("broker")
     _, key = authority.issue("other")
     text = f"{key} is not the key of the certificate in {certificate}"
@@ -121,7 +123,9 @@ def test_an_encrypted_key_needs_its_password(authority: Authority) -> None:
     ]
 
 
-def test_damaged_files_are_named(authority: Authority, tmp_path: Path) -> None:
+def test_damaged_certificate_files_are_named_in_the_error(
+    authority: Authority, tmp_path: Path
+) -> None:
     certificate, key = authority.issue("broker")
     damaged = tmp_path / "damaged.pem"
     damaged.write_text("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
@@ -138,7 +142,7 @@ def test_damaged_files_are_named(authority: Authority, tmp_path: Path) -> None:
     assert text.startswith(f"OpenSSL cannot use {damaged}: ")
 
 
-def test_dates_are_read_and_shown(authority: Authority) -> None:
+def test_certificate_validity_periods_are_parsed_and_formatted(authority: Authority) -> None:
     certificate, _ = authority.issue("broker", expired=True)
     ((since, until),) = validity_periods(Path(certificate).read_text())
     assert since < until == PAST
@@ -147,7 +151,7 @@ def test_dates_are_read_and_shown(authority: Authority) -> None:
     assert validity_periods(Path(authority.file).read_text())[0][1] > datetime.now(UTC)
 
 
-def test_a_certificate_that_is_out_of_date_is_a_warning(
+def test_an_expired_certificate_logs_a_warning(
     authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.INFO, "amqbroker"):
@@ -174,7 +178,7 @@ def test_a_broker_with_an_expired_certificate_starts(authority: Authority, tmp_p
         started.connect(None).close()
 
 
-def test_a_start_with_bad_files_fails(tmp_path: Path) -> None:
+def test_an_unreadable_certificate_prevents_startup(tmp_path: Path) -> None:
     with (
         pytest.raises(StartError, match=r"tls\.certificate: /none cannot be read"),
         broker(tls_listeners=["127.0.0.1:0"], tls={"certificate": "/none"}),
@@ -182,12 +186,12 @@ def test_a_start_with_bad_files_fails(tmp_path: Path) -> None:
         pass
 
 
-def test_a_broker_may_have_tls_only(authority: Authority) -> None:
+def test_a_broker_can_run_with_only_tls_listeners(authority: Authority) -> None:
     with broker(listeners=[], tls_listeners=["127.0.0.1:0"], tls=authority.tls()) as started:
         assert started.port == started.tls_port != 0
 
 
-def test_a_tls_address_that_is_taken_is_named(authority: Authority) -> None:
+def test_a_tls_address_in_use_is_named_in_the_startup_error(authority: Authority) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with (
@@ -197,14 +201,16 @@ def test_a_tls_address_that_is_taken_is_named(authority: Authority) -> None:
             pass
 
 
-def hang_up(process: BrokerProcess, expected: str) -> str:
-    """Send SIGHUP; the line that follows."""
+def send_sighup(process: BrokerProcess, expected: str) -> str:
+    """Send SIGHUP, and return the next log line that matches `expected`."""
     start = len(process.lines)
     process.send_signal(signal.SIGHUP)
     return process.expect_log(expected, start)
 
 
-def test_new_certificates_on_sighup(authority: Authority, tmp_path: Path) -> None:
+def test_sighup_reloads_valid_certificates_and_rejects_invalid_ones(
+    authority: Authority, tmp_path: Path
+) -> None:
     certificate, key = authority.issue("broker")
     tls = {"certificate": certificate, "key": key}
     with broker_process(tmp_path / "data", tls_listeners=["127.0.0.1:0"], tls=tls) as process:
@@ -213,30 +219,32 @@ def test_new_certificates_on_sighup(authority: Authority, tmp_path: Path) -> Non
         with authority.client().wrap_socket(raw, server_hostname="localhost") as before:
             authority.issue("broker")
             assert serial_of(process.tls_port, authority) == first
-            hang_up(process, "INFO .* TLS certificates reloaded")
+            send_sighup(process, "INFO .* TLS certificates reloaded")
             second = serial_of(process.tls_port, authority)
             assert second != first
-            # What was open goes on.
+            # Existing connections stay open.
             before.sendall(b"AMQP\x00\x00\x09\x01")
             assert before.recv(1) == b"\x01"
 
         shutil.copy(key, tmp_path / "good.key")
         os.truncate(key, 0)
-        line = hang_up(process, "ERROR .* TLS certificates not reloaded, the old ones stay in use")
+        line = send_sighup(
+            process, "ERROR .* TLS certificates not reloaded, the old ones stay in use"
+        )
         assert f"tls.key: {key} does not contain a private key" in line
         assert serial_of(process.tls_port, authority) == second
 
         shutil.copy(authority.issue("other")[1], key)
-        line = hang_up(process, "ERROR .* TLS certificates not reloaded")
+        line = send_sighup(process, "ERROR .* TLS certificates not reloaded")
         assert f"tls.key: {key} is not the key of the certificate in {certificate}" in line
         assert serial_of(process.tls_port, authority) == second
 
         shutil.copy(tmp_path / "good.key", key)
-        hang_up(process, "INFO .* TLS certificates reloaded")
+        send_sighup(process, "INFO .* TLS certificates reloaded")
         assert serial_of(process.tls_port, authority) == second
 
 
-def test_a_new_authority_on_sighup(authority: Authority, tmp_path: Path) -> None:
+def test_sighup_reloads_the_trusted_ca_certificates(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path, "other")
     accepted = tmp_path / "accepted.pem"
     shutil.copy(authority.file, accepted)
@@ -256,11 +264,11 @@ def test_a_new_authority_on_sighup(authority: Authority, tmp_path: Path) -> None
 
         assert (is_let_in(ann), is_let_in(bob)) == (True, False)
         shutil.copy(other.file, accepted)
-        hang_up(process, "INFO .* TLS certificates reloaded")
+        send_sighup(process, "INFO .* TLS certificates reloaded")
         assert (is_let_in(ann), is_let_in(bob)) == (False, True)
 
 
-def test_sighup_without_tls_does_no_harm(tmp_path: Path) -> None:
+def test_sighup_without_tls_leaves_the_broker_running(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
-        hang_up(process, "not read from a file: reloading only the certificates")
+        send_sighup(process, "not read from a file: reloading only the certificates")
         process.connect().close()

@@ -30,8 +30,8 @@ def loop(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def works(connection: pika.BlockingConnection) -> None:
-    """Messages pass, the largest ones too, and the end is a clean one."""
+def check_round_trip(connection: pika.BlockingConnection) -> None:
+    """Check that small and large messages round-trip, and close the connection cleanly."""
     channel = connection.channel()
     queue = channel.queue_declare("", exclusive=True).method.queue
     channel.confirm_delivery()
@@ -43,24 +43,26 @@ def works(connection: pika.BlockingConnection) -> None:
 
 
 def still_serves(broker: Running, authority: Authority) -> None:
-    """Nothing that happened before did harm."""
+    """Check that the broker still accepts plain and TLS connections."""
     broker.connect(None).close()
     broker.connect(authority.client()).close()
 
 
 @pytest.mark.parametrize("version", ["TLSv1_2", "TLSv1_3"])
-def test_a_client_with_tls(loop: str, version: str, authority: Authority, tmp_path: Path) -> None:
+def test_a_client_can_publish_and_get_over_tls_1_2_and_1_3(
+    loop: str, version: str, authority: Authority, tmp_path: Path
+) -> None:
     context = authority.client()
     context.minimum_version = context.maximum_version = ssl.TLSVersion[version]
     with running(loop, tmp_path, tls=authority.tls()) as broker:
-        works(broker.connect(context))
+        check_round_trip(broker.connect(context))
         line = broker.expect_log(" opened: user 'guest'")
         assert f", {version.replace('_', '.')} with " in line
         assert broker.expect_log("closed by the client")
 
 
 def test_no_session_ticket_is_sent(loop: str, authority: Authority, tmp_path: Path) -> None:
-    """Java's NIO clients take one that comes before the first frame for the connection's end."""
+    """Java's NIO clients mistake a ticket before the first frame for the end of the stream."""
     context = authority.client()
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     with running(loop, tmp_path, tls=authority.tls()) as broker:
@@ -72,10 +74,10 @@ def test_no_session_ticket_is_sent(loop: str, authority: Authority, tmp_path: Pa
             assert not client.session.has_ticket
 
 
-def test_a_client_of_an_ordinary_private_authority(
+def test_a_client_certificate_from_a_minimal_private_ca_is_accepted(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
-    """Python 3.13 is stricter by default, and would refuse it."""
+    """The strict X.509 checks that Python 3.13 enables by default would reject it."""
     plain = PlainAuthority(tmp_path)
     tls = authority.tls(
         client_certificates="required", ca_certificates=plain.file, mechanisms=["EXTERNAL"]
@@ -85,7 +87,7 @@ def test_a_client_of_an_ordinary_private_authority(
         broker.connect(ann, ExternalCredentials()).close()
 
 
-def test_an_authority_may_be_accepted_without_its_root(
+def test_an_intermediate_ca_can_be_trusted_without_its_root(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     below = Authority(tmp_path, "below", authority)
@@ -95,7 +97,7 @@ def test_an_authority_may_be_accepted_without_its_root(
         refused(broker, authority.client(authority.issue("bob")))
 
 
-def test_the_header_may_come_with_the_last_bytes_of_the_handshake(
+def test_the_amqp_header_may_arrive_with_the_end_of_the_tls_handshake(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -122,7 +124,7 @@ def test_the_header_may_come_with_the_last_bytes_of_the_handshake(
         assert (answer[:1], answer[7:11]) == (b"\x01", b"\x00\x0a\x00\x0a")
 
 
-def test_a_client_that_closes_tls_behind_its_last_word_gets_the_answer(
+def test_data_sent_just_before_a_tls_close_notify_is_processed(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
@@ -135,17 +137,21 @@ def test_a_client_that_closes_tls_behind_its_last_word_gets_the_answer(
         still_serves(broker, authority)
 
 
-def test_the_certificate_is_the_user(loop: str, authority: Authority, tmp_path: Path) -> None:
+def test_external_logs_in_the_user_named_in_the_certificate(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     tls = authority.tls(
         client_certificates="required", ca_certificates=authority.file, mechanisms=["EXTERNAL"]
     )
     with running(loop, tmp_path, tls=tls, users=[GUEST, ANN]) as broker:
-        works(broker.connect(authority.client(authority.issue("ann")), ExternalCredentials()))
+        check_round_trip(
+            broker.connect(authority.client(authority.issue("ann")), ExternalCredentials())
+        )
         broker.expect_log(" opened: user 'ann'")
         with pytest.raises(ProbableAuthenticationError):
             broker.connect(authority.client(authority.issue("bob")), ExternalCredentials())
         broker.expect_log("login with EXTERNAL refused: user 'bob' does not exist")
-        # guest may come from this machine, and needs no password here.
+        # `guest` may log in from loopback, and needs no password with a certificate.
         broker.connect(authority.client(authority.issue("guest")), ExternalCredentials()).close()
         with pytest.raises(AMQPError):
             broker.connect(authority.client(authority.issue("eve")))
@@ -169,7 +175,7 @@ def test_passwordless_user_cannot_log_in_with_a_password(
     ("kind", "identity"),
     [("dns", "ann"), ("email", "ann@example.org"), ("common_name", "ann")],
 )
-def test_the_name_is_the_one_that_the_configuration_says(
+def test_certificate_name_selects_the_field_that_identifies_the_user(
     kind: str, identity: str, authority: Authority, tmp_path: Path
 ) -> None:
     tls = authority.tls(
@@ -187,7 +193,9 @@ def test_the_name_is_the_one_that_the_configuration_says(
             broker.connect(authority.client(wrong), ExternalCredentials())
 
 
-def test_the_whole_name_may_be_the_users(loop: str, authority: Authority, tmp_path: Path) -> None:
+def test_the_distinguished_name_can_be_the_user_name(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     plain = PlainAuthority(tmp_path)
     tls = authority.tls(
         client_certificates="required",
@@ -205,7 +213,7 @@ def test_the_whole_name_may_be_the_users(loop: str, authority: Authority, tmp_pa
 
 
 def mechanisms(broker: Running, context: ssl.SSLContext | None, port: int | None = None) -> bytes:
-    """The mechanisms that are offered."""
+    """Return the SASL mechanisms that the broker offers."""
     usual = broker.port if context is None else broker.tls_port
     raw = socket.create_connection(("127.0.0.1", usual if port is None else port), timeout=30)
     client = raw if context is None else context.wrap_socket(raw, server_hostname="localhost")
@@ -218,10 +226,10 @@ def mechanisms(broker: Running, context: ssl.SSLContext | None, port: int | None
     return before[before.rindex(b"\x00") + 2 :]
 
 
-def test_fact_023_external_is_for_those_who_show_a_certificate(
+def test_fact_023_external_is_offered_only_to_clients_with_a_certificate(
     authority: Authority, tmp_path: Path
 ) -> None:
-    """py-amqp would take EXTERNAL before a password wherever it is offered."""
+    """py-amqp prefers EXTERNAL to a password whenever it is offered."""
     tls = authority.tls(
         client_certificates="optional", ca_certificates=authority.file, mechanisms=EXTERNAL
     )
@@ -235,15 +243,13 @@ def test_fact_023_external_is_for_those_who_show_a_certificate(
         broker.expect_log(" opened: user 'guest'")
 
 
-def test_external_is_not_there_unless_the_configuration_says_so(
-    authority: Authority, tmp_path: Path
-) -> None:
+def test_external_is_not_offered_by_default(authority: Authority, tmp_path: Path) -> None:
     tls = authority.tls(client_certificates="required", ca_certificates=authority.file)
     with running("asyncio", tmp_path, tls=tls) as broker:
         assert mechanisms(broker, authority.client(authority.issue("guest"))) == b"PLAIN AMQPLAIN"
 
 
-def test_listeners_have_mechanisms_of_their_own(authority: Authority, tmp_path: Path) -> None:
+def test_each_listener_offers_its_own_sasl_mechanisms(authority: Authority, tmp_path: Path) -> None:
     with running(
         "asyncio",
         tmp_path,
@@ -260,7 +266,7 @@ def refused(broker: Running, context: ssl.SSLContext) -> None:
         broker.connect(context)
 
 
-def test_client_certificates_that_are_not_accepted(
+def test_untrusted_expired_and_missing_client_certificates_are_refused(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     other = Authority(tmp_path, "other")
@@ -277,7 +283,7 @@ def test_client_certificates_that_are_not_accepted(
         broker.connect(None).close()
 
 
-def test_an_optional_certificate_of_another_authority_is_refused_as_well(
+def test_an_untrusted_certificate_is_refused_even_if_certificates_are_optional(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     other = Authority(tmp_path, "other")
@@ -291,7 +297,7 @@ def test_an_optional_certificate_of_another_authority_is_refused_as_well(
 
 
 @pytest.mark.parametrize("first", [b"AMQP\x00\x00\x09\x01", b"GET / HTTP/1.1\r\n\r\n", bytes(40)])
-def test_what_is_no_tls_on_a_tls_port(
+def test_plaintext_on_a_tls_port_is_refused_and_logged(
     loop: str, first: bytes, authority: Authority, tmp_path: Path
 ) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
@@ -306,7 +312,9 @@ def test_what_is_no_tls_on_a_tls_port(
         still_serves(broker, authority)
 
 
-def test_fact_014_tls_on_a_plain_port(loop: str, authority: Authority, tmp_path: Path) -> None:
+def test_fact_014_tls_on_a_plain_port_is_refused_and_logged(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
         with pytest.raises((AMQPError, OSError)):
             broker.connect(authority.client(), port=broker.port)
@@ -314,7 +322,7 @@ def test_fact_014_tls_on_a_plain_port(loop: str, authority: Authority, tmp_path:
         still_serves(broker, authority)
 
 
-def test_a_client_that_does_not_trust_the_broker(
+def test_a_client_that_rejects_the_brokers_certificate_is_logged(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
@@ -323,7 +331,9 @@ def test_a_client_that_does_not_trust_the_broker(
         still_serves(broker, authority)
 
 
-def test_a_client_of_an_old_version(loop: str, authority: Authority, tmp_path: Path) -> None:
+def test_a_client_below_the_minimum_tls_version_is_refused(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     context = authority.client()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     with running(loop, tmp_path, tls=authority.tls(version_min="1.3")) as broker:
@@ -332,7 +342,7 @@ def test_a_client_of_an_old_version(loop: str, authority: Authority, tmp_path: P
         still_serves(broker, authority)
 
 
-def test_no_cipher_in_common(authority: Authority, tmp_path: Path) -> None:
+def test_a_client_without_a_common_cipher_is_refused(authority: Authority, tmp_path: Path) -> None:
     context = authority.client()
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers("ECDHE+CHACHA20")
@@ -341,7 +351,7 @@ def test_no_cipher_in_common(authority: Authority, tmp_path: Path) -> None:
         broker.expect_log(" refused: the client and the broker have no cipher in common")
 
 
-def test_a_client_that_says_nothing_has_a_time_limit(
+def test_a_silent_tls_client_is_dropped_after_the_handshake_timeout(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     limits = {"handshake_timeout_s": 1}
@@ -354,7 +364,9 @@ def test_a_client_that_says_nothing_has_a_time_limit(
         broker.expect_log(" refused: no TLS handshake within 1 s")
 
 
-def test_the_time_of_the_tls_handshake_counts(authority: Authority, tmp_path: Path) -> None:
+def test_the_tls_handshake_counts_towards_the_handshake_timeout(
+    authority: Authority, tmp_path: Path
+) -> None:
     limits = {"handshake_timeout_s": 2}
     with running("asyncio", tmp_path, tls=authority.tls(), limits=limits) as broker:
         started_at = time.monotonic()
@@ -369,14 +381,16 @@ def test_the_time_of_the_tls_handshake_counts(authority: Authority, tmp_path: Pa
         broker.expect_log(" refused: no connection.open within 2 s")
 
 
-def test_a_look_at_the_port_is_no_warning(loop: str, authority: Authority, tmp_path: Path) -> None:
+def test_a_tls_port_probe_is_logged_at_debug_level(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
         socket.create_connection(("127.0.0.1", broker.tls_port)).close()
         assert "DEBUG" in broker.expect_log("closed before the TLS handshake completed")
         still_serves(broker, authority)
 
 
-def test_a_stop_does_not_wait_for_handshakes(
+def test_shutdown_does_not_wait_for_pending_tls_handshakes(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     started_at = time.monotonic()
@@ -388,8 +402,9 @@ def test_a_stop_does_not_wait_for_handshakes(
     assert time.monotonic() - started_at < 8
 
 
-def test_a_slow_reader_is_waited_for(loop: str, authority: Authority, tmp_path: Path) -> None:
-    """Back-pressure passes through TLS."""
+def test_backpressure_from_a_slow_reader_works_through_tls(
+    loop: str, authority: Authority, tmp_path: Path
+) -> None:
     limits = {"outbox_bytes_max": 65_536}
     with running(loop, tmp_path, tls=authority.tls(), limits=limits) as broker:
         slow = broker.connect(authority.client())

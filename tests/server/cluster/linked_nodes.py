@@ -12,13 +12,13 @@ from tests.support.ports import free_port
 
 
 class Cluster:
-    """What one node knows of the others."""
+    """A stand-in for a node's cluster logic that records connection events."""
 
     def __init__(self, own_id):
         self.own_id = own_id
-        # Where the others are.
+        # The address of each peer.
         self.known = {}
-        # How often there was a connection to each.
+        # The number of connections that were opened to each peer.
         self.connections = {}
         self.is_connected = False
         self.clogged = set()
@@ -58,7 +58,7 @@ class Cluster:
 
 
 class Runner:
-    """Turns of a node, as often as somebody asks, and a clock that can be moved."""
+    """A stand-in for the node's runner, with an adjustable clock."""
 
     def __init__(self, name):
         self.loop = asyncio.get_running_loop()
@@ -78,7 +78,7 @@ class Runner:
 
 
 class Node:
-    """One node, with a turn every few milliseconds."""
+    """A minimal node that flushes its peer connections every few milliseconds."""
 
     def __init__(self, name, secret=b"secret"):
         self.runner = Runner(name)
@@ -97,14 +97,14 @@ class Node:
 
 
 async def until(condition):
-    """Return when it holds."""
+    """Wait until `condition` holds."""
     async with asyncio.timeout(10):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.005)
 
 
-def are_linked(*nodes):
-    """Whether there is one connection between two nodes, and both know it."""
+def are_connected(*nodes):
+    """Return whether each node has exactly one established peer connection."""
     return all(
         len(node.peers.open_connections) == len(node.peers.connections) == 1
         and node.cluster.is_connected

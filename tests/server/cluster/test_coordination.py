@@ -22,7 +22,7 @@ MEMBER = Member("a", "node-a", "a:1", 1)
 
 
 class Runner:
-    """A node with a clock that stands still unless it is moved."""
+    """A runner for one node, with a manually advanced clock."""
 
     def __init__(self, name="a"):
         self.now = 100.0
@@ -33,16 +33,16 @@ class Runner:
         return action(self.node.broker)
 
 
-def made(runner, shelf):
-    """Coordination with what this shelf has."""
+def make_coordination(runner, store):
+    """Return a `Coordination` for the runner's node, backed by the in-memory store."""
     cluster = runner.node.cluster
     return Coordination(
-        runner, cluster, InMemoryCoordinator(shelf), "east", cluster.on_register_read
+        runner, cluster, InMemoryCoordinator(store), "east", cluster.on_register_read
     )
 
 
-async def ask(each, times=1):
-    """As `run` does, but as often as the test wants."""
+async def sync(each, times=1):
+    """Synchronize with the coordinator `times` times, and return each result."""
     await each._coordinator.open()
     return [await each._try_sync() for _ in range(times)]
 
@@ -52,32 +52,32 @@ def run(test):
 
 
 @pytest.fixture
-def shelf():
+def store():
     return InMemoryStore()
 
 
-def test_the_first_node_writes_the_register_and_a_second_one_finds_it(shelf):
+def test_the_first_node_creates_the_register_and_the_second_reads_it(store):
     async def test():
         first, second = Runner("a"), Runner("b")
-        await ask(made(first, shelf), 2)
+        await sync(make_coordination(first, store), 2)
         assert first.node.cluster.nodes.is_ready
-        await ask(made(second, shelf), 1)
+        await sync(make_coordination(second, store), 1)
         assert second.node.cluster.election.controller() == "a"
         assert second.node.cluster.election.proposal is None
 
     run(test)
 
 
-def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
+def test_a_node_polls_the_register_when_due_and_disconnects_on_cancellation(store):
     async def test():
         runner = Runner()
-        each = made(runner, shelf)
+        each = make_coordination(runner, store)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(each.run)
             await anyio.wait_all_tasks_blocked()
             assert runner.node.cluster.nodes.is_ready
-            register = decode(*shelf.value).next({"a": MEMBER}, "a", 1)
-            shelf.value = VersionedValue(register.encode(), register.version)
+            register = decode(*store.value).next({"a": MEMBER}, "a", 1)
+            store.value = VersionedValue(register.encode(), register.version)
             for moved_s, epoch in ((0, 1), (POLL_INTERVAL_S, 2)):
                 runner.now += moved_s
                 each.wake_if_needed()
@@ -90,73 +90,73 @@ def test_a_node_asks_when_it_has_a_cause_and_disconnects_at_the_end(shelf):
     run(test)
 
 
-def test_a_coordinator_that_is_away_has_one_line_and_its_return_another(shelf, caplog):
+def test_a_coordinator_outage_and_its_end_are_each_logged_once(store, caplog):
     async def test():
         caplog.set_level(logging.INFO)
         runner = Runner()
-        each = made(runner, shelf)
-        await ask(each, 2)
+        each = make_coordination(runner, store)
+        await sync(each, 2)
         runner.now += ERROR_GRACE_S + 1
-        await ask(each)
-        shelf.is_unavailable = True
-        assert await ask(each) == [False]
+        await sync(each)
+        store.is_unavailable = True
+        assert await sync(each) == [False]
         assert caplog.messages == []
         runner.now += ERROR_GRACE_S + 1
-        await ask(each, 5)
-        shelf.is_unavailable = False
-        await ask(each, 2)
+        await sync(each, 5)
+        store.is_unavailable = False
+        await sync(each, 2)
 
     run(test)
     assert caplog.messages == ["the coordinator is not responding", "ZooKeeper is available again"]
 
 
-def test_a_coordinator_that_answers_and_lets_nobody_write_has_one_line(shelf, caplog):
+def test_persistent_register_write_failures_are_logged_once(store, caplog):
     async def test():
         caplog.set_level(logging.INFO)
         runner = Runner()
-        each = made(runner, shelf)
+        each = make_coordination(runner, store)
         write = each._coordinator.write
 
         async def refuse(data, version):
             raise CoordinatorError("no")
 
         each._coordinator.write = refuse
-        assert await ask(each) == [False]
+        assert await sync(each) == [False]
         runner.now += ERROR_GRACE_S + 1
-        assert await ask(each, 5) == [False] * 5
+        assert await sync(each, 5) == [False] * 5
         assert caplog.messages == ["no"]
         assert not each.is_available()
         each._coordinator.write = write
-        assert await ask(each) == [True]
+        assert await sync(each) == [True]
         assert each.is_available()
 
     run(test)
     assert caplog.messages == ["no", "ZooKeeper is available again"]
 
 
-def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(shelf, caplog):
+def test_a_deleted_register_is_recreated_only_by_renew_cluster(store, caplog):
     async def test():
         runner = Runner()
-        each = made(runner, shelf)
-        await ask(each, 2)
+        each = make_coordination(runner, store)
+        await sync(each, 2)
         before = runner.node.cluster.election.register
         assert not each.renew()
-        shelf.value = None
-        assert await ask(each, 3) == [False] * 3
+        store.value = None
+        assert await sync(each, 3) == [False] * 3
         assert runner.node.cluster.election.register is before
         assert each.renew()
-        assert await ask(each) == [True]
+        assert await sync(each) == [True]
         after = runner.node.cluster.election.register
         assert after.cluster_id == before.cluster_id
-        # Others may know later ones.
+        # Epochs are skipped, because other nodes may have seen later ones.
         assert after.epoch > before.epoch + 1000
         assert after.write_count > before.write_count + 1000
-        assert shelf.value.version == 1
+        assert store.value.version == 1
         assert not each.renew()
-        # A change that was meant for the one that is lost replaces no other.
+        # A proposal for the deleted register is discarded.
         runner.node.cluster.election.proposal = after.next({"a": MEMBER}, "a", 1)
-        shelf.value = None
-        assert await ask(each) == [False]
+        store.value = None
+        assert await sync(each) == [False]
         assert runner.node.cluster.election.proposal is None
 
     run(test)
@@ -167,73 +167,73 @@ def test_a_coordinator_that_was_emptied_is_not_believed_until_somebody_says_so(s
 
 
 @pytest.mark.parametrize(("name", "may_join"), [("node-a", True), ("node-b", False)])
-def test_a_damaged_node_without_its_id_is_recognized_by_its_name(shelf, name, may_join):
+def test_a_damaged_node_without_its_id_is_recognized_by_its_name(store, name, may_join):
     async def test():
-        await ask(made(Runner("a"), shelf), 2)
+        await sync(make_coordination(Runner("a"), store), 2)
         other = Runner("b")
         other.node.cluster.election.own_member.name = name
         other.node.broker.journal.define(definitions.vhost_key("salvaged"), b"")
         other.node.cluster.commits.log.newest_version = DAMAGED
-        assert await ask(made(other, shelf)) == [may_join]
+        assert await sync(make_coordination(other, store)) == [may_join]
 
     run(test)
 
 
-def test_a_node_that_joins_is_empty_or_was_a_member(shelf):
+def test_a_new_node_with_its_own_definitions_cannot_join(store):
     async def test():
-        await ask(made(Runner("a"), shelf), 2)
+        await sync(make_coordination(Runner("a"), store), 2)
         other = Runner("b")
         other.node.broker.journal.define(definitions.vhost_key("mine"), b"")
-        refused = made(other, shelf)
-        assert await ask(refused) == [False]
+        refused = make_coordination(other, store)
+        assert await sync(refused) == [False]
         assert "the data directory has its own definitions" in refused.join_error
         assert "must start with an empty data directory" in refused.join_error
-        # It was a member before.
-        other.node.cluster.election.cluster_id = decode(*shelf.value).cluster_id
-        assert await ask(made(other, shelf)) == [True]
+        # A former member may join with its definitions.
+        other.node.cluster.election.cluster_id = decode(*store.value).cluster_id
+        assert await sync(make_coordination(other, store)) == [True]
 
     run(test)
 
 
-def test_a_node_of_another_cluster_is_none_of_this_one(shelf):
+def test_a_node_from_another_cluster_cannot_join(store):
     async def test():
-        await ask(made(Runner("a"), shelf), 2)
+        await sync(make_coordination(Runner("a"), store), 2)
         other = Runner("b")
         other.node.cluster.election.cluster_id = "another"
-        refused = made(other, shelf)
-        assert await ask(refused) == [False]
+        refused = make_coordination(other, store)
+        assert await sync(refused) == [False]
         assert "the data directory belongs to a different cluster" in refused.join_error
 
     run(test)
 
 
-def test_an_older_register_than_the_node_has_seen_is_not_believed(shelf, caplog):
+def test_a_rolled_back_register_is_rejected_until_renew_cluster(store, caplog):
     async def test():
         runner = Runner()
-        each = made(runner, shelf)
-        await ask(each, 2)
-        old = shelf.value
+        each = make_coordination(runner, store)
+        await sync(each, 2)
+        old = store.value
         runner.node.cluster.election.proposal = decode(*old).next({"a": MEMBER}, "a", 1)
-        await ask(each)
-        shelf.value = old
-        assert await ask(each, 2) == [False, False]
+        await sync(each)
+        store.value = old
+        assert await sync(each, 2) == [False, False]
         assert runner.node.cluster.election.epoch() == 2
         assert each.renew()
-        assert await ask(each, 2) == [True, True]
-        assert shelf.value.version == old.version + 1
+        assert await sync(each, 2) == [True, True]
+        assert store.value.version == old.version + 1
         assert runner.node.cluster.election.epoch() > 2
 
     run(test)
     assert [line for line in caplog.messages if "in ZooKeeper is older than this node's" in line]
 
 
-def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shelf, caplog):
+def test_a_register_read_overtaken_by_a_peer_update_is_not_an_error(store, caplog):
     async def test():
         runner = Runner()
-        each = made(runner, shelf)
-        await ask(each, 2)
+        each = make_coordination(runner, store)
+        await sync(each, 2)
         election = runner.node.cluster.election
-        newer = decode(*shelf.value).next({"a": MEMBER}, "a", 1)
+        newer = decode(*store.value).next({"a": MEMBER}, "a", 1)
         read = each._coordinator.read
 
         async def read_late():
@@ -242,7 +242,7 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
             return found
 
         each._coordinator.read = read_late
-        assert await ask(each) == [True]
+        assert await sync(each) == [True]
         assert election.register is newer
 
     run(test)
@@ -250,10 +250,10 @@ def test_an_answer_that_is_older_than_what_another_node_tells_is_no_trouble(shel
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b"\xff"])
-def test_what_is_no_register_has_one_line(shelf, caplog, data):
+def test_an_unreadable_register_is_logged_once(store, caplog, data):
     async def test():
-        shelf.value = VersionedValue(data, 1)
-        assert await ask(made(Runner(), shelf), 3) == [False] * 3
+        store.value = VersionedValue(data, 1)
+        assert await sync(make_coordination(Runner(), store), 3) == [False] * 3
 
     run(test)
     assert len(caplog.messages) == 1

@@ -1,4 +1,4 @@
-"""A cluster of encrypted and plaintext nodes says so."""
+"""A cluster that mixes encrypted and plaintext nodes reports the plaintext ones."""
 
 from types import SimpleNamespace
 

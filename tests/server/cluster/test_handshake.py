@@ -6,7 +6,7 @@ from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
 
 
 def pair(secret=b"s", *, cluster="c", accepting_id="b"):
-    """One that connects, and one that accepts with other facts."""
+    """Return a connecting and an accepting handshake. The arguments configure the latter."""
     return (
         PeerHandshake("c", "a", b"s", connects=True),
         PeerHandshake(cluster, accepting_id, secret, connects=False),
@@ -14,7 +14,7 @@ def pair(secret=b"s", *, cluster="c", accepting_id="b"):
 
 
 def talk(connecting, accepting):
-    """Let both speak until neither has more to say; who is done."""
+    """Exchange all pending handshake bytes, and return whether each side has finished."""
     done = [False, False]
     while connecting.output or accepting.output:
         if data := connecting.take_output():
@@ -24,13 +24,13 @@ def talk(connecting, accepting):
     return done
 
 
-def test_two_nodes_that_know_the_secret_know_each_other_afterwards():
+def test_nodes_with_the_same_secret_authenticate_each_other():
     connecting, accepting = pair()
     assert talk(connecting, accepting) == [True, True]
     assert (connecting.peer_id, accepting.peer_id) == ("b", "a")
 
 
-def test_it_does_not_matter_how_the_bytes_come_and_what_follows_is_kept():
+def test_the_handshake_accepts_fragmented_input_and_keeps_trailing_bytes():
     connecting, accepting = pair()
     for octet in connecting.take_output():
         assert not accepting.receive(bytes([octet]))
@@ -48,7 +48,7 @@ def test_it_does_not_matter_how_the_bytes_come_and_what_follows_is_kept():
         ({"accepting_id": "a"}, "this node itself"),
     ],
 )
-def test_others_are_refused(different, why):
+def test_a_wrong_secret_cluster_name_or_node_id_is_rejected(different, why):
     with pytest.raises(PeerHandshakeError, match=why):
         talk(*pair(**different))
 
@@ -65,12 +65,12 @@ def test_others_are_refused(different, why):
         b'amqbroker-cluster {"version": 1, "cluster": "c", "id": 5, "nonce": "n"}\n',
     ],
 )
-def test_what_is_no_greeting_is_refused_at_once(data):
+def test_a_malformed_handshake_is_rejected_immediately(data):
     with pytest.raises(PeerHandshakeError):
         PeerHandshake("c", "b", b"s", connects=False).receive(data)
 
 
-def test_a_greeting_that_was_overheard_is_of_no_use():
+def test_a_replayed_handshake_is_rejected():
     connecting, accepting = pair()
     first = connecting.take_output()
     accepting.receive(first)

@@ -9,7 +9,7 @@ from amqbroker.store.recovery import Recovered
 from tests.support.cluster.identity import recovered_with
 
 
-def test_a_directory_keeps_its_id(tmp_path):
+def test_a_data_directory_keeps_its_node_id(tmp_path):
     first = node_id(tmp_path, Recovered())
     recovered = recovered_with(first)
     assert node_id(tmp_path, recovered) == first
@@ -26,13 +26,13 @@ def test_a_damaged_id_file_is_restored_and_reported(tmp_path):
 
 
 @pytest.mark.parametrize("text", ["", "\n", "no id\n", "\xff"])
-def test_an_invalid_id_without_a_second_copy_is_replaced(tmp_path, text):
+def test_an_invalid_id_file_is_replaced_if_the_journal_has_no_id(tmp_path, text):
     (tmp_path / ID_FILE_NAME).write_text(text, encoding="latin-1")
     made = node_id(tmp_path, Recovered())
     assert made.isalnum()
     assert node_id(tmp_path, Recovered()) == made
 
 
-def test_an_id_that_cannot_be_stored_is_an_error(tmp_path):
+def test_an_unwritable_id_file_raises_a_disk_error(tmp_path):
     with pytest.raises(DiskError, match=r"node\.id"):
         node_id(tmp_path / "gone", Recovered())

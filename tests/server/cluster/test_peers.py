@@ -7,13 +7,13 @@ import pytest
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster import peers
-from tests.server.cluster.linked_nodes import Node, are_linked, until
+from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.support.ports import free_port
 
 
 @asynccontextmanager
 async def running(*names, secrets=(b"secret", b"secret")):
-    """Nodes that know each other's addresses."""
+    """Yield running nodes that know each other's addresses."""
     nodes = [Node(name, secret) for name, secret in zip(names, secrets, strict=False)]
     for node in nodes:
         node.cluster.known = {
@@ -30,10 +30,10 @@ async def running(*names, secrets=(b"secret", b"secret")):
 
 @asynccontextmanager
 async def connected():
-    """Two nodes, the first of which has connected to the other."""
+    """Yield two nodes, the first of which has connected to the second."""
     async with running("a") as (first,), running("b") as (second,):
         first.cluster.known = {"b": second.address}
-        await until(lambda: are_linked(first, second))
+        await until(lambda: are_connected(first, second))
         yield first, second
 
 
@@ -41,51 +41,51 @@ def run(test):
     asyncio.run(test())
 
 
-def test_two_nodes_that_connect_at_once_keep_one_connection():
+def test_two_nodes_that_connect_simultaneously_keep_one_connection():
     async def test():
         async with running("a", "b") as (first, second):
 
             def have_talked():
-                # What is said by a connection that is about to go is lost.
+                # Data that is sent on the redundant connection is lost, so keep sending.
                 first.cluster.outbox["b"] = b"to b"
                 second.cluster.outbox["a"] = b"to a"
                 return b"to a" in first.cluster.heard and b"to b" in second.cluster.heard
 
             await until(have_talked)
-            await until(lambda: are_linked(first, second))
+            await until(lambda: are_connected(first, second))
 
     run(test)
 
 
 @pytest.mark.parametrize("name", "ab")
-def test_of_two_connections_that_of_the_smaller_id_stays(name):
+def test_the_connection_opened_by_the_smaller_node_id_is_kept(name):
     async def test():
         async with running("a") as (first,), running("b") as (second,):
             one, other = (first, second) if name == "a" else (second, first)
             one.cluster.known = {other.cluster.own_id: other.address}
-            await until(lambda: are_linked(first, second))
-            # The other one connects, too, as it did not know yet.
+            await until(lambda: are_connected(first, second))
+            # The other node also connects, as if it had not noticed the first connection.
             await other.peers.connect(name, one.address)
             await until(lambda: sum(one.cluster.connections.values()) == (1 if name == "a" else 2))
-            await until(lambda: are_linked(first, second))
+            await until(lambda: are_connected(first, second))
             assert first.peers.connections["b"].is_outgoing
             assert not second.peers.connections["a"].is_outgoing
 
     run(test)
 
 
-def test_a_connection_that_breaks_is_made_again():
+def test_a_dropped_peer_connection_is_reestablished():
     async def test():
         async with connected() as (first, second):
             before = first.cluster.connections["b"]
             first.peers.connections["b"].drop()
             await until(lambda: first.cluster.connections["b"] > before)
-            await until(lambda: are_linked(first, second))
+            await until(lambda: are_connected(first, second))
 
     run(test)
 
 
-def test_a_connection_that_is_silent_for_long_is_replaced():
+def test_a_silent_peer_connection_is_replaced_after_the_failure_timeout():
     async def test():
         async with connected() as (first, second):
             before = first.cluster.connections["b"]
@@ -103,7 +103,7 @@ def test_a_connection_that_is_silent_for_long_is_replaced():
     run(test)
 
 
-def test_a_port_that_refuses_says_that_the_process_is_dead():
+def test_a_refused_connection_is_reported_to_the_cluster_logic():
     async def test():
         async with running("a") as (node,):
             node.cluster.known = {"b": f"127.0.0.1:{free_port()}"}
@@ -112,19 +112,19 @@ def test_a_port_that_refuses_says_that_the_process_is_dead():
     run(test)
 
 
-def test_an_address_that_nobody_can_look_up_is_tried_until_there_is_another():
+def test_an_unresolvable_peer_address_is_retried_until_it_changes():
     async def test():
         async with running("a") as (first,), running("b") as (second,):
             first.cluster.known = {"b": "a..b:1"}
             await until(lambda: first.peers._connect_tasks)
             first.cluster.known = {"b": second.address}
-            await until(lambda: are_linked(first, second))
+            await until(lambda: are_connected(first, second))
             assert not first.cluster.refusing
 
     run(test)
 
 
-def test_a_node_with_another_secret_has_one_line(caplog):
+def test_a_secret_mismatch_is_logged_once_per_node(caplog):
     async def test():
         async with running("a", "b", secrets=(b"secret", b"other")) as (first, second):
             await until(lambda: len(caplog.messages) == 2)
@@ -138,14 +138,14 @@ def test_a_node_with_another_secret_has_one_line(caplog):
     assert any("its cluster.secret differs from this node's" in m for m in caplog.messages)
 
 
-def test_who_sends_what_cannot_be_read_is_dropped(caplog):
+def test_a_malformed_packet_or_internal_error_closes_the_peer_connection(caplog):
     async def test():
         async with connected() as (first, second):
             for text, line in (
                 (b"bad", "it sent a malformed packet: no packet"),
                 (b"bug", "an internal error closed a cluster connection"),
             ):
-                await until(lambda: are_linked(first, second))
+                await until(lambda: are_connected(first, second))
                 before = second.cluster.connections["a"]
                 first.cluster.outbox["b"] = text
                 await until(lambda before=before: second.cluster.connections["a"] > before)
@@ -154,7 +154,7 @@ def test_who_sends_what_cannot_be_read_is_dropped(caplog):
     run(test)
 
 
-def test_a_socket_that_does_not_keep_up_gets_no_more():
+def test_a_full_peer_socket_is_reported_until_it_drains():
     async def test():
         async with connected() as (first, second):
             (reading,) = second.peers.connections.values()
@@ -167,7 +167,7 @@ def test_a_socket_that_does_not_keep_up_gets_no_more():
     run(test)
 
 
-def test_who_says_nothing_is_dropped(caplog, monkeypatch):
+def test_a_silent_peer_is_dropped_after_the_handshake_timeout(caplog, monkeypatch):
     monkeypatch.setattr(peers, "HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def test():
@@ -181,7 +181,7 @@ def test_who_says_nothing_is_dropped(caplog, monkeypatch):
     run(test)
 
 
-def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch):
+def test_a_port_probe_is_not_logged(caplog, monkeypatch):
     monkeypatch.setattr(peers, "HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def test():
@@ -196,7 +196,7 @@ def test_who_only_looks_whether_the_port_is_open_has_no_line(caplog, monkeypatch
     assert not caplog.messages
 
 
-def test_a_closed_node_has_no_connections_and_makes_none():
+def test_closing_a_node_drops_its_peer_connections_and_refuses_new_ones():
     async def test():
         async with connected() as (first, second):
             second.peers.close()

@@ -30,7 +30,7 @@ RANDOM = random.Random(1).randbytes(100_000)
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
 
 
-def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(cluster):
+def test_a_cluster_keeps_serving_after_its_controller_is_killed(cluster):
     cluster.start_all("abc")
     channels = {name: node.channel() for name, node in cluster.nodes.items()}
     killed = cluster.controller()
@@ -47,7 +47,7 @@ def test_several_nodes_are_one_broker_also_after_the_controller_was_killed(clust
     assert again.get_bodies("q") == [b"m"]
 
 
-def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
+def test_a_node_without_zookeeper_logs_one_error_and_waits(cluster):
     node = cluster.start("a", wait=False, zookeeper={"hosts": [f"127.0.0.1:{free_port()}"]})
     line = node.expect_log("ZooKeeper is not responding at 127.0.0.1:.*: check cluster.zookeeper")
     assert node.stop() == 0
@@ -58,7 +58,7 @@ def test_a_node_without_zookeeper_says_so_once_and_waits(cluster):
     ]
 
 
-def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
+def test_a_node_waits_until_zookeeper_has_a_quorum(tmp_path):
     server = RealZooKeeper(tmp_path / "zookeeper", servers=3)
     server.start(0)
     try:
@@ -73,7 +73,7 @@ def test_a_zookeeper_without_a_quorum_is_none(tmp_path):
 
 
 def delete_register(cluster, zookeeper):
-    """As if ZooKeeper had lost its disk."""
+    """Delete the cluster's register, as if ZooKeeper had lost its disk."""
     client = KazooClient(zookeeper.hosts)
     client.start()
     client.delete(f"/amqbroker/{cluster.name}")
@@ -81,7 +81,7 @@ def delete_register(cluster, zookeeper):
     client.close()
 
 
-def test_an_emptied_zookeeper_is_not_believed_and_one_command_mends_it(cluster, zookeeper):
+def test_renew_cluster_recovers_from_a_deleted_zookeeper_register(cluster, zookeeper):
     first, second = cluster.start_all("ab")
     first.channel().declare_queue("q", durable=True)
     delete_register(cluster, zookeeper)
@@ -97,7 +97,7 @@ def test_an_emptied_zookeeper_is_not_believed_and_one_command_mends_it(cluster, 
     assert second.channel().queue_exists("r")
 
 
-def test_durable_queues_of_clients_of_a_drained_node_go_to_others(cluster):
+def test_a_durable_queue_declared_on_a_drained_node_is_led_elsewhere(cluster):
     _, second = cluster.start_all("ab")
     with ControlClient(second.data_dir, 10) as control:
         control.ask("drain", {})
@@ -113,7 +113,7 @@ def test_durable_queues_of_clients_of_a_drained_node_go_to_others(cluster):
         wait_until(lambda: members("leads") == {"a": 1, "b": 0}, "the other node leads the queue")
 
 
-def test_a_queue_declared_over_http_is_led_by_the_node_that_was_asked_or_named(cluster):
+def test_a_queue_declared_over_http_is_led_by_the_receiving_or_named_node(cluster):
     nodes = [cluster.start(name, management=["127.0.0.1:0"]) for name in "ab"]
     nodes[0].expect_log("nodes of the cluster: a, b; the controller is a")
     asked = nodes[1]
@@ -134,7 +134,7 @@ def test_a_queue_declared_over_http_is_led_by_the_node_that_was_asked_or_named(c
     assert (status, answer["reason"]) == (400, "node 'c' is not running in this cluster")
 
 
-def test_each_node_knows_what_operators_ask_of_the_queues_of_all(cluster):
+def test_the_http_api_of_one_node_reports_on_the_queues_of_all_nodes(cluster):
     first, second = (cluster.start(name, management=["127.0.0.1:0"]) for name in "ab")
     first.expect_log("nodes of the cluster: a, b; the controller is a")
     first.management_url = first.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
@@ -159,7 +159,7 @@ def test_each_node_knows_what_operators_ask_of_the_queues_of_all(cluster):
     assert findings == [("unconsumed", "q2"), *[("unreplicated", f"q{n}") for n in range(3)]]
 
 
-def test_a_queue_whose_node_is_down_has_no_figures(cluster):
+def test_a_queue_whose_node_is_down_is_listed_as_down_without_counts(cluster):
     first, second = (cluster.start(name, management=["127.0.0.1:0"]) for name in "ab")
     first.expect_log("nodes of the cluster: a, b; the controller is a")
     first.management_url = first.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
@@ -186,27 +186,27 @@ def test_a_queue_whose_node_is_down_has_no_figures(cluster):
     assert (status, refusal["reason"]) == (400, reason)
 
 
-# Mirrored queues, and what administrators do with them.
+# Administration of replicated queues.
 
 QUORUM = {"x-queue-type": "quorum"}
 
 
 def run(node, *command, code=0):
-    """What a command says on this node."""
+    """Run a `ctl` command on this node, and return its output."""
     done = CliRunner().invoke(ctl, [command[0], "--data-dir", str(node.data_dir), *command[1:]])
     assert code is None or done.exit_code == code, done.output
     return done.output
 
 
 def leads(node, column="leads"):
-    """How many queues each node leads, or another figure of each."""
+    """Return one `cluster_status` column by node name; by default, the leader count."""
     with ControlClient(node.data_dir, 10) as control:
         rows = control.ask("cluster_status", {})["result"]["members"]
     return {row["name"]: row[column] for row in rows}
 
 
 def declared(node, count, **arguments):
-    """A channel that has published to so many mirrored queues."""
+    """Declare `count` quorum queues with one message each, and return the channel."""
     ch = node.channel()
     ch.confirm()
     for number in range(count):
@@ -217,7 +217,7 @@ def declared(node, count, **arguments):
     return ch
 
 
-def test_leaders_are_spread_and_a_drained_node_leads_none(cluster):
+def test_rebalance_spreads_leaders_and_drain_moves_them_away(cluster):
     first, second, third = cluster.start_all("abc")
     ch = declared(first, 6)
     wait_until(lambda: leads(second) == {"a": 6, "b": 0, "c": 0}, "one node leads all")
@@ -246,7 +246,7 @@ def test_leaders_are_spread_and_a_drained_node_leads_none(cluster):
     assert [other.get_bodies(f"q{number}") for number in range(6)] == [[b"first", b"second"]] * 6
 
 
-def test_a_node_that_is_stopped_within_its_process_comes_back(cluster):
+def test_a_node_leaves_on_stop_app_and_rejoins_on_start_app(cluster):
     first, second = cluster.start_all("ab")
     ch = second.channel()
     ch.confirm()
@@ -261,7 +261,7 @@ def test_a_node_that_is_stopped_within_its_process_comes_back(cluster):
     ch.expect_confirms(1)
 
 
-def test_a_limit_is_for_the_node_that_is_named(cluster):
+def test_set_disk_free_limit_applies_to_the_named_node(cluster):
     first, second = cluster.start_all("ab")
     run(first, "set_disk_free_limit", "1000000GB", "--node", "b")
     wait_until(lambda: leads(first, "disk_alarm") == {"a": False, "b": True}, "b has an alarm")
@@ -269,7 +269,7 @@ def test_a_limit_is_for_the_node_that_is_named(cluster):
     wait_until(lambda: leads(second, "disk_alarm") == {"a": False, "b": False}, "it has none")
 
 
-def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
+def test_let_lead_promotes_an_out_of_sync_mirror_only_with_force(cluster):
     cluster.start_all("abc")
     own = cluster.controller()
     leader, mirror = (name for name in "abc" if name != own)
@@ -294,7 +294,7 @@ def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
     )
     wait_until(lambda: leads(nodes[own])[mirror] == 1, "it leads the queue")
     assert nodes[own].channel().get_bodies("q") == [b"both have it"]
-    # The other one comes back, and follows.
+    # The old leader returns as a mirror.
     cluster.start(leader)
     ch = nodes[leader].channel()
     ch.confirm()
@@ -303,7 +303,7 @@ def test_an_operator_lets_a_node_lead_that_lacks_messages(cluster):
     assert nodes[mirror].channel().get_bodies("q") == [b"new"]
 
 
-def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
+def test_forgetting_a_replaced_node_deletes_only_its_unreplicated_queues(cluster):
     cluster.start_all("abc")
     own = cluster.controller()
     lost = next(name for name in "abc" if name != own)
@@ -330,25 +330,27 @@ def test_a_disk_is_replaced_and_what_only_the_old_one_had_is_given_up(cluster):
         f"node '{lost}' removed; 1 queue deleted\n"
     )
     wait_until(lambda: (lost, False) not in running(nodes[own]), "it is forgotten")
-    wait_until(lambda: copies(nodes[own], "mirrored") == ["a", "b", "c"], "the new disk has it")
+    wait_until(
+        lambda: in_sync_nodes(nodes[own], "mirrored") == ["a", "b", "c"], "the new disk has it"
+    )
     ch = nodes[lost].channel()
     assert not ch.queue_exists("alone")
     assert ch.get_bodies("mirrored") == [b"m"]
 
 
 def rabbitmq_status(node):
-    """What rabbitmqctl says of the cluster."""
+    """Return the cluster status as rabbitmqctl reports it."""
     return json.loads(invoke(str(node.data_dir), "cluster_status", "--formatter", "json").stdout)
 
 
 def running(node):
-    """The nodes of the cluster, and whether each of them runs."""
+    """Return a (name, is running) pair for each member."""
     members = json.loads(run(node, "cluster_status", "--json"))
     return [(each["name"], each["running"]) for each in members]
 
 
-def copies(node, name):
-    """The nodes that are in sync for this queue, once a node leads it that runs."""
+def in_sync_nodes(node, name):
+    """Return a queue's in-sync nodes, or an empty list if it has no running leader."""
     words = ["--data-dir", str(node.data_dir), "name", "in_sync", "state", "--json"]
     queues = json.loads(CliRunner().invoke(ctl, ["list_queues", *words]).stdout)
     return next(
@@ -357,7 +359,7 @@ def copies(node, name):
     )
 
 
-def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
+def test_take_over_lets_a_stale_node_continue_alone_only_with_force(cluster):
     first, second = cluster.start_all("ab")
     ch = declared(first, 1)
     second.stop(signal.SIGKILL)
@@ -367,7 +369,7 @@ def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
     first.stop(signal.SIGKILL)
     second = cluster.start("b", wait=False)
     second.expect_log("nodes of the cluster: a; the controller is a")
-    # It answers, and serves nobody.
+    # The node answers control commands, but serves no clients.
     run(second, "ping")
     run(second, "await_startup", "--timeout", "0.1", code=75)
     folder = str(second.data_dir)
@@ -385,8 +387,8 @@ def test_an_operator_lets_a_node_go_on_alone_that_lacks_messages(cluster):
 
 
 @pytest.mark.parametrize("with_backup", ["ab", "b"])
-def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_backup):
-    """By the steps of docs/CLUSTER.md."""
+def test_a_cluster_is_restored_from_backups_at_new_addresses(cluster, with_backup):
+    """Follows the procedure in docs/CLUSTER.md."""
     cluster.start_all("ab")
     for name, node in cluster.nodes.items():
         ch = node.channel()
@@ -400,7 +402,7 @@ def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_bac
         run(cluster.nodes[name], "backup", str(cluster.folder / f"backup-{name}"))
     for node in cluster.nodes.values():
         node.stop(signal.SIGKILL)
-    # Under another name there is nothing in ZooKeeper; and all addresses are others.
+    # ZooKeeper has no register under the new name, and all addresses change.
     cluster.name += "-restored"
     cluster.ports.clear()
     for name in with_backup:
@@ -413,7 +415,7 @@ def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_bac
         said = run(node, "forget_cluster_node", "a", "--force")
         assert said == "node 'a' removed; 1 queue deleted\n"
     wait_until(lambda: running(node) == [("a", True), ("b", True)], "each is there once")
-    wait_until(lambda: copies(node, "both") == ["a", "b"], "both nodes have copies")
+    wait_until(lambda: in_sync_nodes(node, "both") == ["a", "b"], "both nodes have copies")
     cluster.nodes["a"].await_ready()
     ch = cluster.nodes["a"].channel()
     assert ch.get_bodies("both") == [b"m"] * 2
@@ -421,7 +423,7 @@ def test_a_cluster_is_restored_from_its_backups_in_a_new_place(cluster, with_bac
     assert ch.queue_exists("on-a") == (with_backup == "ab")
 
 
-def test_a_node_says_which_queues_need_it(tmp_path):
+def test_the_quorum_critical_check_lists_the_queues_that_need_the_node(tmp_path):
     server = RealZooKeeper(tmp_path / "zookeeper")
     server.start_all()
     try:
@@ -460,12 +462,12 @@ def test_a_node_says_which_queues_need_it(tmp_path):
         server.stop()
 
 
-# Who is no node disturbs none.
+# Invalid peers do not disturb a running cluster.
 
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory, zookeeper):
-    """Two nodes that nobody may disturb."""
+    """A two-node cluster that the following tests share."""
     with Processes(tmp_path_factory.mktemp("pair"), zookeeper) as cluster:
         cluster.start_all("ab")
         yield cluster
@@ -473,7 +475,7 @@ def pair(tmp_path_factory, zookeeper):
 
 @pytest.fixture
 def watched(pair):
-    """Node `a` of the two, whose log has one more line at most when the test is over."""
+    """Yield node `a`. Afterwards, check that it still works and logged at most one line."""
     node, other = pair.nodes["a"], pair.nodes["b"]
     start = len(node.lines)
     yield node
@@ -483,15 +485,15 @@ def watched(pair):
     assert len(lines) <= 1, lines
 
 
-class Stranger:
-    """Somebody on the port of a node, who may know the secret."""
+class RawPeer:
+    """A raw client of a node's cluster port."""
 
     def __init__(self, pair, name="a"):
         self.socket = socket.create_connection(("127.0.0.1", pair.ports[name]), timeout=30)
         self.cluster = pair.name
 
     def greet(self):
-        """As a node does."""
+        """Complete the handshake with the cluster's secret."""
         greeting = PeerHandshake(self.cluster, "0" * 32, SECRET.encode(), connects=True)
         self.socket.sendall(greeting.take_output())
         while not greeting.receive(self.socket.recv(65536)):
@@ -499,7 +501,7 @@ class Stranger:
         self.socket.sendall(greeting.take_output())
 
     def say_hello(self, version, name):
-        """As a node that starts."""
+        """Send the HELLO of a starting node."""
         packer = Packer()
         packer.number(version)
         for text in ("9.9.9", "", name, "127.0.0.1:1"):
@@ -511,7 +513,7 @@ class Stranger:
         self.socket.sendall(writer.take(1, 0, 0, 0))
 
     def hear(self, expected):
-        """Read until this comes."""
+        """Read until the `expected` bytes arrive."""
         heard = b""
         while expected not in heard:
             piece = self.socket.recv(65536)
@@ -541,42 +543,42 @@ class Stranger:
     ],
     ids=["random", "nested", "silent"],
 )
-def test_random_bytes_on_the_port_for_nodes(pair, watched, sent, why):
+def test_garbage_or_silence_on_the_cluster_port_is_refused_and_logged(pair, watched, sent, why):
     start = len(watched.lines)
     for data in sent:
-        stranger = Stranger(pair)
-        stranger.socket.sendall(data)
-        assert stranger.is_dropped()
+        peer = RawPeer(pair)
+        peer.socket.sendall(data)
+        assert peer.is_dropped()
     watched.expect_log(f"refused a cluster connection with 127.0.0.1:.*: {why}", start)
 
 
-def test_a_node_that_dies_in_the_middle_of_a_message(pair, watched):
-    stranger = Stranger(pair)
-    stranger.greet()
-    stranger.socket.sendall((1_000_000).to_bytes(4, "big") + bytes(500_000))
-    stranger.socket.close()
+def test_a_peer_that_disconnects_mid_packet_does_not_disturb_the_cluster(pair, watched):
+    peer = RawPeer(pair)
+    peer.greet()
+    peer.socket.sendall((1_000_000).to_bytes(4, "big") + bytes(500_000))
+    peer.socket.close()
 
 
-def test_pieces_that_cannot_be_read(pair, watched):
+def test_a_peer_that_sends_a_malformed_packet_is_disconnected(pair, watched):
     start = len(watched.lines)
-    stranger = Stranger(pair)
-    stranger.greet()
-    stranger.socket.sendall(b"\xff" * 1000)
-    assert stranger.is_dropped()
+    peer = RawPeer(pair)
+    peer.greet()
+    peer.socket.sendall(b"\xff" * 1000)
+    assert peer.is_dropped()
     watched.expect_log("it sent a malformed packet", start)
 
 
-def test_another_version(pair, watched):
+def test_a_node_with_an_incompatible_protocol_version_is_refused(pair, watched):
     start = len(watched.lines)
-    stranger = Stranger(pair)
-    stranger.greet()
-    stranger.say_hello(99, "c")
-    stranger.hear(b"upgrade through an intermediate version")
-    stranger.socket.close()
+    peer = RawPeer(pair)
+    peer.greet()
+    peer.say_hello(99, "c")
+    peer.hear(b"upgrade through an intermediate version")
+    peer.socket.close()
     watched.expect_log("refused: node .* runs version 9.9.9", start)
 
 
-def test_two_nodes_with_one_name(pair, watched):
+def test_a_node_with_a_duplicate_name_is_refused_and_exits(pair, watched):
     start = len(watched.lines)
     double = pair.start("a again", node="a", wait=False)
     assert double.wait() == 1
@@ -585,14 +587,14 @@ def test_two_nodes_with_one_name(pair, watched):
     watched.expect_log("refused: there are two nodes with the name 'a'", start)
 
 
-def test_a_wrong_secret(pair, watched):
+def test_a_node_with_the_wrong_secret_logs_one_refusal(pair, watched):
     other = pair.start("c", secret="another that nobody knows", wait=False)
     other.expect_log("refused .*: its cluster.secret differs from this node's")
     other.stop()
     assert len([line for line in other.lines if "refused" in line]) == 1
 
 
-def test_a_node_with_data_of_its_own(pair, watched):
+def test_a_node_with_standalone_data_refuses_to_join(pair, watched):
     with broker_process(pair.folder / "alone") as alone:
         alone.stop()
     other = pair.start("alone", wait=False)
@@ -600,7 +602,7 @@ def test_a_node_with_data_of_its_own(pair, watched):
     assert other.find_log("the data directory has its own definitions")
 
 
-def test_a_node_names_the_queues_that_depend_on_it_or_on_others(cluster):
+def test_the_sync_check_and_take_over_name_the_affected_queues(cluster):
     first, second, third = cluster.start_all("abc")
     ch = first.channel()
     ch.declare_queue("alone", durable=True)

@@ -80,7 +80,7 @@ def shovel(queue, port):
     return source | {"dest-uri": f"amqp://127.0.0.1:{port}", "dest-queue": "rescued"}
 
 
-def test_a_single_broker_on_the_copy_returns_the_messages_to_the_cluster(cluster, caplog):
+def test_set_aside_messages_can_be_shovelled_back_into_the_cluster(cluster, caplog):
     leader = cluster.start("a", sections=SMALL_MEMORY)
     mirror = cluster.start("b", sections=SMALL_MEMORY)
     ch = leader.channel()
@@ -122,11 +122,11 @@ def test_a_single_broker_on_the_copy_returns_the_messages_to_the_cluster(cluster
         assert ch.get_bodies("rescued") == [b"0", b"1", b"2"]
 
 
-def test_a_failed_copy_is_logged_and_tried_again(cluster, caplog, monkeypatch):
+def test_a_failed_set_aside_copy_is_logged_and_retried(cluster, caplog, monkeypatch):
     node = cluster.start("a")
     node.stop()
     (node.data_dir / "set-aside-20200101T000000Z.partial").mkdir()
-    # A dangling link cannot be copied, and recovery ignores it.
+    # A dangling symlink cannot be copied, and recovery ignores it.
     obstacle = node.data_dir / "queues" / "9-9.seg"
     obstacle.symlink_to("missing")
 

@@ -1,4 +1,4 @@
-"""A running broker that trusts a running provider."""
+"""Fixtures for a broker that trusts a running OAuth provider."""
 
 import pytest
 

@@ -23,13 +23,13 @@ def ask(running, token, method, path, body=None):
     return Api(running).ask(method, path, body, Authorization=f"Bearer {token}")
 
 
-def test_a_large_token_is_accepted_everywhere(running, trusted):
+def test_a_large_token_is_accepted_over_amqp_and_http(running, trusted):
     token = trusted.token(f"{EVERYTHING} tag:management", padding="x" * 48_000)
     connect(running, token).close()
     assert ask(running, token, "GET", "whoami") == (200, {"name": "svc", "tags": ["management"]})
 
 
-def test_a_token_is_also_a_basic_password(running, trusted):
+def test_a_token_is_accepted_as_an_http_basic_password(running, trusted):
     header = "Basic " + b64encode(f"guest:{trusted.token('tag:management')}".encode()).decode()
     assert Api(running).ask("GET", "whoami", Authorization=header)[1]["name"] == "svc"
 
@@ -47,7 +47,7 @@ def test_an_opaque_token_is_explained_in_the_log(running, caplog):
     assert "the password is not a JSON Web Token" in caplog.text
 
 
-def test_a_token_is_not_the_password_of_another_user(running, trusted):
+def test_a_token_does_not_authenticate_another_user_name(running, trusted):
     thread = running._require_thread()
 
     def authenticate(name):
@@ -59,7 +59,7 @@ def test_a_token_is_not_the_password_of_another_user(running, trusted):
         authenticate("guest")
 
 
-def test_a_renewal_waits_for_a_new_key(running, trusted):
+def test_a_token_renewal_waits_for_a_rotated_signing_key(running, trusted):
     with connect(running, trusted.token()) as connection:
         trusted.rotate_key()
         connection.update_secret(trusted.token(), "rotated")
@@ -79,7 +79,7 @@ def test_a_refusal_is_logged_without_the_token(running, trusted, caplog, changes
     assert not any(part in caplog.text for part in token.split("."))
 
 
-def test_a_bearer_header_takes_only_tokens(running):
+def test_a_password_in_a_bearer_header_is_refused(running):
     assert ask(running, "guest", "GET", "whoami")[0] == 401
 
 
@@ -108,7 +108,7 @@ def test_an_external_users_connections_can_be_closed_by_name(running, trusted):
         connection.channel()
 
 
-def test_the_http_api_acts_for_a_token_on_other_nodes(trusted):
+def test_token_permissions_apply_to_http_requests_forwarded_to_other_nodes(trusted):
     token = trusted.token("tag:management configure:*/mine* read:*/mine* write:*/amq.default")
     settings = {"auth": {"oauth": trusted.settings()}, "management": API_ONLY}
     with cluster(2, **settings) as started:

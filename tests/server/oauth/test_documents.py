@@ -57,13 +57,13 @@ async def relay(reader, writer):
         writer.close()
 
 
-def test_the_setting_and_the_variable_select_a_proxy(download):
+def test_the_proxy_setting_or_the_https_proxy_variable_selects_a_proxy(download):
     assert download("ann:s3cret", no_proxy="127.0.0.1") == 1
     assert download("ann:s3cret", is_variable=True) == 1
     assert download("ann:s3cret", is_variable=True, no_proxy="127.0.0.1") == 0
 
 
-def test_only_the_variable_falls_back_to_a_direct_connection(download):
+def test_only_a_proxy_from_the_environment_falls_back_to_a_direct_connection(download):
     assert download("ann:mistyped", is_variable=True) == 0
     with pytest.raises(ProviderError, match="the proxy responds with status 407") as caught:
         download("ann:mistyped")

@@ -1,4 +1,4 @@
-"""Signature checks, and the keys that are not trusted to make signatures."""
+"""Token signature verification, and the rejection of unsafe keys."""
 
 import hmac
 import json
@@ -73,12 +73,12 @@ def test_a_forged_token_is_refused(token):
         SigningKeys([published(RSA)]).verify(token)
 
 
-def test_a_key_with_an_algorithm_verifies_no_other():
+def test_a_key_bound_to_one_algorithm_rejects_other_algorithms():
     with pytest.raises(TokenError, match="does not match"):
         SigningKeys([published(RSA, alg="RS256")]).verify(signed(RSA, "PS256", kid="k"))
 
 
-def test_an_unknown_key_is_told_apart():
+def test_an_unknown_key_id_raises_unknown_key_error():
     with pytest.raises(UnknownKeyError):
         SigningKeys([published(RSA)]).verify(signed(RSA, kid="new"))
 

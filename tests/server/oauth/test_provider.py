@@ -38,7 +38,7 @@ class Follower:
         return self.provider.keys
 
 
-def test_invented_key_ids_cause_one_download_per_interval(issuer):
+def test_unknown_key_ids_cause_at_most_one_download_per_interval(issuer):
     follower = Follower(issuer)
     follower.refresh(logins=20)
     follower.refresh(after_s=RETRY_INTERVAL_S - 1)
@@ -100,7 +100,7 @@ def test_a_withdrawn_key_is_dropped(issuer, caplog):
 @pytest.mark.parametrize(
     ("field", "reason"), [("issuer", "calls itself"), ("jwks_uri", "not an https:// URL")]
 )
-def test_bad_metadata_is_not_followed(issuer, caplog, field, reason):
+def test_invalid_discovery_metadata_is_rejected(issuer, caplog, field, reason):
     metadata = issuer.metadata() | {field: issuer.url.replace("http:", "ftp:")}
     issuer.overrides[DISCOVERY_PATH] = (200, json.dumps(metadata))
     assert len(Follower(issuer).refresh()) == 0
@@ -123,7 +123,7 @@ def test_keys_from_an_untrusted_server_are_refused(tmp_path):
         assert len(Follower(issuer, ca_certificates=str(tmp_path / "ca.pem")).refresh()) == 1
 
 
-def test_the_discovery_document_may_be_elsewhere_and_name_an_additional_issuer(issuer):
+def test_a_custom_discovery_url_may_name_an_additional_issuer(issuer):
     metadata = issuer.metadata() | {"issuer": "https://v1.test/"}
     issuer.overrides["/other?appid=1"] = (200, json.dumps(metadata))
     url = f"{issuer.url}/other?appid=1"
@@ -132,7 +132,7 @@ def test_the_discovery_document_may_be_elsewhere_and_name_an_additional_issuer(i
     assert len(follower.refresh()) == 1
 
 
-def test_a_key_file_is_followed_without_contacting_the_provider(
+def test_a_changed_key_file_is_reloaded_without_contacting_the_provider(
     issuer, tmp_path, monkeypatch, caplog
 ):
     monkeypatch.setattr(provider_module, "FILES_INTERVAL_S", 0.001)

@@ -31,7 +31,7 @@ def test_check_config_reports_a_missing_extra(trusted, monkeypatch, tmp_path):
     assert "amqbroker[oauth]" in result.output
 
 
-def test_an_unreadable_ca_file_stops_the_start(trusted, tmp_path):
+def test_an_unreadable_ca_file_prevents_startup(trusted, tmp_path):
     settings = trusted.settings(ca_certificates=str(tmp_path / "missing.pem"))
     with (
         pytest.raises(StartConfigError, match=r"auth\.oauth\.ca_certificates: .*missing\.pem"),
