@@ -11,7 +11,7 @@ from tests.support.process import broker_process
 CUSTOMERS, ORDERS = ("ann", "bob", "eve"), 6
 
 
-def test_a_killed_broker_goes_on_with_each_customer_where_it_was(tmp_path):
+def test_each_group_resumes_in_order_after_a_broker_kill(tmp_path):
     done = dict.fromkeys(CUSTOMERS, 0)
     for is_last in (False, True):
         with broker_process(tmp_path) as process:
@@ -21,7 +21,7 @@ def test_a_killed_broker_goes_on_with_each_customer_where_it_was(tmp_path):
             channel.queue_declare("orders", durable=True, arguments={"x-group-header": "customer"})
             if not is_last:
                 publish(channel)
-            # Of each customer one message is out at the end, and is delivered once more.
+            # One message per customer is left unacked at the kill, and is redelivered.
             process_orders(channel, done, ORDERS if is_last else ORDERS // 2)
             process.send_signal(signal.SIGKILL)
             process.wait()
@@ -31,7 +31,7 @@ def test_a_killed_broker_goes_on_with_each_customer_where_it_was(tmp_path):
 
 
 def publish(channel):
-    """Orders that are on disk."""
+    """Publish the orders of all customers, with confirms."""
     channel.confirm_delivery()
     for number in range(ORDERS):
         for customer in CUSTOMERS:
@@ -40,7 +40,7 @@ def publish(channel):
 
 
 def process_orders(channel, done, count):
-    """Acknowledge orders until each customer has had so many. They come in order."""
+    """Ack orders until each customer has `count` done, checking that they arrive in order."""
     for method, properties, body in channel.consume("orders"):
         customer = properties.headers["customer"]
         assert int(body) == done[customer]
@@ -50,5 +50,5 @@ def process_orders(channel, done, count):
         done[customer] += 1
         if all(number == count for number in done.values()):
             break
-    # When this is on disk, all acknowledgements are, too.
+    # The reply to a durable declaration implies that all earlier acks are on disk.
     channel.queue_declare(f"after {count}", durable=True)

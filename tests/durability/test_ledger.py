@@ -11,10 +11,11 @@ OTHER = NUMBERS_PER_PUBLISHER
 
 @pytest.fixture
 def ledger() -> QueueLedger:
-    """Messages 1 to 8 and one of another publisher.
+    """A ledger with messages 1 to 8, and one from another publisher.
 
-    1 is older; 2, 3, 4 and the other's are confirmed; 5 is not; 6 is transient; 3 was delivered;
-    7 and 8 were acked, the ack of 7 was read at 10 s, and nothing is known about that of 8.
+    1 is from an earlier round. 2, 3, 4 and the other publisher's are confirmed, 5 is unconfirmed,
+    and 6 is transient. 3 was delivered. 7 and 8 were acked: the broker had read the ack of 7 at 10
+    s, and may not have read that of 8.
     """
     ledger = QueueLedger("q")
     ledger.published(1, True, True)
@@ -30,7 +31,7 @@ def ledger() -> QueueLedger:
 
 
 def found(*numbers: int) -> list[Found]:
-    """Messages that all say redelivered, as after an unclean stop."""
+    """Return recovered messages that are all marked redelivered, as after a crash."""
     return [Found(number, True) for number in numbers]
 
 
@@ -44,7 +45,9 @@ def found(*numbers: int) -> list[Found]:
         [Found(1, True), Found(2, False), Found(3, True), Found(4, False), Found(OTHER, False)],
     ],
 )
-def test_what_was_under_way_may_be_there_or_not(ledger: QueueLedger, contents: list[Found]) -> None:
+def test_messages_with_an_in_flight_confirm_or_ack_may_be_present_or_absent(
+    ledger: QueueLedger, contents: list[Found]
+) -> None:
     assert ledger.check(contents, 11.0) == []
 
 
@@ -67,17 +70,17 @@ def test_what_was_under_way_may_be_there_or_not(ledger: QueueLedger, contents: l
         (found(1, 2, 4, OTHER, 3), "3 is behind 4"),
     ],
 )
-def test_a_broken_promise_is_found(
+def test_each_kind_of_durability_violation_is_reported(
     ledger: QueueLedger, contents: list[Found], problem: str
 ) -> None:
     assert ledger.check(contents, 11.0) == [f"q: {problem}"]
 
 
-def test_an_ack_that_came_late_is_no_promise(ledger: QueueLedger) -> None:
+def test_a_message_acked_just_before_the_kill_may_reappear(ledger: QueueLedger) -> None:
     assert ledger.check(found(1, 2, 3, 4, 7, OTHER), 9.0) == []
 
 
-def test_what_is_gone_after_a_restart_is_gone_for_good(ledger: QueueLedger) -> None:
+def test_the_recovered_messages_become_the_baseline_for_the_next_round(ledger: QueueLedger) -> None:
     ledger.keep(found(1, 2))
     assert ledger.check(found(1, 2), 0.0) == []
     assert ledger.check(found(1, 2, 5), 0.0) != []
@@ -85,12 +88,12 @@ def test_what_is_gone_after_a_restart_is_gone_for_good(ledger: QueueLedger) -> N
 
 
 @pytest.mark.parametrize("size", [0, 1, 251, 70_000])
-def test_a_body_tells_its_number(size: int) -> None:
+def test_a_message_number_round_trips_through_its_body(size: int) -> None:
     assert read_body(make_body(OTHER + 5, size)) == OTHER + 5
 
 
 @pytest.mark.parametrize("position", [14, 22, 24, 99])
-def test_a_changed_body_is_seen(position: int) -> None:
+def test_a_corrupted_body_is_detected(position: int) -> None:
     body = bytearray(make_body(17, 100))
     body[position] ^= 1
     with pytest.raises(ValueError, match=r"changed|invalid"):

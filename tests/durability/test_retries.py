@@ -9,24 +9,24 @@ from pika.exceptions import StreamLostError
 from tests.support.process import broker_process
 
 COUNT = 5
-# So long that no wait ends by itself.
+# Long enough that no retry delay ends during the test.
 ARGUMENTS = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}
 
 
-def test_a_killed_broker_delivers_them_at_once_and_remembers_the_attempts(tmp_path):
+def test_a_kill_ends_retry_delays_but_keeps_delivery_counts(tmp_path):
     for attempt in range(2):
         with broker_process(tmp_path) as process:
             parameters = pika.ConnectionParameters(process.host, process.port)
             connection = pika.BlockingConnection(parameters)
-            let_all_fail(connection.channel(), attempt)
+            requeue_all(connection.channel(), attempt)
             process.send_signal(signal.SIGKILL)
             process.wait()
             with pytest.raises(StreamLostError):
                 connection.close()
 
 
-def let_all_fail(channel, attempt):
-    """Take each message once, and give it back."""
+def requeue_all(channel, attempt):
+    """Get and requeue each message once, checking its delivery count."""
     channel.queue_declare("work", durable=True, arguments=ARGUMENTS)
     if attempt == 0:
         for number in range(COUNT):
@@ -38,5 +38,5 @@ def let_all_fail(channel, attempt):
         assert (body, counted) == (b"%d" % number, attempt)
         channel.basic_reject(method.delivery_tag, requeue=True)
     assert channel.basic_get("work") == (None, None, None)
-    # When this is on disk, all before it is, too.
+    # The reply to a durable declaration implies that all earlier changes are on disk.
     channel.queue_declare(f"after {attempt}", durable=True)

@@ -8,7 +8,7 @@ from .__main__ import summary
 from .rounds import Rounds
 
 
-def test_a_broker_that_is_killed_keeps_its_promises(tmp_path: Path) -> None:
+def test_durability_guarantees_hold_across_repeated_kills(tmp_path: Path) -> None:
     rounds = Rounds(tmp_path, seed=4711)
     try:
         reports = list(rounds.run(6))
