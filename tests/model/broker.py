@@ -32,7 +32,7 @@ LETTER_LATE_MS = 1000 + TICK_MS
 
 
 class Broker:
-    """One virtual host."""
+    """The model of one virtual host."""
 
     def __init__(self, *, pages):
         self.pages = pages  # whether the node keeps its messages on disk
@@ -41,8 +41,8 @@ class Broker:
         self.channels = []
         self.policies = {}
         self.operator_policies = {}
-        self.letters = []  # dead letters that have not arrived, the oldest first
-        self.cancels = []  # the tags of the consumers that the broker ended in this step
+        self.letters = []  # dead letters in transit, oldest first
+        self.cancels = []  # the tags of the consumers that the broker cancelled in this step
         # Consumers gained capacity one after another in this step, so priorities need not apply.
         self.room_comes_in_turns = False
         self.order = Order(0)
@@ -136,7 +136,7 @@ class Broker:
     def _survives(self, queue, message, view):
         if message.durable != MAYBE:
             return message.durable
-        # If it is gone, it may also have expired or been dropped right after the restart.
+        # A missing message may also have expired or been dropped right after the restart.
         return view.find(queue, WAITING, message) is not None or self.order.deviates()
 
     def forget_returns(self, view):
@@ -286,8 +286,10 @@ class Broker:
         return False
 
     def _next_in_line(self, first, view):
-        """Return the dead letter that the target of `first` takes next. A restart hides the order
-        between the dead letters that the witness already has and the others.
+        """Return the dead letter that the target of `first` accepts next.
+
+        After a restart, the order between dead letters that the witness queue has already received
+        and the others is unknown.
         """
         waiting = [each for each in self.letters if each.target is first.target]
         heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
@@ -301,7 +303,8 @@ class Broker:
         """Return whether the node has put a dead letter into its target."""
         if letter.may_wait() and not letter.source.deleted:
             return not view.holds_back(letter)
-        # The source does not show it. If the target does not either, it may have dropped it again.
+        # The source no longer lists it. If the target does not either, the target may have dropped
+        # it.
         return view.has(target, letter) or self.order.deviates()
 
     def _pass_on(self, view):
@@ -313,7 +316,7 @@ class Broker:
             if is_both and view.deaths[0].identity() == late.identity():
                 letter.content = late
         letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
-        # The witness gets no second copy if the source queue's checkpoint has recorded the first.
+        # The witness queue gets no second copy if the source's checkpoint has recorded the first.
         unseen = next((each for each in new if each.message.was_witnessed), None)
         if unseen is not None and (letter is None or self._goes_first(unseen, letter)):
             letter = unseen
@@ -331,12 +334,16 @@ class Broker:
             return self._arrive(letter, None)
         letter.target, letter.refused_at = target, self.now
         letter.message.has_slot = False
-        self.letters.sort(key=lambda each: each is letter)  # after those refused earlier
+        self.letters.sort(
+            key=lambda each: each is letter
+        )  # keep it after the dead letters that were refused earlier
         return True
 
     def _goes_first(self, unseen, seen):
-        """Return whether a dead letter that the witness missed precedes one that it received. The
-        default is the order of their deaths, because a wrong guess may show only in a later step.
+        """Return whether a dead letter that the witness queue missed precedes one that it received.
+
+        The default is the order of dead-lettering, because a wrong guess may show only in a later
+        step.
         """
         died_earlier = self.letters.index(unseen) < self.letters.index(seen)
         return died_earlier != self.order.deviates()
@@ -345,7 +352,7 @@ class Broker:
         is_behind_others = any(each.target is target for each in self.letters)
         if is_behind_others or target.must_refuse(letter.content):
             return True
-        # It may have arrived before the queue freed space in this step.
+        # The dead letter may have arrived before the queue freed space in this step.
         was_full = target.refuses(*target.departed, letter.content)
         return was_full and not self._has_left(letter, target, view)
 

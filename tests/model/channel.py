@@ -85,8 +85,8 @@ class Channel:
     unacked: dict[int, Delivery] = field(default_factory=dict)
     timed_out: list[int] = field(default_factory=list)  # tags that may still be settled
     consumers: dict[str, Consumer] = field(default_factory=dict)
-    prefetch: int = 0  # of future consumers
-    limit: int = 0  # of all consumers together
+    prefetch: int = 0  # the prefetch limit of future consumers
+    limit: int = 0  # the prefetch limit shared by all consumers
     transaction: Transaction | None = None
     confirms: list[bool] | None = None  # whether each publish was accepted, in confirm mode
 
@@ -129,7 +129,7 @@ class Channel:
         return [self.unacked[each] for each in self._tags(tag, multiple) if each in self.unacked]
 
     def settle(self, tag, multiple, outcome):
-        """Settle deliveries now, or at the commit. Those that have timed out are not affected."""
+        """Settle deliveries now, or at the commit. Deliveries that have timed out are ignored."""
         deliveries = self.named(tag, multiple)
         for delivery in deliveries:
             del self.unacked[delivery.tag]

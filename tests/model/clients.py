@@ -20,7 +20,7 @@ from tests.support.messages import Message, show
 CONNECTIONS_MAX = CHANNELS_MAX = 3
 GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]
 IDS = ["a", "b", "c", 7, "7", None, None, ""]
-# The ids of messages that arrive over a link: the flag for that, and 16 bytes.
+# Link ids for messages from a shovel or federation: a flag byte and 16 bytes.
 LINK_IDS = [None, *(b"\x01" + letter * 16 for letter in (b"a", b"b", b"c", b"d"))]
 # pamqp encodes 7 in one byte. This placeholder takes eight, which `_send` overwrites with 7.
 WIDE_SEVEN = 0x0102030405060708
@@ -327,7 +327,7 @@ def get(run):
         at_most = len(queue.having(WAITING))
         queue.apply_rules()
         left, at_least = answer.method.message_count, len(queue.having(WAITING))
-        # An expired message counts until the queue finds it, on disk or after a blocked one.
+        # An expired message is counted until the queue reaches it, on disk or behind a blocked one.
         is_exact = not run.pages and not queue.rules.has_groups
         assert left == at_least if is_exact else left <= at_most, show(answer.method)
         run.follow()

@@ -17,11 +17,11 @@ AT_LEAST_ONCE, AT_MOST_ONCE = "at-least-once", "at-most-once"
 
 @dataclass(frozen=True)
 class Content:
-    """A body and its deaths, newest first. Each death is (queue, reason, count)."""
+    """A message body and its `x-death` records as (queue, reason, count), newest first."""
 
     body: str
     deaths: tuple = ()
-    # The queues in which it has died since it was last rejected or moved.
+    # The queues that have dead-lettered it since it was last rejected or moved.
     visited: frozenset = field(default=frozenset(), compare=False, repr=False)
 
     def dead(self, queue, reason):
@@ -42,10 +42,12 @@ class Message:
     reason: str | None = None
     is_delivered: bool = False
     is_unroutable: bool = False
-    drop_reason: str = ""  # why it leaves if no queue receives its dead letter
+    drop_reason: str = ""  # the ledger reason if no queue receives its dead letter
     copies_pending: int = 0
     served: list = field(default_factory=list)  # the queues that have received its dead letter
-    served_earlier: list = field(default_factory=list)  # those before the last restart
+    served_earlier: list = field(
+        default_factory=list
+    )  # the queues that received it before the last restart
     awaited: list = field(default_factory=list)  # the targets that it waited for at a restart
     is_restored: bool = False  # it is ready, but will be dead-lettered again at the head
     old_reason: str | None = None
@@ -53,7 +55,7 @@ class Message:
 
 @dataclass(eq=False)
 class Copy:
-    """A dead letter on its way to one target."""
+    """A dead letter in transit to one target queue."""
 
     source: "Queue"
     message: Message
@@ -63,19 +65,23 @@ class Copy:
 
 @dataclass(eq=False)
 class Queue:
-    """A durable queue. `options` are its arguments without the prefix."""
+    """A durable queue. `options` are its arguments without the `x-` prefix."""
 
     name: str
     options: dict
     deleted: bool = False
     messages: list = field(default_factory=list)
-    incoming: list = field(default_factory=list, repr=False)  # copies, the oldest first
+    incoming: list = field(
+        default_factory=list, repr=False
+    )  # dead letters in transit to it, oldest first
     was_crowded: bool = False  # in this step, it may have refused a copy although it now has room
-    removed: Counter = field(default_factory=Counter)  # since the node started, by reason
+    removed: Counter = field(
+        default_factory=Counter
+    )  # removal counts by reason, since the node started
 
     @property
     def keeps(self):
-        """Whether it keeps dead letters that have no route."""
+        """Whether the queue keeps dead letters that have no route."""
         is_asked = self.options.get("dead-letter-strategy") == AT_LEAST_ONCE
         return is_asked and "dead-letter-exchange" in self.options and not self.deleted
 
@@ -83,15 +89,15 @@ class Queue:
         return [each for each in self.messages if not each.reason and not each.is_delivered]
 
     def waiting(self):
-        """Return the dead letters that it still holds."""
+        """Return the dead letters that the queue still holds."""
         return [each for each in self.messages if each.reason]
 
     def room(self):
-        """Return how many more messages it accepts."""
+        """Return how many more messages the queue accepts."""
         return max(self.options.get("max-length", UNLIMITED) - len(self.ready()), 0)
 
     def publish_room(self):
-        """Return how many more messages it accepts from publishers."""
+        """Return how many more messages the queue accepts from publishers."""
         return max(self.room() - (len(self.waiting()) if self.keeps else 0), 0)
 
     def remove(self, message, reason):
@@ -100,7 +106,7 @@ class Queue:
 
 
 class Broker:
-    """One virtual host."""
+    """The model of one virtual host."""
 
     def __init__(self):
         self.now = 0
@@ -147,7 +153,7 @@ class Broker:
         queue.remove(message, "dead_lettered" if has_arrived else message.drop_reason)
 
     def _finish(self, target, copy):
-        """End a copy's journey. The message leaves its source with the last one."""
+        """Remove a dead letter from transit. The last copy removes the message from its source."""
         target.incoming.remove(copy)
         source, message = copy.source, copy.message
         message.copies_pending -= 1
@@ -186,7 +192,7 @@ class Broker:
         source.remove(message, "moved")
 
     def restart(self):
-        """Make the waiting dead letters ready. Their progress is remembered."""
+        """Make the waiting dead letters ready again, remembering which targets have them."""
         for queue in self.queues.values():
             for copy in queue.incoming:
                 if copy.source.keeps and queue not in copy.message.awaited:
@@ -220,8 +226,10 @@ class Broker:
             self.die(queue, message, message.old_reason if is_resumed else "expired")
 
     def _admit(self, queue, shown):
-        """Let copies enter while there is room, in the order that the node shows. None may overtake
-        an earlier one from the same source that waits."""
+        """Admit dead letters while the queue has capacity, in the order that the node shows.
+
+        A dead letter must not overtake an earlier one from the same source.
+        """
         for content in shown[len(queue.ready()) :]:
             copy = next((each for each in queue.incoming if each.content == content), None)
             assert copy, f"{queue.name} should not have received {content}"

@@ -10,7 +10,7 @@ from tests.support.messages import Message, show
 
 
 class Driver:
-    """Sends methods and commands to a node, and collects what it sends back."""
+    """Sends methods and commands to a node, and collects the node's replies."""
 
     def __init__(self, random):
         self.random = random

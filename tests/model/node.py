@@ -60,7 +60,7 @@ class Node:
         self._loop.close()
 
     def _verify(self):
-        """Verify the files in every tick, and in pieces that split their blocks."""
+        """Make the node verify its files in every tick, in chunks that split their blocks."""
         self.node.start_verification()
         self.node.verifier.pass_interval_s = TICK_MS / 1000
         self.node.verifier.read_bytes_max = 4096

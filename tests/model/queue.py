@@ -59,11 +59,11 @@ class Message:
     redelivered: bool = False
     returns: int = 0
     saved_returns: int = 0  # the part of `returns` that must survive a restart
-    offered: bool = False  # it was offered to consumers, so it may expire
-    due_at: float = 0  # the end of its delay
+    offered: bool = False  # it has been offered to consumers, so it may expire
+    due_at: float = 0  # the end of its retry delay
     has_slot: bool = False  # it counts towards its group's limit
-    has_link_id: bool = False  # it arrived with one, or the queue assigned one
-    was_witnessed: bool = False  # the witness got its dead letter before a restart
+    has_link_id: bool = False  # it arrived with a link id, or the queue assigned one
+    was_witnessed: bool = False  # the witness queue got its dead letter before a restart
 
 
 @dataclass(eq=False)
@@ -78,8 +78,10 @@ class Letter:
     refused_at: float = 0
 
     def may_wait(self):
-        """Return whether it waits when refused. Waiting must not exceed its source's length
-        limit."""
+        """Return whether the dead letter waits when refused.
+
+        Messages dropped by a length limit do not wait, as that would exceed the limit.
+        """
         return self.content.death[1] != "maxlen"
 
     def may_be_deleted_unseen(self):
@@ -106,11 +108,11 @@ class Queue:
     deleted: bool = False
     messages: list[Message] = field(default_factory=list)
     ids: dict = field(default_factory=dict)  # id -> (expiry time, whether it is durable)
-    cleared_ids: list = field(default_factory=list)  # a restart may bring them back
+    cleared_ids: list = field(default_factory=list)  # a restart may restore these ids
     consumers: list = field(default_factory=list)
     active: object = None  # the single active consumer
     had_consumer: bool = False
-    has_shorter_delays: bool = False  # since a change of the rules in this step
+    has_shorter_delays: bool = False  # the rules changed in this step and shortened the delays
     arrivals: int = 0
     freed: list = field(default_factory=list)  # groups with a slot freed during this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
@@ -121,8 +123,7 @@ class Queue:
         return [message for message in self.messages if message.state in states]
 
     def unblocked(self, contents):
-        """Yield for each message whether its group has a free slot after all earlier ones took
-        theirs."""
+        """Yield whether each message's group has a free slot after the earlier messages."""
         taken = Counter(each.content.group for each in self.messages if each.has_slot)
         for content in contents:
             taken[content.group] += 1
@@ -273,8 +274,7 @@ class Queue:
         self.put_back(at_once)
 
     def put_back(self, messages):
-        """Make messages wait at their original positions. Each may push one message out at the
-        head."""
+        """Requeue messages at their original positions. Each may cause a drop at the head."""
         for message in messages:
             message.state, message.has_slot = WAITING, False
         self.drop_head(at_most=len(messages))
@@ -315,7 +315,7 @@ class Queue:
             self.end_delays()
 
     def end_shortened_delays(self):
-        """End all retry delays if new rules are shorter. Return whether there were any."""
+        """End all retry delays if the new rules shorten them. Return whether any ended."""
         is_due, self.has_shorter_delays = self.has_shorter_delays, False
         return is_due and self.end_delays() > 0
 

@@ -1,4 +1,4 @@
-"""The model of a stream: a list of messages, and a position for each consumer and each name."""
+"""The model of a stream: its messages, and a position for each consumer and consumer name."""
 
 from collections import defaultdict
 from dataclasses import dataclass, field
@@ -41,7 +41,7 @@ class Reader:
     filter: tuple | None = None
     wants_link_ids: bool = False
     is_transactional: bool = False  # if set, it commits each settlement
-    position: Position | None = None  # None while it waits for its turn
+    position: Position | None = None  # None while another consumer with its name is active
     held: dict[int, int] = field(default_factory=dict)  # offsets by delivery tag
     requeued: list[int] = field(default_factory=list)
     last_tag: int = 0
@@ -67,10 +67,12 @@ class Stream:
         self.options = {}
         self.ids = set()
         self.consumers = []
-        self.names = {}  # the position of each name
+        self.names = {}  # the position of each consumer name
         self.cancelled = []  # the consumers that were cancelled, while their channels are open
-        self.received = defaultdict(set)  # by name: the offsets that it has received
-        self.reached = defaultdict(int)  # by name: the end of the offsets that may count as repeats
+        self.received = defaultdict(set)  # by consumer name: the offsets delivered so far
+        self.reached = defaultdict(
+            int
+        )  # by consumer name: the end of the offsets that may be repeats
 
     def end(self):
         return len(self.messages)
@@ -90,7 +92,7 @@ class Stream:
         return next((at for at in offsets if self.messages[at].time_ms >= time_ms), self.end())
 
     def add(self, reader, offset):
-        """Add a consumer. A known name overrides its starting offset."""
+        """Add a consumer. The stored position of its name overrides its starting offset."""
         self.consumers.append(reader)
         if reader.name:
             self.names.setdefault(reader.name, Position(offset))
@@ -102,7 +104,7 @@ class Stream:
         return [reader for reader in self.consumers if reader.name == name]
 
     def move_name(self, name, offset):
-        """Give a name a new position, and return it."""
+        """Set the position of a consumer name, and return the position."""
         if name in self.names:
             self.reached[name] = min(max(self.reached[name], self.names[name].next), self.end())
         self.names[name] = Position(offset)

@@ -23,12 +23,12 @@ NAMES = ("billing", "audit")
 FILTER_VALUES = ("red", "red", "blue", None)
 FILTERS = (None, None, None, ("red",), ("red", "blue"), ("blue", None))
 RETENTIONS = ({}, {"max-length-bytes": 5000}, {"max-length-bytes": 10_500}, {"max-age": "2s"})
-# The sizes of a header that makes up most of a message.
+# The possible sizes of a padding header, which dominates the message size.
 PADDINGS = (0, 1000, 2000)
 CONSUMERS_MAX = 5
 # An offset that no run reaches.
 FAR_OFFSET = 1_000_000
-# Retention and the storing of names happen within this many ticks.
+# Retention runs and named offsets are stored within this many ticks.
 UPKEEP_TICKS = 11
 # The model's clock may differ from the node's by this much.
 SLACK_MS = 20
@@ -42,10 +42,10 @@ class StreamRun(Driver):
         self.stream = Stream()
         chosen = [key for key in ("message-deduplication", "link-ids") if self.chance(0.4)]
         self.arguments = dict.fromkeys(chosen, True)
-        self.link_ids = {}  # by offset
+        self.link_ids = {}  # the link id of each offset
         self.stored_offsets = {}  # by name: the lowest offset that a crash may leave
         self.future_offsets = []  # the messages that were stamped by a wrong clock
-        self.stored_step_age_ms = 0  # their age after a crash
+        self.stored_step_age_ms = 0  # the age of those messages after a crash
         self.publisher = self.node.memory_node.channel()
 
     def now_ms(self):
@@ -115,7 +115,7 @@ class StreamRun(Driver):
         assert self.named_offsets() == wanted, f"names at {self.named_offsets()}, not {wanted}"
 
     def named_offsets(self):
-        """Return the node's offset, lag and consumer count of each name."""
+        """Return the offset, lag and consumer count that the node reports for each name."""
         rows = self.node.ctl("list_stream_offsets")
         return {row["name"]: (row["offset"], row["lag"], row["consumers"]) for row in rows}
 
@@ -182,7 +182,7 @@ def publish(run):
 def publish_with_wrong_clock(run):
     """Publish while the clock is a year ahead. Such messages count as arriving at the last step."""
     stream, node = run.stream, run.node
-    # The jump forward would end the age limit and the ids, like a long sleep of the machine.
+    # A forward clock jump would expire messages and deduplication ids, like a long suspend.
     if "max-age" in stream.options or "message-deduplication" in stream.options:
         return
     end = stream.end()
@@ -338,7 +338,7 @@ def change_name(run):
 
 
 def inherit_name(run):
-    """Store a name far beyond the end, as release 0.4 could."""
+    """Store a named offset far beyond the end of the stream, as release 0.4 could."""
     name = run.random.choice(NAMES)
     if not run.stream.named(name):
         run.tell(f"{name} is stored at offset {FAR_OFFSET}")
@@ -350,14 +350,14 @@ def inherit_name(run):
 
 
 def list_findings(run):
-    """Check that the stream is reported exactly if a name is far beyond its end."""
+    """Check that the stream has a finding exactly if a named offset is far beyond its end."""
     kinds = [row["kind"] for row in run.ctl("list_findings") if row["name"] == STREAM]
     is_far = any(position.next == FAR_OFFSET for position in run.stream.names.values())
     assert kinds == ["name_beyond_end"] * is_far, f"the findings are {kinds}"
 
 
 def limit_memory(run):
-    """Change the memory budget, so that readers keep all, some or none of their pieces."""
+    """Change the memory budget, so that readers cache all, some or none of what they read."""
     bytes_max = run.random.choice((0, 20_000, 1 << 20))
     run.tell(f"messages may use {bytes_max} bytes")
     run.node.node.limit_memory(1 << 30, bytes_max)
@@ -375,7 +375,7 @@ def change_retention(run):
 
 
 def wait(run):
-    """Advance time. After a second, the names are stored and retention has run."""
+    """Advance time. After a second, named offsets are stored and retention has run."""
     ticks, stream = run.random.choice((1, 3, UPKEEP_TICKS)), run.stream
     due = stream.first_to_keep(run.now_ms() - SLACK_MS, OVERHEAD_MIN)
     offsets = {name: position.resume_offset() for name, position in stream.names.items()}
@@ -393,7 +393,7 @@ def wait(run):
 
 
 def restart(run):
-    """Stop or crash the node. Only a crash may move a name back, to its last stored offset."""
+    """Stop or crash the node. Only a crash may rewind a named offset to its stored value."""
     clean, stream = run.chance(0.5), run.stream
     # Let the removals of retention reach the disk, since a crash could undo them.
     while run.node.node.broker.journal.pending_ranges:

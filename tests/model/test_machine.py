@@ -51,10 +51,10 @@ SEEDS = [pytest.param(seed, marks=[pytest.mark.long] if seed >= 10 else []) for 
 
 
 @pytest.mark.parametrize("seed", [*SEEDS, *RARE_CASES])
-def test_the_node_does_what_its_model_does(seed):
+def test_the_node_matches_the_reference_model(seed):
     outcome = play(seed)
     assert not outcome.finding, str(outcome)
 
 
-def test_a_seed_replays_its_run():
+def test_the_same_seed_produces_the_same_trace():
     assert play(RUNS).story == play(RUNS).story

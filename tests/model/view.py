@@ -35,7 +35,7 @@ class Shown:
     tag: int = 0
     consumer: str = ""
     link_id: bytes = b""
-    offset: int | None = None  # in a stream
+    offset: int | None = None  # only set for a stream message
 
     @classmethod
     def of_row(cls, row):
@@ -84,9 +84,9 @@ class View:
     cancels: list[str] = field(default_factory=list)
     deaths: list[Shown] = field(default_factory=list)
     open_tags: dict = field(default_factory=dict)  # of unacknowledged messages, by channel
-    rows: dict = field(default_factory=dict)  # of `ctl list_queues`, by name
-    messages: dict = field(default_factory=dict)  # of `ctl peek`, by queue and state
-    groups: dict = field(default_factory=dict)  # of `ctl list_blocked_groups`, by queue
+    rows: dict = field(default_factory=dict)  # the rows of `ctl list_queues`, by queue name
+    messages: dict = field(default_factory=dict)  # the output of `ctl peek`, by queue and state
+    groups: dict = field(default_factory=dict)  # the output of `ctl list_blocked_groups`, by queue
 
     def look(self, node):
         """List the queues, and the messages in each state."""
@@ -101,7 +101,7 @@ class View:
             groups = node.ctl("list_blocked_groups", name=name) if row["messages_blocked"] else []
             self.groups[name] = {each["group"]: each["messages_blocked"] for each in groups}
 
-    # For the model.
+    # Queries that the model uses.
 
     def next_delivery(self, channel):
         """Return the first unexplained delivery on a channel, or None."""
