@@ -134,7 +134,7 @@ def test_a_queue_fails_over_when_its_leader_has_lost_its_messages():
     [
         scripted.an_old_leader_returns_to_a_node_that_took_over,
         scripted.the_controller_dies_while_a_queue_is_deleted,
-        scripted.a_queue_is_deleted_that_is_to_get_another_leader,
+        scripted.a_queue_is_deleted_during_a_leader_change,
     ],
 )
 def test_abandoned_messages_and_deleted_queues_do_not_reappear(play):

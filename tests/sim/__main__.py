@@ -5,7 +5,7 @@ The main kinds of run:
     members       definitions, the controller and the register (members.py)
     messages      complete nodes, with clients of replicated queues (messages.py)
     handovers     like messages, with leader changes but no failures
-    broken-links  like messages, but only links between nodes fail (broken_links.py)
+    broken-links  like messages, but only peer connections fail (broken_links.py)
     local-clients like messages, with classic queues and clients on the leader (local_clients.py)
     mixed         like messages, plus several of the parts listed in mixed.py; each part can
                   also be run alone, by name

@@ -27,7 +27,7 @@ from tests.sim.streams import breaks as stream_breaks
 
 
 def _counts_late(module):
-    """Who is asked for counts only when it is written down."""
+    """A proposed node counts as in sync only once the proposal is recorded."""
 
     class Late(in_sync.InSyncSet):
         def all_nodes(self):
@@ -37,6 +37,7 @@ def _counts_late(module):
 
 
 def _controller_adds_behind(patch):
+    """The controller admits a node that does not have all definitions yet."""
     tick = election.Election.tick
 
     def add(self, now, ready):
@@ -47,6 +48,7 @@ def _controller_adds_behind(patch):
 
 
 def _controller_twice(patch):
+    """A restarted controller resumes its role without a new election."""
     read = election.Election.on_register_read
 
     def go_on(self, register, now):
@@ -58,6 +60,7 @@ def _controller_twice(patch):
 
 
 def _leader_adds_behind(patch):
+    """A leader proposes a mirror as in sync before the mirror has caught up."""
     answered = leader.QueueLeader.add_mirror
 
     def add(self, node, link, has):
@@ -69,6 +72,8 @@ def _leader_adds_behind(patch):
 
 
 def _leader_twice(patch):
+    """A restarted leader resumes its old term."""
+
     def is_named(self, placement):
         return placement.leader == self._nodes.own_id
 
@@ -89,6 +94,7 @@ def _leader_twice(patch):
 
 
 def _act_uncommitted(patch):
+    """Nodes apply definition changes before they are committed."""
     take, plan = log.DefinitionLog.append, log.DefinitionLog.propose
 
     def act(self, after, pending):
@@ -106,6 +112,7 @@ def _act_uncommitted(patch):
 
 
 def _shrink_alone(patch):
+    """A leader stops waiting for a lagging replica that is still in the in-sync set."""
     look = leader.QueueLeader.refresh
 
     def look_at_those_who_answer(self):
@@ -116,6 +123,7 @@ def _shrink_alone(patch):
 
 
 def _ack_unsynced(patch):
+    """A node acknowledges packets as stored before they are on its disk."""
     reached = peer_link.PeerLink.advance_acks
 
     def answer(self, stored, done):
@@ -126,6 +134,7 @@ def _ack_unsynced(patch):
 
 
 def _any_leader(patch):
+    """The controller chooses a leader that is not in sync."""
     next_leader = placement.Placements.next_leader
 
     def choose(self, able, before, loads):
@@ -136,6 +145,7 @@ def _any_leader(patch):
 
 
 def _stale_stream(patch):
+    """A mirror follows the leader of an older term."""
     follow = mirror.MirroredQueues._follow
 
     def follow_anybody(self, node, queue_id, term, since):
@@ -155,14 +165,17 @@ def _stale_stream(patch):
 
 
 def _index_reuse(patch):
+    """A new leader reuses the message indexes of the previous term."""
     patch(replica.Replica, "begin_term", lambda self, term: None)
 
 
 def _disk_by_name(patch):
+    """A node with a replaced disk keeps its old id."""
     patch(messages.SlowCluster, "new_id", lambda self, node: node.name)
 
 
 def _take_gaps(patch):
+    """A leader accepts a forwarded publish although it has missed earlier ones."""
     take = forwarding.Forwarding.on_publish
 
     def take_any(self, node, body):
@@ -173,6 +186,8 @@ def _take_gaps(patch):
 
 
 def _forget_numbers(patch):
+    """A mirror does not record the publish numbers of replicated messages."""
+
     def forget(self, queue_id, source, number, *, is_catch_up, is_ordered=False):
         if queue_id in self._catch_up_publishes and is_catch_up:
             self._catch_up_publishes[queue_id][int(source), int(number)] = True
@@ -181,10 +196,12 @@ def _forget_numbers(patch):
 
 
 def _keep_numbers(patch):
+    """A mirror ignores its leader's publish numbers, and keeps its own."""
     patch(mirror.MirroredQueues, "on_publish_numbers", lambda self, node, unpacker: None)
 
 
 def _unmarked(patch):
+    """A new leader does not mark inherited messages as redelivered."""
     stand_up = replica.Replica.promote
 
     def forget(self, term, held):
@@ -197,6 +214,7 @@ def _unmarked(patch):
 
 
 def _terms_again(patch):
+    """A forced takeover is treated as a normal election, so terms are reused."""
     begin_epoch = log.DefinitionLog.begin_epoch
 
     def count_on(self, epoch):
@@ -207,6 +225,8 @@ def _terms_again(patch):
 
 
 def _any_answer(patch):
+    """An ack from any controller completes a queue deletion request."""
+
     def look(self, controller, own_position):
         while (
             self._requests
@@ -219,11 +239,12 @@ def _any_answer(patch):
 
 
 def _plan_outlives(patch):
+    """A pending change is applied although its definition was deleted meanwhile."""
     patch(log.DefinitionLog, "_cancel_pending_changes", lambda self, ended: None)
 
 
 def _settle_early(patch):
-    """A commit does not wait for its publishes."""
+    """A commit applies its acks before its publishes are durable."""
     publish = transactions._apply_publish
 
     def forget(channel, transaction, each):
@@ -234,26 +255,29 @@ def _settle_early(patch):
 
 
 def _push_out_early(patch):
-    """What a new message pushes out is forgotten while that one waits for a full disk."""
+    """An overflow drop is journaled even if a full disk refuses the message that caused it."""
     patch(
         limits, "_discard_displaced", lambda queue, dropped, reason: queue.discard(dropped, reason)
     )
 
 
 def _confirm_few_copies(patch):
+    """A leader confirms publishes with too few in-sync replicas."""
     patch(leader.QueueLeader, "has_too_few_replicas", lambda self: False)
 
 
 def _return_unmarked(patch):
+    """A node that rejoins the cluster does not mark its messages as redelivered."""
     patch(broker.BrokerHost, "membership_interrupted", lambda self: None)
 
 
 def _promise_uncommitted(patch):
+    """A deposed controller acknowledges changes that were never committed."""
     patch(uncommitted.UncommittedChanges, "abandon", lambda self, first, last, reason: None)
 
 
 def _lose_a_turn(patch):
-    """A leader forgets what it has sent in this turn to a mirror that it loses."""
+    """A leader stops waiting for this turn's messages when it loses a mirror."""
     lost = leader.QueueLeader.remove_mirror
 
     def forget(self, node):
@@ -269,7 +293,7 @@ def _lose_a_turn(patch):
 
 
 def _forget_settings(patch):
-    """A new placement of a queue brings back the settings before those that are decided."""
+    """A new placement reverts the queue settings that are decided but not yet committed."""
     decide = placement.Placements._record_decision
 
     def forget(self, queue, decided):
@@ -282,7 +306,7 @@ def _forget_settings(patch):
 
 
 def _expire_anywhere(patch):
-    """A node lets a queue expire that it does not lead."""
+    """A node expires an idle queue although it is not the queue's leader."""
     on_timer = IdleTimeout.on_timer
 
     def expire(self, kind, now):
@@ -294,12 +318,12 @@ def _expire_anywhere(patch):
 
 
 def _hand_over_early(patch):
-    """A leader does not wait until the next one knows which messages are settled."""
+    """A leader hands over before its successor knows which messages are settled."""
     patch(leader.QueueLeader, "flush_for_handover", lambda self: None)
 
 
 def _keep_ids(patch):
-    """An id outlives the message that came to one node only."""
+    """A node keeps the deduplication id of an unreplicated message that it discards."""
     patch(
         deduplication.DeduplicationCache, "finish_sync", deduplication.DeduplicationCache.abort_sync
     )
@@ -307,7 +331,7 @@ def _keep_ids(patch):
 
 
 def _lead_without_ids(patch):
-    """A mirror has messages without their ids."""
+    """A mirror stores messages without recording their deduplication ids."""
     note = deduplication.DeduplicationCache.record
 
     def note_own(self, message, priority, index):
@@ -318,7 +342,7 @@ def _lead_without_ids(patch):
 
 
 def _two_of_a_key(patch):
-    """A new leader does not know the keys of the messages that clients have."""
+    """A new leader ignores the groups of the messages that clients hold."""
     patch(groups.MessageGroups, "assign_slot", lambda self, entry, key: None)
 
 
@@ -332,7 +356,7 @@ def _omit_unsettled(patch):
 
 
 def _drop_unroutable(patch):
-    """An `at-least-once` queue gives up a dead letter that no queue has."""
+    """An `at-least-once` queue drops a dead letter that has no route."""
     patch(pending_letters.PendingDeadLetter, "must_be_kept", lambda self: False)
 
 
@@ -399,7 +423,7 @@ BREAKS = {
     **link_breaks.BREAKS,
     **disk_breaks.BREAKS,
 }
-# Rules that matter to a part of the simulation (mixed.py).
+# Breaks that only an optional part of the simulation (mixed.py) detects.
 PARTS = {
     "settle-early": "transactions",
     "push-out-early": "small-disks",
@@ -421,7 +445,7 @@ PARTS = {
 
 @contextmanager
 def broken(name):
-    """Break a rule until the block is left."""
+    """Apply the named break for the duration of the `with` block."""
     undone = []
 
     def patch(owner, attribute, value):
@@ -437,10 +461,10 @@ def broken(name):
 
 
 def find(name, seeds):
-    """The first of these runs that a broken rule alone makes wrong, and what is wrong then."""
+    """Return the first seed that fails only with the named break, and its failure message."""
     play = exact
     if name == "controller-counts-late":
-        # The controller's book is looked at more closely by the runs that have only definitions.
+        # The `members` runs check the controller's in-sync set more closely.
         play = members.play
     elif name == "hand-over-early":
         play = messages.hand_over
@@ -473,14 +497,14 @@ def is_intact(play, seed):
 
 
 def exact(seed):
-    """A short run in which much fails, and nothing may come twice."""
+    """Play a short run with frequent faults, in which no duplicates are allowed."""
     run = messages.Run(seed, disks_are_replaced=seed % 7 == 5)
     run.fault_rate = 0.15
     run.play(is_exact=True, steps=600)
 
 
 def problem_of(play, seed):
-    """What is wrong in a run; empty if nothing is."""
+    """Return the failure message of a run, or an empty string if it passes."""
     try:
         play(seed)
     except AssertionError as error:

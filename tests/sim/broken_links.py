@@ -1,8 +1,8 @@
-"""Links between nodes break briefly, and nothing else fails.
+"""Peer connections break briefly, and nothing else fails.
 
-When the link to a consumer's node breaks, its unacknowledged messages are requeued with a retry
-delay. The link recovers well within that delay, so the consumer keeps its messages and can still
-settle them. No message may be delivered twice.
+When the connection to a consumer's node breaks, its unacknowledged messages are requeued with a
+retry delay. The connection recovers well within that delay, so the consumer keeps its messages and
+can still settle them. No message may be delivered twice.
 """
 
 from amqbroker.management.policies import set_policy
@@ -14,7 +14,7 @@ WAITS = {"delayed-retry-type": "all", "delayed-retry-min": WAIT_MS}
 
 
 class BrokenLinks(Part):
-    """Waits between attempts for all queues, and links that break."""
+    """Gives all queues a retry delay, and breaks peer connections."""
 
     def declare(self, channel):
         set_policy(self.cluster.administered, "/", "waits", "", WAITS)
@@ -23,18 +23,18 @@ class BrokenLinks(Part):
         return {self.break_link: 1}
 
     def break_link(self, cluster, node):
-        """It breaks, or all links are there again."""
+        """Cut the connection between two random nodes, or end the current cut."""
         cluster.cuts = (
             set() if cluster.cuts else {frozenset(self.random.sample([*cluster.nodes], 2))}
         )
 
     def healed(self):
-        """The clients are gone: their messages come back when their waits are over."""
+        """Wait until the retry delays of the disconnected clients' messages have ended."""
         self.cluster.advance(WAIT_MS / 1000)
 
 
 def play(seed):
-    """A whole run; how many messages were confirmed."""
+    """Play a whole run, and return the number of confirmed messages."""
     run = messages.Run(seed, parts=[BrokenLinks])
     run.is_calm = True
     run.cluster.speed = lambda what: 0.3 if seed % 2 else 0.7

@@ -13,17 +13,17 @@ from tests.sim.administrators import GoneError, commands_of
 from tests.sim.parts import Part
 from tests.support.peer import Peer
 
-# An argument that changes nothing for a client.
+# A queue argument whose changes do not affect the clients.
 TIMEOUT = "x-consumer-timeout"
 LONG_MS = 10**9
 
 
 class ChangedQueues(Part):
-    """The settings of the queues of a run, as the administrator was told."""
+    """Pauses and reconfigures queues, and tracks the settings that were acknowledged."""
 
     def __init__(self, run):
         super().__init__(run)
-        # By queue: whether it is paused, and its timeout. None while nobody knows.
+        # Each queue's paused state and timeout. None while a command's outcome is unknown.
         self.paused = dict.fromkeys(messages.QUEUES, False)
         self.timeouts = dict.fromkeys(messages.QUEUES, 0)
         self.hand = self.running = None
@@ -43,7 +43,7 @@ class ChangedQueues(Part):
             self.go_on()
 
     def begin(self, queue, is_pause):
-        """Give a command to the controller, if there is one."""
+        """Start a command on the controller, if there is one."""
         controllers = [each for each in self.cluster.up() if each.node.cluster.nodes.is_controller]
         if not controllers:
             return
@@ -68,7 +68,7 @@ class ChangedQueues(Part):
             self.told[self.queue] = self.wanted
             self.running = None
         except (ManagementError, GoneError):
-            # It may come true, or come to nothing.
+            # The change may or may not take effect.
             self.running = None
 
     def give_up(self):
@@ -77,14 +77,16 @@ class ChangedQueues(Part):
             running.close()
 
     def close(self):
-        """The administrator presses Control-C."""
+        """Interrupt the running command, as Ctrl-C would."""
         if self.running is not None:
             self.give_up()
 
     def check_nodes(self):
-        """Every node that serves clients has the settings that the administrator was told. The
-        others leave out a node whose disk hangs or that hears all too late, and it may hear of that
-        last."""
+        """Check that every node that serves clients has the acknowledged settings.
+
+        A node with a hung disk or slow connections is removed from the cluster, and may be the last
+        to learn of its removal.
+        """
         elections = [node.node.cluster.election for node in self.cluster.up()]
         counted = [each.in_sync.all_nodes() for each in elections if each.in_sync is not None]
         for node in self.cluster.up():
@@ -100,7 +102,7 @@ class ChangedQueues(Part):
                 assert timeout in (None, queue.arguments.get(TIMEOUT, 0)), f"{node.name}: {name}"
 
     def healed(self):
-        """All queues are resumed. What was begun is over by now, whatever came of it."""
+        """Resume all queues. Any interrupted command has ended by now."""
         for queue in messages.QUEUES:
             self.paused[queue] = True
             self.begin(queue, is_pause=True)
@@ -112,7 +114,7 @@ class ChangedQueues(Part):
         self.expire()
 
     def expire(self):
-        """Queues get an expiry while they have a consumer: they stay, whoever leads them."""
+        """Check that queues with a consumer do not expire, whichever node leads them."""
         peer = Peer(self.random.choice(self.cluster.up()).transport())
         peer.handshake()
         for queue in messages.QUEUES:

@@ -35,7 +35,7 @@ CHANGES = (
     DELETE_FULL_TARGET,
     DELETE_EXCHANGE,
 )
-# The restored route has delivered all dead letters by then.
+# The restored route delivers all dead letters within this time.
 REST_S = 3.0
 
 
@@ -96,7 +96,7 @@ class DeadLetters(Part):
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
-            # Queues go with the only node that has them.
+            # Unreplicated queues are lost with their node.
             return
         found = {*channel.get_bodies(WORK), *channel.get_bodies(DEAD)}
         for node in self.cluster.up():

@@ -19,15 +19,15 @@ class Firewalls(Part):
         self.count = 0
 
     def faults(self):
-        return {self.change_rule: 4, self.part_two: 1}
+        return {self.change_rule: 4, self.separate_two_nodes: 1}
 
     def change_rule(self, cluster, node):
-        """Cuts of all protocol refuse connections, or do not any more."""
+        """Toggle whether network cuts refuse connections or drop packets."""
         cluster.refuses = not cluster.refuses
 
-    def part_two(self, cluster, node):
-        """A client of a third one publishes meanwhile."""
-        # Of two members, either may go on. One may leave while the cluster heals.
+    def separate_two_nodes(self, cluster, node):
+        """Cut two members apart, and check that a publish through a third is confirmed."""
+        # The check needs three members, and one may leave while the cluster heals.
         if cluster.register is None or len(cluster.register.members) < 3:
             return
         for each in cluster.nodes.values():
@@ -51,7 +51,7 @@ class Firewalls(Part):
         cluster.advance(PATIENCE_S)
         left = {one, other} & set(cluster.register.members)
         assert len(left) == 1, f"{one} and {other} do not reach each other, and both are members"
-        # A node whose disk has little room says so, and confirms later.
+        # A node that is low on disk sends connection.blocked, and confirms later.
         if not any(isinstance(item, Connection.Blocked) for _, item in peer.waiting()):
             channel.expect_confirms(1)
             self.run.confirmed.add(body)

@@ -1,7 +1,7 @@
 """A node freezes until the cluster has removed it, while its clients keep sending.
 
-On resuming, it reads the buffered client data and the closure of its links in a single turn. It may
-be killed before it learns about the new leaders of its queues.
+On resuming, it reads the buffered client data and the closure of its peer connections in a single
+turn. It may be killed before it learns about the new leaders of its queues.
 """
 
 from pamqp.commands import Basic, Channel, Confirm, Queue
@@ -10,19 +10,19 @@ from tests.sim.messages import QUEUES
 from tests.sim.parts import Part, log_in
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
-# The channels for publishes, for a queue that is declared, and for one that is deleted.
+# The channel numbers for publishes, queue declarations and queue deletions.
 PUBLISHES, DECLARES, DELETES = 1, 2, 3
 
 
 class Client:
-    """Asks for something while its node stands still."""
+    """A client that sends requests while its node is frozen."""
 
     def __init__(self, part, node):
         self.part, self.peer = part, log_in(node)
         for channel in (PUBLISHES, DECLARES, DELETES):
             self.peer.send(channel, Channel.Open())
         self.peer.send(PUBLISHES, Confirm.Select())
-        # Its messages without an answer, by number.
+        # Its unconfirmed messages, by sequence number.
         self.waiting = {}
         self.declared, self.deleted = "", ""
 
@@ -50,7 +50,7 @@ class Client:
             self.peer.send(DELETES, Queue.Delete(queue=deleted))
 
     def hear(self):
-        """Remember what was promised."""
+        """Record the confirms and replies that have arrived."""
         for channel, item in self.peer.waiting():
             self.peer._inbox[channel].popleft()
             if isinstance(item, Queue.DeclareOk):
@@ -66,14 +66,14 @@ class Client:
 
 
 class FrozenProcesses(Part):
-    """Nodes that stand still for seconds, and clients who ask them meanwhile."""
+    """Freezes nodes for some seconds while their clients keep sending."""
 
     def __init__(self, run):
         super().__init__(run)
         self.count = 0
         self.asking = []
-        # The names of queues of which clients were told that they are there, or gone; and of those
-        # that somebody has asked to delete.
+        # The queues with an acknowledged declaration, an acknowledged deletion, and a requested
+        # deletion.
         self.declared, self.deleted, self.doomed = set(), set(), set()
 
     def clients(self):
@@ -93,7 +93,7 @@ class FrozenProcesses(Part):
         return {self.freeze: 2}
 
     def freeze(self, cluster, node):
-        """All was well, and nothing was under way but what clients have just asked for."""
+        """Heal the cluster, and freeze a node while only fresh client requests are in flight."""
         for each in cluster.nodes.values():
             each.disk_is_full = False
         cluster.heal()
@@ -113,14 +113,14 @@ class FrozenProcesses(Part):
         cluster.advance(self.random.choice((1.0, 4.0, 11.0)))
         cluster.is_busy, cluster.is_well = True, False
         own.ask()
-        # Nothing is left to do for this one.
+        # These requests repeat the first client's, so they change nothing.
         twin.ask_for_queues(own.declared, own.deleted)
         cluster.wake()
         if self.random.random() < 0.5:
             cluster.cuts = {frozenset((node.name, each)) for each in cluster.nodes}
 
     def check(self, channel):
-        """Queues are there if a client was told so, and are gone if one was told that."""
+        """Check that every acknowledged declaration and deletion is still in effect."""
         if any(part.loses for part in self.run.parts):
             return
         for name in sorted(self.declared - self.doomed):

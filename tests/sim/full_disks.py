@@ -14,30 +14,30 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.peer import Peer
 
 STEPS = 60
-# A client that has waited for so long must have heard of it.
+# A client must receive connection.blocked within this time of waiting.
 PATIENCE_S = 3.0
 PERSISTENT = Basic.Properties(delivery_mode=2)
-# What clients do, and the last answer before they can.
+# Each kind of client, and the reply that completes its setup.
 OPENED = {"publish": Confirm.SelectOk, "commit": Tx.SelectOk, "declare": Channel.OpenOk}
 
 
 class FullDisks(Part):
-    """In any run: disks without room, of some nodes or of all."""
+    """Fills the disks of random nodes, as a part of any run."""
 
     def clients(self):
-        """Nobody; but all disks have room in the end."""
+        """Return this part as a client, so that `close` is called at the end of the run."""
         return [self]
 
     def step(self):
-        """Nothing."""
+        """Do nothing."""
 
     def close(self):
-        """Let all heal."""
+        """Free space on all disks, so that the cluster can recover."""
         for node in self.cluster.nodes.values():
             node.disk_is_full = False
 
     def faults(self):
-        """A disk is full, or has room again."""
+        """Return the faults that fill a disk and free it again."""
         return {self.fill: 4, self.make_room: 12}
 
     def fill(self, cluster, node):
@@ -48,7 +48,7 @@ class FullDisks(Part):
 
 
 class Client:
-    """Does one thing, over and over, on one node."""
+    """A client that repeats one operation on one node."""
 
     def __init__(self, run, node, kind):
         self.run, self.node, self.kind = run, node, kind
@@ -60,15 +60,15 @@ class Client:
         return f"{self.kind} on {self.node}"
 
     def connect(self):
-        """Begin anew. A node that is cut off may let it wait."""
+        """Open a new connection. A node that is cut off may delay the login."""
         self.peer = log_in(self.run.cluster.nodes[self.node], {"connection.blocked": True})
         self.ch = self.peer.channel(1)
         self.is_told = False
         self.open()
 
     def open(self):
-        """Have a channel."""
-        # Since when it waits for an answer.
+        """Open a channel."""
+        # The time at which it began waiting for a reply.
         self.since = None
         self.is_open = False
         self.ch.send(Channel.Open())
@@ -78,7 +78,7 @@ class Client:
             self.ch.send(Tx.Select())
 
     def act(self):
-        """Something that is answered when it is on disk."""
+        """Send a request whose reply waits for a disk write."""
         if self.since is not None or self.is_told or not self.is_open:
             return
         self.since = self.run.cluster.now
@@ -93,7 +93,7 @@ class Client:
             self.ch.send(Tx.Commit())
 
     def hear(self):
-        """What came since the last time."""
+        """Process the received frames."""
         for number, item in self.peer.waiting():
             self.peer._inbox[number].popleft()
             if isinstance(item, (Connection.Blocked, Connection.Unblocked)):
@@ -101,12 +101,12 @@ class Client:
                 self.is_told = not self.is_told
                 self.heard_at = self.run.cluster.now
             elif isinstance(item, Connection.Close):
-                # Another node became the controller, and may not have what this one declared.
+                # The controller changed, so this client's declaration may have been lost.
                 assert self.kind == "declare", f"{self}: {item.reply_text}"
                 self.connect()
                 return
             elif isinstance(item, Channel.Close):
-                # A queue that nobody leads may refuse the message: that is an answer, too.
+                # A queue without a leader may refuse the message, which also counts as a reply.
                 self.ch.send(Channel.CloseOk())
                 self.open()
             elif self.is_open:
@@ -116,7 +116,7 @@ class Client:
 
 
 class Run:
-    """One seed."""
+    """One simulated run, determined by its seed."""
 
     def __init__(self, seed):
         self.random = random.Random(seed)
@@ -131,11 +131,11 @@ class Run:
                 peer.open_channel().declare_queue(name, durable=True, arguments=arguments)
                 self.queues.append(name)
         self.clients = [Client(self, node, kind) for node in "abc" for kind in OPENED]
-        # Since when there is always a disk without room.
+        # The time since which at least one disk has been full.
         self.full_since = None
 
     def advance(self, seconds):
-        """Time passes; nobody waits for long without a word."""
+        """Advance time, and check that no client waits long without connection.blocked."""
         self.cluster.advance(seconds)
         now = self.cluster.now
         for client in self.clients:
@@ -145,7 +145,7 @@ class Run:
                 assert waited < PATIENCE_S, f"{client} has waited for {waited:.1f} s unheard"
 
     def set_disk(self, node, is_full):
-        """A node's disk has no room, or some again."""
+        """Fill a node's disk, or free it again."""
         self.cluster.nodes[node].disk_is_full = is_full
         if not any(each.disk_is_full for each in self.cluster.nodes.values()):
             self.full_since = None
@@ -153,7 +153,7 @@ class Run:
             self.full_since = self.cluster.now
 
     def play(self):
-        """At most one disk is full at a time: two of three nodes go on."""
+        """Run all steps with at most one full disk, so that two of three nodes can continue."""
         for _ in range(STEPS):
             chance = self.random.random()
             if chance < 0.15:
@@ -172,5 +172,5 @@ class Run:
 
 
 def play(seed):
-    """A whole run. AssertionError if somebody waits without a word, or for ever."""
+    """Play a whole run. Raise AssertionError if a client waits unnotified or forever."""
     Run(seed).play()

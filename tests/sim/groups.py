@@ -18,7 +18,7 @@ WAITS = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 100}
 
 
 class Worker(Caller):
-    """Processes some messages at a time."""
+    """A consumer that holds several messages at a time."""
 
     opening = (Basic.Qos(prefetch_count=4), Basic.Consume(queue=QUEUE, consumer_tag=QUEUE))
 
@@ -27,7 +27,7 @@ class Worker(Caller):
         self.taken, self.membership = {}, None
 
     def step(self):
-        """What is read now came since the last step."""
+        """Process the frames since the last step, and record the node's current membership."""
         super().step()
         self.membership = None if self.peer is None else self.part.membership(self)
 
@@ -54,7 +54,7 @@ class Worker(Caller):
 
 
 class Groups(Part):
-    """A mirrored queue whose messages are in groups."""
+    """A replicated queue with message groups, and its workers."""
 
     def __init__(self, run):
         super().__init__(run)
@@ -87,22 +87,21 @@ class Groups(Part):
         worker.taken[customer] = message, worker.membership
 
     def membership(self, worker):
-        """The number of a worker's node in the register. A node that was left out returns with
-        another one."""
+        """Return the member number of a worker's node. A node that rejoins gets a new number."""
         register = self.cluster.register
         name = worker.peer.transport._broker.name
         member = None if register is None else register.members.get(name)
         return member and member.number
 
     def has_kept(self, worker, number):
-        """Whether a worker is connected to a node that has been a member all the time."""
+        """Return whether a worker's node has been a member without interruption."""
         if worker.peer is None or worker.peer.transport.closed:
             return False
         return bool(number) and self.membership(worker) == number
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
-            # Queues go with the only node that has them.
+            # Unreplicated queues are lost with their node.
             return
         left = channel.get_bodies(QUEUE)
         for customer in CUSTOMERS:

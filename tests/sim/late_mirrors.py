@@ -14,7 +14,7 @@ QUEUE = "later"
 
 
 class LateMirrors(Part):
-    """A queue that is used when all is well again."""
+    """A queue that gains mirrors after the cluster has recovered from its faults."""
 
     def declare(self, channel):
         peer = Peer(self.random.choice([*self.cluster.nodes.values()]).transport())
@@ -55,7 +55,7 @@ class LateMirrors(Part):
         self.wanted = [number for number in self.wanted if number not in done]
 
     def lead_elsewhere(self):
-        """The leader hands the queue over, or dies and comes back."""
+        """Move the leadership, by a handover or by restarting the leader."""
         administered = self.cluster.administered
         queue = administered.vhosts["/"].queues[QUEUE]
         if self.random.random() < 0.7:

@@ -1,4 +1,4 @@
-"""Simulation of mirrored classic queues whose clients all connect to the leader.
+"""Simulation of replicated classic queues whose clients all connect to the leader.
 
 Classic queues deliver immediately, and no forwarded traffic makes the leader send packets. Many
 messages are therefore settled before they are replicated (cluster/transport/changes.py).

@@ -1,7 +1,7 @@
 """Simulation of cluster membership, with plain dictionaries standing in for definitions.
 
-Membership, the controller, the definitions log and the register use the real code. Links, disks,
-the clock and ZooKeeper are fakes with fault injection.
+Membership, the controller, the definitions log and the register use the real code. The network,
+disks, clock and ZooKeeper are fakes with fault injection.
 """
 
 import random
@@ -162,7 +162,7 @@ class Node:
 
 
 class World:
-    """Nodes, links, a register and a clock."""
+    """The simulated nodes, network, register and clock."""
 
     def __init__(self, names="abc", seed=1):
         self.random = random.Random(seed)
@@ -189,7 +189,7 @@ class World:
         return frozenset((a, b)) in self.cuts
 
     def links(self):
-        """Open and close links to match the running nodes and the network cuts."""
+        """Open and close connections to match the running nodes and the network cuts."""
         for node in self.up():
             for peer in list(node.cluster.connections):
                 other = self.nodes[peer]

@@ -1,9 +1,9 @@
 """Simulation of complete nodes whose replicated queues are in use while faults are injected.
 
-The nodes, their journals and the cluster protocol use the real code. Links, disks, the clock,
-ZooKeeper and sockets are fakes: links can be slow, writes can be delayed, and processes can freeze
-or die. A seed always produces the same run. At the end all faults are healed, and no confirmed
-message may be missing.
+The nodes, their journals and the cluster protocol use the real code. The network, disks, clock,
+ZooKeeper and sockets are fakes: packets can be late, writes can be delayed, and processes can
+freeze or die. A seed always produces the same run. At the end all faults are healed, and no
+confirmed message may be missing.
 """
 
 import random
@@ -37,9 +37,9 @@ class SlowCluster(MemoryCluster):
         self.has_little_memory = self.random.random() < 0.4
         self.lateness = 0.0
         self.writes = []
-        # For each link and disk, the probability that it makes progress in a step.
+        # For each connection and disk, the probability that it makes progress in a step.
         self.speeds = {}
-        # Maps a stalled link (sender, receiver) to the time at which it resumes.
+        # Maps a stalled connection (sender, receiver) to the time at which it resumes.
         self.stalls = {}
         self.slow_disks = set()
         # Whether ZooKeeper has lost the register at least once.
@@ -168,7 +168,7 @@ class SlowCluster(MemoryCluster):
                 election.propose_new_cluster("c1")
 
     def step(self):
-        """Advance the clock, and let randomly chosen nodes and links make progress."""
+        """Advance the clock, and let randomly chosen nodes and connections make progress."""
         self.steps += 1
         self._connect()
         self.now += self.random.choice(self.ticks)
@@ -185,7 +185,7 @@ class SlowCluster(MemoryCluster):
                     self.deliver(wire)
 
     def stall_link(self):
-        """Simulate packet loss: delay one direction of a link until the retransmission."""
+        """Simulate packet loss: delay one direction of a connection until the retransmission."""
         wire = tuple(self.random.sample(list(self.nodes), 2))
         self.stalls.setdefault(wire, self.now + self.random.choice((0.2, 0.5, 1.0)))
 
@@ -197,7 +197,7 @@ class SlowCluster(MemoryCluster):
                 pass
 
     def speed(self, what):
-        """Return the probability that this link or disk makes progress in a step."""
+        """Return the probability that this connection or disk makes progress in a step."""
         if what not in self.speeds:
             self.speeds[what] = self.random.choice((0.05, 0.3, 0.8, 0.8))
         return self.speeds[what]
@@ -596,7 +596,7 @@ def check_loads(broker):
 
 
 def hand_over(seed):
-    """Run constant leader changes over slow links, without failures. Return the confirm count.
+    """Run constant leader changes on a slow network, without failures. Return the confirm count.
 
     Each message must arrive exactly once. Some seeds use asynchronous replication.
     """

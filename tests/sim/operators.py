@@ -22,23 +22,23 @@ THERE, GONE, UNSURE = "there", "gone", "unsure"
 
 
 class Owner:
-    """Declares a queue of its own, fills it and deletes it, again and again."""
+    """A client that repeatedly declares, fills and deletes its own queue."""
 
     def __init__(self, run, name, arguments):
         self.run, self.name, self.arguments = run, name, arguments
         self.random = run.cluster.random
         self.peer = None
         self.state = UNSURE
-        # Of the queue as it was declared last: what was confirmed.
+        # The confirmed messages since the queue was last declared.
         self.confirmed = set()
         self.waiting = {}
         self.count = 0
         self.declared = 0
-        # What was asked and not answered.
+        # The request that is awaiting a reply.
         self.asked = None
 
     def forget(self):
-        """Nobody knows any more what is there."""
+        """Mark the state of the queue as unknown."""
         self.state = UNSURE
         self.confirmed = set()
         self.waiting = {}
@@ -86,7 +86,7 @@ class Owner:
         self.peer.send(1, method)
 
     def hear(self, item):
-        """False if the connection is of no use any more."""
+        """Handle a received frame. Return False if the connection is no longer usable."""
         if isinstance(item, commands.Queue.DeclareOk):
             if self.state == GONE:
                 assert item.message_count == 0, f"{self.name} came back when it was declared again"
@@ -109,7 +109,7 @@ class Owner:
         return True
 
     def close(self):
-        """It goes, and reads no more."""
+        """Disconnect, and process no further frames."""
         if self.peer is not None and not self.peer.transport.closed:
             for number, item in self.peer.waiting():
                 self.peer._inbox[number].popleft()
@@ -117,7 +117,7 @@ class Owner:
             self.peer.transport.close()
 
     def check(self, channel):
-        """The queue is as the last answer said."""
+        """Check that the queue's existence and contents match the last replies."""
         is_there = channel.queue_exists(self.name)
         if self.asked is None and self.state != UNSURE:
             assert is_there == (self.state == THERE), f"{self.name} should be {self.state}"
@@ -127,18 +127,18 @@ class Owner:
 
 
 def has_definitions(node):
-    """Whether the node ever had those of the cluster."""
+    """Return whether the node has ever received the cluster's definitions."""
     return not node.node.cluster.commits.log.newest_version.is_same(NONE)
 
 
 class Operators(Part):
-    """What they do in one run. Each plan takes its time: `step` goes on with it."""
+    """The recovery procedures of one run. A fault starts a procedure, and `step` continues it."""
 
     def __init__(self, run):
         super().__init__(run)
         self.owners = [Owner(run, "own-0", QUORUM), Owner(run, "own-1", {})]
         self.has_given_up = False
-        # A node that is to go on alone.
+        # The node that is about to be forced to take over.
         self.alone = None
         self.backups = {}
 
@@ -147,7 +147,7 @@ class Operators(Part):
 
     def faults(self):
         if len(self.run.parts) > 1:
-            # Others do not know what may be lost: then nothing is given up.
+            # Other parts cannot tolerate data loss, so use only the lossless procedure.
             return {self.empty_zookeeper: 1}
         return {
             self.plan_take_over: 1,
@@ -157,7 +157,7 @@ class Operators(Part):
         }
 
     def close(self):
-        """They go on when all is well."""
+        """Do nothing: `healed` finishes any procedure in progress."""
 
     def healed(self):
         if self.cluster.register is None:
@@ -165,7 +165,7 @@ class Operators(Part):
             self.cluster.advance(20.0)
         if not self.has_given_up:
             return
-        # Until others have the copies of nodes that were lost.
+        # Wait for the replicas of lost nodes to be recreated elsewhere.
         self.cluster.advance(80.0)
         self.let_lead()
         self.cluster.advance(5.0)
@@ -173,14 +173,14 @@ class Operators(Part):
         self.cluster.advance(20.0)
 
     def lose(self):
-        """All that was promised so far may be lost."""
+        """Record that all data confirmed so far may be lost."""
         self.has_given_up = True
         self.run.confirmed.clear()
         for owner in self.owners:
             owner.forget()
 
     def plan_take_over(self, cluster, node):
-        """All others are gone, and this one may lack what they had last."""
+        """Stop all other nodes, so that this one must take over with possibly stale data."""
         if node in cluster.gone or self.alone or cluster.register is None:
             return
         for each in cluster.nodes.values():
@@ -196,12 +196,12 @@ class Operators(Part):
         cluster.register, cluster.writes, cluster.was_emptied = None, [], True
 
     def back_up(self, cluster, node):
-        """As between two batches of its journal."""
+        """Copy a node's disk between two journal batches."""
         if node.is_up and node._batch is None and has_definitions(node):
             self.backups[node.name] = copy.deepcopy(node._disk)
 
     def restore(self, cluster, node):
-        """All nodes are lost with their disks. Some have a backup."""
+        """Replace all nodes with new ones, which start from the available backups or empty."""
         lost = [each for each in cluster.nodes.values() if each not in cluster.gone]
         backups = [self.backups[each.name] for each in lost if each.name in self.backups]
         if not backups or self.alone or cluster.register is None:
@@ -223,7 +223,7 @@ class Operators(Part):
         self.lose()
 
     def step(self):
-        """Go on with what was begun."""
+        """Continue the current recovery procedure."""
         cluster = self.cluster
         if cluster.register_is_away or self.random.random() > 0.1:
             return
@@ -233,7 +233,7 @@ class Operators(Part):
             self.renew()
 
     def let_lead(self):
-        """The nodes that had all messages of some queues have no backup."""
+        """Force leaders for the queues whose in-sync replicas had no backup."""
         for node in self.cluster.up():
             if node.node.cluster.nodes.is_controller:
                 placements = node.node.broker.cluster.placements
@@ -241,8 +241,7 @@ class Operators(Part):
                     placements.force_lead_leaderless_queues(each.name)
 
     def forget(self):
-        """Nodes whose disks are lost and have no backup; with them go the queues that only they
-        had."""
+        """Forget the lost nodes that had no backup, and delete the queues that only they held."""
         broker = self.cluster.administered
         for node in list(self.cluster.register.absent_members):
             for queue in broker.cluster.placements.queues_only_in_sync_on(node):
@@ -261,7 +260,7 @@ class Operators(Part):
     def take_over(self, node):
         election = node.node.cluster.election
         if not node.is_up or len(self.cluster.up()) != 1 or not has_definitions(node):
-            # They do return.
+            # Abandon the takeover: other nodes are back, or this one cannot take over.
             self.alone = None
         elif node.node.cluster.nodes.is_controller and self.taken:
             node.node.broker.cluster.placements.force_lead_leaderless_queues(node.name)
@@ -274,7 +273,7 @@ class Operators(Part):
             self.taken = True
 
     def renew(self):
-        """On the node that knows most, once all run."""
+        """Start all nodes, and restore the register on the one with the newest definitions."""
         cluster = self.cluster
         nodes = [each for each in cluster.nodes.values() if each not in cluster.gone]
         for each in nodes:
@@ -290,7 +289,7 @@ class Operators(Part):
                 each.commits.log.newest_version.number,
             ),
         )
-        # As the command does.
+        # `ctl renew_cluster` has the same precondition.
         if newest.commits.has_stored_all_definitions():
             newest.election.restore_register(cluster.now)
 

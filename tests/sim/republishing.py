@@ -14,7 +14,7 @@ ONCE = {"x-message-deduplication": True}
 
 
 class Publisher(Caller):
-    """Publishes numbers, each until it is confirmed, on any connection."""
+    """Publishes numbered messages, and repeats each across reconnects until it is confirmed."""
 
     opening = (Confirm.Select(),)
 
@@ -26,7 +26,7 @@ class Publisher(Caller):
 
     def connect(self):
         super().connect()
-        # Whatever was not confirmed comes again.
+        # Republish all unconfirmed messages.
         self.left = [*self.waiting.values(), *self.left]
         self.waiting, self.count = {}, 0
 
@@ -56,7 +56,7 @@ class Publisher(Caller):
 
 
 class Republishing(Part):
-    """A queue with mirrors and one without, and two publishers for each."""
+    """A replicated and an unreplicated deduplicating queue, with two publishers each."""
 
     queues = ("once", "once alone")
 
@@ -78,7 +78,7 @@ class Republishing(Part):
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
-            # Queues go with the only node that has them.
+            # Unreplicated queues are lost with their node.
             return
         channel.confirm()
         left = [

@@ -23,12 +23,12 @@ ARGUMENTS = {
     "x-dead-letter-exchange": "",
     "x-dead-letter-routing-key": DEAD,
 }
-# All waits are over by then.
+# All retry delays end within this time.
 REST_S = 3.0
 
 
 class Worker(Caller):
-    """Takes work, and fails."""
+    """A consumer that fails most of its deliveries."""
 
     opening = (Basic.Qos(prefetch_count=4), Basic.Consume(queue=WORK, consumer_tag=WORK))
 
@@ -57,7 +57,7 @@ class Worker(Caller):
 
 
 class Retries(Part):
-    """A mirrored queue with waits between attempts."""
+    """A replicated queue with delayed retries, and its workers."""
 
     def __init__(self, run):
         super().__init__(run)
@@ -77,7 +77,7 @@ class Retries(Part):
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
-            # Queues go with the only node that has them.
+            # Unreplicated queues are lost with their node.
             return
         self.cluster.advance(REST_S)
         dead = channel.get_bodies(DEAD)

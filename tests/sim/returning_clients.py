@@ -14,16 +14,16 @@ from tests.support.peer import Message
 
 WORK = "work"
 PERSISTENT = Basic.Properties(delivery_mode=2)
-# How a client's own queue is declared.
+# The possible flags of a client's own queue.
 KINDS = ({"exclusive": True}, {"auto_delete": True}, {})
-# How long an answer may take if nothing is slow, whoever dies meanwhile; and how long clients have
-# in the end to take all that is left.
+# How long a reply may take after a node failure if nothing is slow, and how long clients have to
+# consume the remaining messages at the end.
 PATIENCE_S = 5.0
 REST_S = 60.0
 
 
 class Returning:
-    """One of them."""
+    """A client that reconnects and redeclares its topology after losing its node."""
 
     def __init__(self, part, number):
         self.part, self.cluster, self.random = part, part.cluster, part.random
@@ -34,7 +34,7 @@ class Returning:
         self.waiting, self.unacked = {}, []
 
     def connect(self):
-        """To any node that lives."""
+        """Connect to a random running node."""
         node = self.random.choice(self.cluster.up() or [None])
         if node is None:
             return
@@ -43,7 +43,7 @@ class Returning:
         self.begin()
 
     def begin(self):
-        """With a new channel."""
+        """Open a new channel, and start the sequence of declarations."""
         self.is_closing, self.unacked, self.waiting, self.count = False, [], {}, 0
         self.steps = [
             Channel.Open(),
@@ -58,20 +58,21 @@ class Returning:
         self.ask()
 
     def ask(self):
-        """The next question, once the one before is answered."""
+        """Send the next request, after the previous one has been answered."""
         self.asked = ""
         if self.steps:
             frame = self.steps.pop(0)
             self.asked, self.asked_at = frame.name, self.cluster.now
             self.peer.send(1, frame)
             if self.random.random() < 0.03:
-                # It asks for more, which others may have, and leaves without an answer.
+                # Send one more request that may conflict with other clients, and close without
+                # waiting.
                 self.is_closing = True
                 self.peer.send(1, Basic.Consume(queue=WORK, consumer_tag="alone", exclusive=True))
                 self.peer.send(1, Channel.Close(0, "", 0, 0))
 
     def step(self):
-        """Read what came, and do something."""
+        """Process received frames, then perform a random action."""
         if self.peer is None or self.peer.transport.closed:
             self.connect()
             return
@@ -91,7 +92,7 @@ class Returning:
             self.settle(*self.unacked.pop(0))
 
     def hear(self, number, item):
-        """False if the connection is of no use any more."""
+        """Handle a received frame. Return False if the connection is no longer usable."""
         if self.is_closing and number == 1:
             if isinstance(item, Channel.CloseOk):
                 self.begin()
@@ -123,24 +124,24 @@ class Returning:
         self.peer.channel(1).publish(body, exchange=exchange, key=queue, properties=PERSISTENT)
 
     def settle(self, tag, body):
-        # One that is not confirmed may be published again by the node that took it.
+        # An unconfirmed message may be resent by the node that accepted it.
         is_sure = body in self.part.confirmed
         self.part.acked[body] = (self, self.connections) if is_sure else (None, 0)
         self.peer.send(1, Basic.Ack(tag))
 
     def close(self):
-        """It stays (`ReturningClients.check`)."""
+        """Do nothing: the client stays connected for `ReturningClients.check`."""
 
 
 class ReturningClients(Part):
-    """Their part of a run."""
+    """Adds reconnecting clients and controller failures to a run."""
 
     def __init__(self, run):
         super().__init__(run)
         self.published, self.confirmed, self.acked = set(), set(), {}
         self.returning = [Returning(self, number) for number in range(5)]
         self.patience_s, self.is_over = float("inf"), False
-        # Nothing fails but one process after the other, and nothing is slow.
+        # In a tidy run, only one process fails at a time, and nothing is slow.
         self.is_tidy, self.stopped_at = False, 0.0
 
     def declare(self, channel):
@@ -158,7 +159,7 @@ class ReturningClients(Part):
                 each.stop()
 
     def stop_one(self, cluster, node):
-        """No other is dead, and all have noticed that the last one is back."""
+        """Stop one node, but only if all nodes are running members."""
         is_whole = len(cluster.up()) == len(cluster.nodes) == len(cluster.register.members)
         if is_whole and all(each.node.cluster.nodes.is_ready for each in cluster.up()):
             controllers = [each for each in cluster.up() if each.node.cluster.nodes.is_controller]
@@ -166,12 +167,12 @@ class ReturningClients(Part):
             node.stop()
             self.stopped_at = cluster.now
             if self.is_tidy and self.random.random() < 0.5:
-                # Its supervisor starts it again at once.
+                # A service manager restarts the node at once.
                 cluster.advance(self.random.uniform(0.0, 0.3))
                 self.run.start(cluster, node)
 
     def start_late(self, cluster, node):
-        """A node that comes back mends much: clients must go on without it."""
+        """Restart a node only after a delay, so that clients must recover without it."""
         if cluster.now > self.stopped_at + PATIENCE_S:
             self.run.start(cluster, node)
 
@@ -183,19 +184,19 @@ class ReturningClients(Part):
             assert is_gone, f"{body} came again, though {client.name} has acknowledged it"
 
     def closed(self, client, item):
-        """A client is sent away."""
+        """Check that the broker had a valid reason to close or cancel a client."""
         why = getattr(item, "reply_text", f"{item.name} {getattr(item, 'consumer_tag', '')}")
-        # Another node had its queue, and died; or all who have the messages of the other one are
-        # away. All nodes have its exchange.
+        # Valid reasons: the client's own queue was on another node that died, or all replicas of
+        # the work queue are down. The exchange exists on all nodes.
         client.refusal = why
         is_right = client.own in why and "exclusive" not in client.kind and "exchange" not in why
-        # Or one that leaves has the work queue alone for a moment.
+        # A departing client may also hold the work queue exclusively for a moment.
         is_right = is_right or f"'{WORK}' in vhost '/' in exclusive use" in why
         is_right = is_right or "down or inaccessible" in why
         assert is_right or not self.is_tidy, f"{client.name}: {why}"
 
     def missed(self):
-        """What should have come to somebody."""
+        """Return the replies, confirms and messages that are still outstanding."""
         found = [
             f"{each.name}: answer to {each.asked} ({each.refusal})"
             for each in self.returning
@@ -206,7 +207,7 @@ class ReturningClients(Part):
         return found + sorted(body.decode() for body in left if body.startswith(WORK.encode()))
 
     def check(self, channel):
-        """All is well, and clients take what is left."""
+        """Let the clients consume the remaining messages, and check that nothing is missing."""
         self.is_over = True
         end = self.cluster.now + REST_S
         while self.missed() and self.cluster.now < end:
@@ -217,12 +218,14 @@ class ReturningClients(Part):
 
 
 def one_by_one(seed):
-    """Only processes fail, one after the other: clients of the others notice no more than a
-    pause. How many messages were confirmed."""
+    """Play a run in which one process fails at a time, and return the confirm count.
+
+    Clients of the other nodes must notice only a pause.
+    """
     run = Run(seed, parts=[ReturningClients])
     [part] = run.parts
     if seed % 2 == 0:
-        # Else some links and disks are very slow, which can be a failure, too.
+        # By default some connections and disks are slow enough to count as failures.
         run.cluster.speed = lambda what: 0.8
         run.cluster.dial_s = 0.15
         part.is_tidy, part.patience_s = True, PATIENCE_S

@@ -10,7 +10,7 @@ from tests.support.messages import PERSISTENT
 
 
 def mirrored(nodes):
-    """A queue that `b` leads, and of which these nodes have copies; `a` is the controller."""
+    """Return a cluster with controller `a`, and a queue on `nodes` that `b` leads."""
     cluster = MemoryCluster("abcd", front="d")
     names = [f"node-{node}" for node in nodes]
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", "ha-params": names})
@@ -26,8 +26,8 @@ def publish(ch, *bodies):
         ch.publish(body, key="q", properties=PERSISTENT)
 
 
-def a_leader_begins_between_two_publishes(_seed=0):
-    """`c` hears that it leads behind the first one, which it does not take."""
+def a_new_leader_starts_between_two_publishes(_seed=0):
+    """`c` learns that it leads only after it has skipped the first of two publishes."""
     cluster = mirrored("bc")
     ch = channel(cluster, "d")
     ch.confirm()
@@ -50,8 +50,8 @@ def a_leader_begins_between_two_publishes(_seed=0):
     assert ch.get_bodies("q") == [b"1", b"2"], "confirmed and lost"
 
 
-def a_leader_goes_on_that_is_none_any_more(_seed=0):
-    """`b` hears nothing of the next leader, but reaches one of its mirrors again."""
+def a_deposed_leader_keeps_replicating(_seed=0):
+    """`b` has not learned of the new leader, but reconnects to one of its former mirrors."""
     cluster = mirrored("bcd")
     ch = channel(cluster, "a")
     ch.confirm()
@@ -67,9 +67,11 @@ def a_leader_goes_on_that_is_none_any_more(_seed=0):
     assert ch.get_bodies("q") == [b"1"], "confirmed and lost"
 
 
-def a_leader_dies_before_it_knows_who_is_in_sync(_seed=0):
-    """The controller has written down that `c` has everything. Then `b`, which has asked for that,
-    gets one more message and dies."""
+def a_leader_dies_before_it_learns_the_in_sync_set(_seed=0):
+    """The controller records that `c` is in sync, as `b` proposed.
+
+    Before `b` learns of that, it accepts one more message and dies.
+    """
     cluster = mirrored("b")
     names = ["node-b", "node-c"]
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "nodes", "ha-params": names})
@@ -111,7 +113,7 @@ def a_leader_dies_while_its_mirror_catches_up(_seed=0):
 
 
 def the_controller_dies_while_a_node_returns(_seed=0):
-    """`b` has greeted `a`, but has not received the definitions that it missed."""
+    """`b` has connected to `a`, but has not received the definitions that it missed."""
     cluster = MemoryCluster("ab", front="b")
     cluster.nodes["b"].stop()
     cluster.advance(2.0)
@@ -130,7 +132,7 @@ def the_controller_dies_while_a_node_returns(_seed=0):
 
 
 def an_old_leader_returns_to_a_node_that_took_over(_seed=0):
-    """What `c` does not have is given up. Then `b` comes back with it."""
+    """A forced takeover on `c` abandons a message, and then `b` returns with that message."""
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all", "min-in-sync": 1})
     ch = channel(cluster, "b")
@@ -164,14 +166,14 @@ def an_old_leader_returns_to_a_node_that_took_over(_seed=0):
 
 
 def the_controller_dies_while_a_queue_is_deleted(_seed=0):
-    """It was asked, and the next one was not."""
+    """The old controller received the deletion request, and the new one did not."""
     cluster = MemoryCluster(front="a")
     ch = declared(cluster, "c")
     other = channel(cluster, "c")
     channel(cluster, "b").declare_queue("on-b", durable=True)
     cluster.hung.add("a")
     ch.send(commands.Queue.Delete(queue="q"))
-    # The next controller answers this one, and was not asked to delete anything.
+    # The new controller acknowledges this packet without having seen the deletion.
     other.publish(b"m", key="on-b")
     cluster.advance(8.0)
     assert ch.expect(commands.Queue.DeleteOk)
@@ -186,8 +188,8 @@ def the_controller_dies_while_a_queue_is_deleted(_seed=0):
     assert not any("q" in broker(cluster, node).vhosts["/"].queues for node in "abc")
 
 
-def a_queue_is_deleted_that_is_to_get_another_leader(_seed=0):
-    """The placement was planned before, and holds after that."""
+def a_queue_is_deleted_during_a_leader_change(_seed=0):
+    """The new placement is proposed before the deletion, and committed after it."""
     cluster = MemoryCluster(front="c")
     ch = declared(cluster, "a")
     other = channel(cluster, "a")
@@ -205,14 +207,14 @@ def a_queue_is_deleted_that_is_to_get_another_leader(_seed=0):
     assert {queue(cluster, node).id for node in "abc"} == {new}
 
 
-# The broken rules (breaks.py) that they find.
+# Each break (breaks.py), with the scripted run that detects it.
 SCRIPTED = {
-    "leader-counts-late": a_leader_dies_before_it_knows_who_is_in_sync,
+    "leader-counts-late": a_leader_dies_before_it_learns_the_in_sync_set,
     "leader-adds-behind": a_leader_dies_while_its_mirror_catches_up,
     "controller-adds-behind": the_controller_dies_while_a_node_returns,
-    "stale-stream": a_leader_goes_on_that_is_none_any_more,
+    "stale-stream": a_deposed_leader_keeps_replicating,
     "terms-again": an_old_leader_returns_to_a_node_that_took_over,
     "any-answer": the_controller_dies_while_a_queue_is_deleted,
-    "plan-outlives": a_queue_is_deleted_that_is_to_get_another_leader,
-    "take-gaps": a_leader_begins_between_two_publishes,
+    "plan-outlives": a_queue_is_deleted_during_a_leader_change,
+    "take-gaps": a_new_leader_starts_between_two_publishes,
 }

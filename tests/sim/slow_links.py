@@ -1,13 +1,13 @@
-"""Simulated packet loss: one direction of a link stalls, then delivers everything at once.
+"""Simulated packet loss: one direction of a peer connection stalls, then catches up at once.
 
-Other links keep working, so newer information can overtake older through a third node.
+Other connections keep working, so newer information can overtake older through a third node.
 """
 
 from tests.sim.parts import Part
 
 
 class SlowLinks(Part):
-    """Links that stand still for up to a second, and do not break."""
+    """Stalls peer connections for up to a second without closing them."""
 
     def faults(self):
         return {self.stall_link: 30}

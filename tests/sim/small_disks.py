@@ -13,7 +13,7 @@ KINDS = ("classic", "quorum")
 
 
 class Newest(Caller):
-    """Publishes numbers to a queue that keeps the newest one."""
+    """Publishes numbered messages to a queue that keeps only the newest."""
 
     opening = (Confirm.Select(),)
 
@@ -21,7 +21,7 @@ class Newest(Caller):
         super().__init__(part)
         self.name = name
         self.number = self.confirmed = 0
-        # What earlier connections sent may come behind what a later one sent, and push that out.
+        # A publish from an earlier connection may arrive after a later one, and displace it.
         self.sent, self.late = [], set()
 
     def connect(self):
@@ -42,7 +42,7 @@ class Newest(Caller):
 
 
 class SmallDisks(Transactions):
-    """Each write takes some room, which there is or not: small ones may go through."""
+    """Limits the size of the writes that disks accept, so that only small ones succeed."""
 
     places = (("full in", "full out"), ("full in alone", "full out alone"))
 
@@ -57,7 +57,7 @@ class SmallDisks(Transactions):
         return [*super().clients(), *self.publishers, self]
 
     def step(self):
-        """The disks themselves are there as long as clients are."""
+        """Do nothing: the part is a client only to learn when the run ends."""
 
     def close(self):
         for node in self.cluster.nodes.values():
@@ -67,7 +67,7 @@ class SmallDisks(Transactions):
         return {self.fill: 12, self.make_room: 6}
 
     def fill(self, cluster, node):
-        """A disk takes no more than this at once."""
+        """Limit the size of a single write on a node's disk."""
         disk, room = node._disk, self.random.choice((0, 60, 150, 400))
 
         def write(batch):

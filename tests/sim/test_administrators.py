@@ -5,7 +5,7 @@ import pytest
 from tests.sim import mixed
 
 
-# Each run once showed a mistake.
+# Each of these seeds once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
-def test_what_was_confirmed_is_there_and_what_was_refused_is_marked(seed):
+def test_confirmed_messages_survive_and_refused_ones_are_marked_redelivered(seed):
     mixed.play("administrators", seed)

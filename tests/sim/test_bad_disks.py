@@ -7,7 +7,7 @@ from tests.sim.bad_disks import breaks, runs, scripted
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("kind", runs.KINDS)
-def test_all_guarantees_hold(kind, seed):
+def test_one_bad_disk_loses_no_confirmed_data(kind, seed):
     assert runs.play(kind, seed) > 0
 
 
@@ -15,7 +15,7 @@ def test_all_guarantees_hold(kind, seed):
     "play",
     [*dict.fromkeys(breaks.RUNS.values()), scripted.a_replica_with_a_damaged_journal_does_not_lead],
 )
-def test_a_scripted_run_loses_nothing(play):
+def test_scripted_disk_faults_lose_no_confirmed_data(play):
     play()
 
 

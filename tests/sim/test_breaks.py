@@ -6,7 +6,8 @@ from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.breaks import BREAKS, find
 from tests.support.interpreted import needs_interpreted
 
-# Where the search begins. A seed is another run when the code changes: then it takes longer.
+# The first seed to try for each break. A code change alters what a seed does, which can lengthen
+# the search.
 SEEDS = {
     "controller-counts-late": 80,
     "controller-adds-behind": 0,
@@ -80,12 +81,12 @@ SEEDS = {
 RUNS = 1000
 
 
-def test_all_breaks_are_searched_for():
+def test_every_break_has_a_starting_seed():
     assert set(SEEDS) == set(BREAKS)
 
 
 @needs_interpreted
 @pytest.mark.parametrize("name", SEEDS)
-def test_each_rule_is_needed(name):
+def test_the_simulation_detects_each_broken_rule(name):
     seed, problem = find(name, range(SEEDS[name], SEEDS[name] + RUNS))
     assert problem, seed

@@ -1,4 +1,4 @@
-"""A consumer keeps its messages when the link between its node and the leader breaks briefly."""
+"""A consumer keeps its messages when its node briefly loses the connection to the leader."""
 
 import pytest
 
@@ -6,5 +6,5 @@ from tests.sim import broken_links
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_all_acks_count_though_links_break(seed):
+def test_no_ack_is_lost_when_peer_connections_break(seed):
     broken_links.play(seed)

@@ -5,7 +5,7 @@ import pytest
 from tests.sim import mixed
 
 
-# In run 28 a node served clients before it had applied the last change.
+# Seed 28 once made a node serve clients before it had applied the last change.
 @pytest.mark.parametrize("seed", [0, 1, 28])
-def test_all_nodes_act_on_the_settings_that_were_confirmed(seed):
+def test_acknowledged_queue_settings_apply_on_all_nodes_despite_failures(seed):
     mixed.play("changed-queues", seed)

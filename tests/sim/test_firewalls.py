@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_clients_go_on_when_a_firewall_parts_two_nodes(seed):
+def test_publishes_are_confirmed_while_a_firewall_separates_two_nodes(seed):
     mixed.play("firewalls", seed)

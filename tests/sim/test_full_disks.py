@@ -6,5 +6,5 @@ from tests.sim import full_disks
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_who_waits_for_a_full_disk_is_told(seed):
+def test_clients_waiting_for_a_full_disk_get_connection_blocked(seed):
     full_disks.play(seed)

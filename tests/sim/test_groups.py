@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_each_customer_is_served_in_order_and_one_at_a_time(seed):
+def test_each_group_is_processed_in_order_despite_node_failures(seed):
     mixed.play("groups", seed)

@@ -9,5 +9,5 @@ def hash_of(seed):
     return heard.hexdigest()
 
 
-def test_each_run_has_its_own_hash():
+def test_a_run_hash_is_reproducible_and_depends_on_the_seed():
     assert hash_of(1) == hash_of(1) != hash_of(2)

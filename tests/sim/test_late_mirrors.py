@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", [4, 5])
-def test_persistent_messages_stay_when_the_next_nodes_lead(seed):
+def test_persistent_messages_survive_failovers_to_mirrors_added_later(seed):
     mixed.play("late-mirrors", seed)

@@ -6,5 +6,5 @@ from tests.sim import local_clients
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_nothing_confirmed_is_lost(seed):
+def test_no_confirmed_message_is_lost_with_clients_on_the_leader(seed):
     local_clients.play(seed)

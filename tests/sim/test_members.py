@@ -5,8 +5,8 @@ import pytest
 from tests.sim.members import play
 
 
-# In the last one a controller tells a node all definitions, and another one is elected before the
-# turn ends in which it changed one.
+# The last seed elects a new controller during the turn in which the old one sends a snapshot and
+# changes a definition.
 @pytest.mark.parametrize("seed", range(10))
-def test_members_agree_and_go_on(seed):
+def test_members_agree_on_acknowledged_changes_and_recover_from_faults(seed):
     play(seed)

@@ -6,14 +6,14 @@ from tests.sim import messages
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_nothing_confirmed_is_lost(seed):
+def test_no_confirmed_message_is_lost_under_random_faults(seed):
     messages.play(seed)
 
 
-def test_a_replaced_node_of_two_keeps_its_place_until_it_is_forgotten():
+def test_a_replaced_node_in_a_two_node_cluster_stays_a_replica_until_forgotten():
     messages.play(9100026)
 
 
 @pytest.mark.parametrize("seed", [13, 14])
-def test_clients_keep_what_they_have_when_leaders_hand_over(seed):
+def test_handovers_neither_lose_nor_duplicate_messages(seed):
     messages.hand_over(seed)

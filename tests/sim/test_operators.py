@@ -5,7 +5,7 @@ import pytest
 from tests.sim import mixed
 
 
-# Each kind of plan is in one of them, and most once showed a mistake.
+# These seeds cover each recovery procedure, and most once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
-def test_an_operator_gives_up_only_what_the_others_do_not_have(seed):
+def test_recovery_procedures_lose_only_data_that_the_surviving_nodes_lack(seed):
     mixed.play("operators", seed)

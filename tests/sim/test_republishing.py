@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_each_message_is_there_once(seed):
+def test_republishing_with_deduplication_leaves_exactly_one_copy(seed):
     mixed.play("republishing", seed)

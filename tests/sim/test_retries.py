@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_each_message_is_processed_or_a_dead_letter(seed):
+def test_each_retried_message_is_processed_or_dead_lettered(seed):
     mixed.play("retries", seed)

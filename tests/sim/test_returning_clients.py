@@ -6,10 +6,10 @@ from tests.sim import mixed, returning_clients
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_clients_notice_a_pause_and_no_more(seed):
+def test_a_single_node_failure_only_pauses_the_clients_of_other_nodes(seed):
     returning_clients.one_by_one(seed)
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_clients_get_all_answers_and_messages_whatever_fails(seed):
+def test_reconnecting_clients_get_all_replies_and_messages_despite_faults(seed):
     mixed.play("returning", seed)

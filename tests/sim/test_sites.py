@@ -6,5 +6,5 @@ from tests.sim.sites import runs
 
 
 @pytest.mark.parametrize("kind", runs.KINDS)
-def test_all_guarantees_hold(kind):
+def test_link_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 2) > 0

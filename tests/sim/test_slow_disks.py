@@ -3,7 +3,7 @@
 from tests.sim.slow_disks import runs
 
 
-def test_confirms_are_kept_with_slow_disks_and_other_faults():
+def test_no_confirmed_message_is_lost_with_slow_disks_and_other_faults():
     assert runs.with_other_faults(0, steps=400) > 0
 
 

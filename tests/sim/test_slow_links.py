@@ -1,4 +1,4 @@
-"""The cluster tolerates occasional delays on the links between nodes."""
+"""The cluster tolerates occasional delays on peer connections."""
 
 import pytest
 
@@ -6,5 +6,5 @@ from tests.sim import mixed
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_nothing_is_lost_with_links_that_are_late(seed):
+def test_no_confirmed_message_is_lost_when_peer_connections_stall(seed):
     mixed.play("slow-links", seed)

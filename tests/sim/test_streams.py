@@ -7,9 +7,9 @@ from tests.sim.streams import runs
 
 
 @pytest.mark.parametrize("kind", runs.KINDS)
-def test_all_guarantees_hold(kind):
+def test_stream_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 1) > 0
 
 
-def test_all_guarantees_hold_beside_queues_and_random_faults():
+def test_stream_guarantees_hold_alongside_queues_and_random_faults():
     assert mixed.play("streams", 0, steps=600) > 0

@@ -3,5 +3,5 @@
 from tests.sim import mixed
 
 
-def test_clients_renew_their_tokens_while_nodes_fail():
+def test_token_renewals_take_effect_despite_node_failures():
     mixed.play("tokens", 0)

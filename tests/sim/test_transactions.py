@@ -5,12 +5,12 @@ import pytest
 from tests.sim import mixed
 
 
-# Each run once showed a mistake.
+# Each of these seeds once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
-def test_one_of_input_and_output_is_left(seed):
+def test_a_transaction_never_loses_both_its_input_and_its_output(seed):
     mixed.play("transactions", seed)
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_nothing_goes_for_what_a_full_disk_refuses(seed):
+def test_no_data_is_deleted_before_a_nearly_full_disk_stores_its_replacement(seed):
     mixed.play("small-disks", seed)

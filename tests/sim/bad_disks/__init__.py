@@ -9,6 +9,6 @@ schedules.py    the moments at which faults strike, and the restarts around them
 queues.py       the queues, their clients and their checks
 streams.py      the streams, their clients and their checks
 definitions.py  clients that add and delete users and queues, and their checks
-reader.py       a consumer that reads a whole queue, for the final proof
-runs.py         the kinds of run, and the final proof
+reader.py       a consumer that reads a whole queue, for the final verification
+runs.py         the kinds of run, and the final verification
 """

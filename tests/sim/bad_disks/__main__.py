@@ -7,7 +7,7 @@ from tests.sim.bad_disks.runs import KINDS, Run
 
 
 def print_line(time, source, text):
-    """Print a log line, unless it only says that a client has come or gone."""
+    """Print a log line, unless it only reports that a client connected or disconnected."""
     if not (text.startswith("connection") and ("opened" in text or "by the client" in text)):
         print(f"{time:.3f} {source:8} {text}")
 

@@ -17,6 +17,7 @@ def _replaced(owner, attribute, value):
 
 
 def _empty_disk_witness(patch):
+    """A node that returns with an empty disk counts as a witness."""
     verdict = witnesses.Witnesses.verdict
 
     def count_replaced(self, register, replaced, *arguments, **keywords):
@@ -27,6 +28,7 @@ def _empty_disk_witness(patch):
 
 
 def _broken_journal_acks(patch):
+    """A leader with a failed journal drops forwarded publishes but acknowledges them."""
     barrier_position, on_publish = (
         journal.Journal.barrier_position,
         forwarding.Forwarding.on_publish,
@@ -44,25 +46,30 @@ def _broken_journal_acks(patch):
 
 
 def _incarnation_from_disk(patch):
+    """A node derives its incarnation from its disk, so a reverted disk repeats one."""
     patch(nodes.ClusterNode, "incarnation", lambda self: max(self._disk.files))
 
 
 def _skip_damage(patch):
+    """A replica skips damaged messages although another replica has them."""
     for module in (catch_up, damage, paging, repair):
         patch(module, "has_other_source", lambda queue: False)
 
 
 def _trust_restarted_replica(patch):
+    """A restarted replica is trusted without a comparison with a witness."""
     patch(repair.Repairs, "_doubt_after_restart", lambda self, queue: None)
 
 
 def _trust_damaged_journal(patch):
+    """A replica with a damaged journal is treated like any restarted replica."""
     patch(
         repair.Repairs, "_doubt_after_restart", lambda self, queue: self._doubt(queue, UNVERIFIED)
     )
 
 
 def _report_before_placements(patch):
+    """A node reports the state of its replicas before it has the current placements."""
     tick = repair.Repairs.tick
 
     def report_at_once(self):
@@ -74,6 +81,7 @@ def _report_before_placements(patch):
 
 
 def _forget_last_left(patch):
+    """The register does not record which members left last."""
     following = register.Register.next
 
     def without_last_left(*arguments, **named):
@@ -85,6 +93,7 @@ def _forget_last_left(patch):
 
 
 def _keep_damaged_definitions(patch):
+    """A node trusts its definitions although its journal is damaged."""
     recover = log.DefinitionLog.recover
     patch(
         log.DefinitionLog,
@@ -94,6 +103,7 @@ def _keep_damaged_definitions(patch):
 
 
 def _dead_letter_on_one_disk(patch):
+    """A dead letter leaves its source while its target has too few replicas."""
     set_too_few = outgoing.PublishBuffer.set_too_few_replicas
 
     def accept_dead_letters(self, queue_id, has_few):

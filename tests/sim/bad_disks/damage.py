@@ -34,7 +34,7 @@ class Damage:
     loses_data: bool = True
     # The records of the damaged journal blocks, or None if more than those blocks may be lost.
     records: bytes | None = None
-    # The life of the node in which, or after which, the fault struck.
+    # The incarnation of the node during or after which the fault occurred.
     life: int = 0
 
     def loses_id(self):
@@ -175,7 +175,7 @@ class Damager:
     # Lost writes, which leave no invalid checksum.
 
     def lost_tail(self):
-        """Remove the last blocks of the journal, and make the mark agree."""
+        """Remove the last blocks of the journal, and update the mark file to match."""
         names = [name for name in self.disk.names() if self.kind_of(name) == JOURNAL]
         blocks = blocks_of(self.disk.content(names[-1])) if names else []
         if not blocks:
@@ -188,7 +188,7 @@ class Damager:
         return Damage("lost tail", JOURNAL, names[-1], f"{count} of {len(blocks)} blocks")
 
     def lying_syncs(self):
-        """Make nothing durable until the next power failure."""
+        """Make fsync succeed without persisting anything, until the next power failure."""
         self.disk.lies = True
         return Damage("lying syncs", DIRECTORY)
 

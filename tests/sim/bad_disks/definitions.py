@@ -25,7 +25,7 @@ class Changes:
 
     def begin(self):
         """Return the name for the next change, and whether the change adds it."""
-        # Half of the names are never deleted, so that a loss cannot hide behind a deletion.
+        # Half of the names are never deleted, so that a deletion cannot mask a loss.
         doomed = [name for name, exists in self.exists.items() if exists and name.endswith("-old")]
         if doomed and self.random.random() < 0.5:
             del self.exists[doomed[0]]
@@ -34,7 +34,7 @@ class Changes:
         return f"{self.kind}-{self.count}{'-old' * (self.count % 2)}", True
 
     def acknowledged(self, name, exists):
-        """Record a change. One that a lone member has made is on one disk, and has no guarantee."""
+        """Record an acknowledged change. A change on a lone member has no guarantee."""
         if len(self.cluster.register.members) > 1:
             self.exists[name] = exists
 
@@ -74,7 +74,7 @@ class Definitions:
         self._hand = self._command = self._change = None
 
     def hurry(self, script):
-        """Make many changes while a script runs."""
+        """Raise the rate of definition changes while `script` runs."""
         self.rate = HURRIED_RATE
         yield from script
         self.rate = RATE

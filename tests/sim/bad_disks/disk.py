@@ -82,7 +82,7 @@ class BadDisk(FakeDisk):
         return {name: self.content(name) for name in self.names()}
 
     def revert(self, snapshot):
-        """Go back to a `snapshot`."""
+        """Restore all files from a `snapshot`."""
         self.erase()
         for name, data in snapshot.items():
             self._directories.add(name.rpartition("/")[0])

@@ -40,7 +40,7 @@ def describe(members):
 
 
 class Connection(NamedTuple):
-    """A connection between two processes, with the id and the life of each, by node name."""
+    """A peer connection, with the id and incarnation of both ends by node name."""
 
     dialler: str
     ids: dict[str, str]
@@ -161,7 +161,7 @@ class Cluster(runs.Cluster):
                 node.node.cluster.connection_closed(connection.ids[peer], self.now)
 
     def _dial(self, node, peer_id, other):
-        """Connect to the address of `peer_id`, and return whether a link has opened."""
+        """Connect to the address of `peer_id`, and return whether a connection opened."""
         pair = frozenset((node.name, other.name))
         if not other.is_up:
             node.node.cluster.connection_refused(peer_id, self.now)

@@ -67,7 +67,7 @@ class DiskNode(ClusterNode):
         self.disk = BadDisk(lambda: cluster.now, is_encrypted=cluster.is_encrypted)
         # The setting `store.small_writes`.
         self.writes_directly = cluster.random.random() < 0.6
-        # The time at which the service manager starts the process again, and why it has exited.
+        # When the service manager will restart the process, and why the process exited.
         self.restart_at, self.exited_with = None, ""
         self.has_found_damage = False
         super().__init__(cluster, name)
@@ -128,7 +128,7 @@ class DiskNode(ClusterNode):
             self.disk.error = None
 
     def lose_power(self):
-        """Kill the process, and lose a random part of all that is not synced."""
+        """Kill the process, and lose a random part of its unsynced writes."""
         random = self.cluster.random
         self.stop()
         self.disk.crash(
@@ -215,7 +215,7 @@ class DiskNode(ClusterNode):
             self._admit_clients()
 
     def _watch_damage(self):
-        """Note any damage, and repair the id's file as server/damage_watch.py does."""
+        """Record any damage, and repair the node id file as server/damage_watch.py does."""
         damage = self.node.broker.turn.damage
         self.has_found_damage = self.has_found_damage or damage.found_count > 0
         if damage.is_id_file_damaged:

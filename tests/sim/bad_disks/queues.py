@@ -13,7 +13,7 @@ LOCAL = "local"
 
 
 class Ledger(ledger.Ledger):
-    """A ledger that never looks at a disk, because a disk may have lost what it was given."""
+    """A ledger that skips its disk checks, because a bad disk may lose stored data."""
 
     def watch_disks(self):
         pass
@@ -43,7 +43,7 @@ class Worker(Client, clients.Worker):
 
 
 class LocalPublisher(Publisher):
-    """Publishes only to the unreplicated queue, which may never answer once its disk is gone."""
+    """Publishes only to the unreplicated queue, whose confirms may stop if its disk fails."""
 
     def act(self):
         if self.random.random() < self.run.publish_rate / 3 and len(self.waiting) < 10:
@@ -89,7 +89,7 @@ class Queues:
         self.publishers = [Publisher(self, "p0"), Publisher(self, "p1")]
         self.publishers.append(TransactionalPublisher(self, "t0"))
         self.clients = [*self.publishers, LocalPublisher(self, "l0"), Worker(self, "w0")]
-        # The messages that no client had received before the final proof.
+        # The messages that no client had received before the final verification.
         self._untouched = None
 
     def fill(self):
@@ -126,7 +126,7 @@ class Queues:
     def count_confirmed(self):
         return sum(record.is_confirmed for record in self.ledger.records.values())
 
-    # The final proof.
+    # The final verification.
 
     def may_lose_local(self):
         """Return whether a fault may have hit the data of the unreplicated queue."""
@@ -169,7 +169,7 @@ class Queues:
                 self.ledger.delivered(self.queues[reader.name], message)
 
     def checks(self, readers):
-        """Return the checks, by promise, of what readers have found in an undisturbed cluster."""
+        """Return the checks of the readers' messages, keyed by the guarantee that each tests."""
         found = {each.name: each.messages for each in readers if each.is_consuming}
         return {
             "no loss": lambda: self._check_kept(found, self.work_queues),

@@ -1,4 +1,4 @@
-"""A consumer that reads a whole queue or stream, and leaves it as it was."""
+"""A consumer that reads a whole queue or stream without removing any message."""
 
 from pamqp import commands
 from pamqp.commands import Basic

@@ -1,6 +1,6 @@
-"""The kinds of run, and the phases of each: faults under load, healing, and the final proof.
+"""The kinds of run, and their phases: faults under load, recovery and final verification.
 
-A failed run reports each violated promise in brackets, followed by the story of its faults.
+A failed run reports each violated guarantee in brackets, followed by the history of its faults.
 """
 
 import traceback
@@ -75,7 +75,7 @@ class Run(runs.Run):
         cluster.has_little_memory = self.random.random() < 0.85
         for node in cluster.up():
             cluster.begin(node)
-        # The first violation of each promise.
+        # The first violation of each guarantee.
         self.violations = {}
         self.faults = Schedules(self)
         self.definitions = Definitions(cluster)
@@ -108,7 +108,7 @@ class Run(runs.Run):
         return "is the controller and " * is_controller + f"leads {', '.join(leads) or 'nothing'}"
 
     def why_unhealed(self):
-        """Return what keeps the cluster from being whole, or ""."""
+        """Return why the cluster has not fully recovered, or an empty string."""
         cluster, register = self.cluster, self.cluster.register
         for node in cluster.nodes.values():
             if not node.is_up:
@@ -145,7 +145,7 @@ class Run(runs.Run):
 
     @contextmanager
     def promise(self, name):
-        """Record a failed check as a violation of this promise, and go on."""
+        """Record a failed check as a violation of the named guarantee, and continue."""
         try:
             yield
         except AssertionError as error:
@@ -188,7 +188,7 @@ class Run(runs.Run):
                 return
 
     def heal(self):
-        """Wait until the cluster is whole, and return whether that happened in time."""
+        """Wait until the cluster has fully recovered, and return whether it did so in time."""
         end = self.cluster.now + HEAL_S
         while (reason := self.why_unhealed()) and self.cluster.now < end:
             self.rest(0.25)
@@ -216,7 +216,7 @@ class Run(runs.Run):
         return False
 
     def prove(self):
-        """Check that the bad node, and then another one, holds everything and can lead."""
+        """Check that the bad node, and then another node, has all data and can lead."""
         is_healed = "healing" not in self.violations
         if is_healed:
             self.await_answers()
@@ -308,7 +308,7 @@ class Run(runs.Run):
         ]
 
     def assess_damage(self):
-        """Find out what else is wrong with a cluster that has not healed."""
+        """Collect further violations from a cluster that has not recovered."""
         for node in self.cluster.up():
             if node.node.journal_failure():
                 self.faults.stop(node, "is killed")
@@ -335,7 +335,7 @@ class Run(runs.Run):
         return readers
 
     def await_withheld(self, readers):
-        """Tell messages that are late from messages that are lost."""
+        """Wait for missing messages, to distinguish late ones from lost ones."""
         self.rest(LATE_S)
         for reader in readers:
             reader.read()
@@ -345,7 +345,7 @@ class Run(runs.Run):
 
     def check(self, readers, when):
         if "deliveries" in self.violations:
-            # The history ends at the wrong delivery.
+            # The recorded history stops at the invalid delivery.
             return
         for name, check in self.workload.checks(readers).items():
             if name not in self.violations:

@@ -26,14 +26,15 @@ class Schedules(Faults):
         self.damages, self.story = [], []
 
     def watch_members(self):
-        """Do nothing: these runs make no promise that depends on a node's membership."""
+        """Do nothing: no guarantee of these runs depends on a node's membership."""
 
     def is_calm_since(self, time):
         return False
 
     def may_hide_damage(self):
-        """Return whether the bad disk may still have a fault that its node has had no reason to
-        notice. Only a start reads the journal, and nothing may ever read a part of a segment.
+        """Return whether the bad disk may have a fault that its node could not have noticed yet.
+
+        The journal is read only at startup, and parts of a segment may never be read.
         """
         disk = self.bad.disk
         return disk.error is not None or any(
@@ -66,7 +67,7 @@ class Schedules(Faults):
         self.tell(f"{self.damages[-1]} on {self.bad.name}, which {self.run.roles_of(self.bad)}")
 
     def prepare(self, fault):
-        """Let the bad node write for a moment, on a disk that lies if that is the fault."""
+        """Let the bad node write for a moment, with lying syncs if that is the fault."""
         if fault is Damager.lying_syncs:
             self._apply(fault)
         yield from self.wait(self.random.choice((0.2, 0.6)), TICKS)
@@ -127,7 +128,7 @@ class Schedules(Faults):
             yield from self.restart_bad_node()
 
     def _hang_before(self, fault):
-        """A write hangs for seconds before the error, as on a disk that retries."""
+        """Hang a write for some seconds before the fault, like a disk that retries."""
         self.tell(f"the disk of {self.bad.name} hangs")
         self.cluster.slow_disks.add(self.bad.name)
         yield from self.wait(self.random.choice((1.0, 4.0)))

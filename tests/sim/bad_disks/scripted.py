@@ -89,8 +89,9 @@ def a_reverted_replica_does_not_lead_after_a_power_cut(_seed=0):
 
 
 def a_reverted_controller_reports_only_once_it_has_the_placements(_seed=0):
-    """Node `b` goes back to before the queue was replicated. It becomes the controller while the
-    snapshot of the definitions is pending.
+    """Node `b` reverts to a state from before the queue was replicated.
+
+    It then becomes the controller while the snapshot of the definitions is pending.
     """
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
@@ -115,7 +116,7 @@ def a_reverted_controller_reports_only_once_it_has_the_placements(_seed=0):
 
 
 def offsets_that_a_lone_node_has_delivered_are_not_reused(_seed=0):
-    """The last node may confirm alone, and then loses its disk's latest writes."""
+    """The last running node may confirm alone, and then its disk loses the latest writes."""
     cluster = MemoryCluster()
     files = snapshot(cluster, "a")
     declared(cluster, "a", **{"x-queue-type": "stream"})
@@ -197,7 +198,7 @@ def the_last_in_sync_replica_is_not_the_only_authority(_seed=0):
 
 
 def an_eligible_replica_keeps_its_place_beside_spare_nodes(_seed=0):
-    """Two replicas stay away for longer than their places are kept, and the third has damage."""
+    """Two replicas stay down past the replacement timeout, and the third is damaged."""
     cluster = with_messages("abcde")
     assert in_sync(cluster) == "abc"
     page_out(cluster, "a")

@@ -33,7 +33,7 @@ class Streams(workload.Streams):
         return {"initial-cluster-size": 3}
 
     def check_committed(self, history, body):
-        """Do nothing, because a disk may have lost what it was given."""
+        """Do nothing, because a bad disk may lose stored data."""
 
     def fill(self):
         """Publish enough for segments and snapshots, while the cluster is healthy."""
@@ -61,7 +61,7 @@ class Streams(workload.Streams):
         records = (each for history in self.histories.values() for each in history.records.values())
         return sum(record.is_confirmed for record in records)
 
-    # The final proof.
+    # The final verification.
 
     def repeat_ids(self, node):
         """Publish the id of each confirmed message again, with a body that must never arrive."""
@@ -91,7 +91,7 @@ class Streams(workload.Streams):
             history.delivered(subscription, message.headers["x-stream-offset"], message.body)
 
     def checks(self, readers):
-        """Return the checks, by promise, of what readers have found in an undisturbed cluster."""
+        """Return the checks of the readers' messages, keyed by the guarantee that each tests."""
         contents = {
             self.histories[each.name]: [m.headers["x-stream-offset"] for m in each.messages]
             for each in readers
@@ -108,5 +108,5 @@ class Streams(workload.Streams):
         }
 
     def finish(self):
-        """Let the consumers that have stayed, and each name, read to the end."""
+        """Let the remaining consumers, and one for each consumer name, read to the end."""
         self.healed()

@@ -1,4 +1,4 @@
-"""Simulated runs that combine all queue features with node and link failures.
+"""Simulated runs that combine all queue features with node and network failures.
 
 queues.py    picks random options for each queue
 clients.py   publishers and workers, with and without transactions

@@ -33,7 +33,7 @@ class Client:
         return self.peer is not None and not self.peer.transport.closed
 
     def step(self):
-        """Do something. All clients have read their input before."""
+        """Perform a random action. All clients have already read their input."""
         if self.peer is None:
             if self.cluster.now >= self.connect_at and self.cluster.up():
                 self.connect(self.random.choice(self.cluster.up()))
@@ -92,7 +92,7 @@ class Client:
         """React to channel.close or connection.close."""
 
     def unanswered(self):
-        """The messages for which this connection awaits a confirm or tx.commit-ok."""
+        """Return the messages for which this connection awaits a confirm or tx.commit-ok."""
         return []
 
 
@@ -182,7 +182,7 @@ class TransactionalPublisher(Client):
 
 
 class Held(NamedTuple):
-    """A delivery that a worker has not answered."""
+    """A delivery that a worker has not settled."""
 
     record: Record
     queue: object
@@ -218,8 +218,10 @@ class Worker(Client):
             self.cancelled.add(item.consumer_tag)
 
     def is_healthy(self, held):
-        """Whether this worker's node has been a member of the cluster since before the delivery.
-        The others go on without a node that they have left out."""
+        """Return whether this worker's node has been a member since before the delivery.
+
+        The cluster may reassign the messages of a node that it has removed.
+        """
         is_live = held.consumer_tag not in self.cancelled
         return is_live and self.run.faults.is_member_since(self.node, held.since)
 
@@ -291,8 +293,10 @@ class TransactionalWorker(Worker):
         self.send(Basic.Ack(tag))
 
     def has_timed_out(self, held):
-        """Whether a consumer timeout has certainly taken this delivery back. A new leader starts
-        the timeout again."""
+        """Return whether a consumer timeout has certainly requeued this delivery.
+
+        A new leader restarts the timeout.
+        """
         is_cancelled = held.consumer_tag in self.cancelled and "timeout" in held.queue.options
         is_old = self.cluster.now - held.since > TIMED_OUT_S
         return is_cancelled and is_old and self.run.faults.is_calm_since(held.since)
@@ -307,7 +311,7 @@ class TransactionalWorker(Worker):
 
 
 def check_groups(workers):
-    """Workers on healthy nodes hold no more messages of one group than its limit."""
+    """Check that workers on healthy nodes hold no more messages of a group than its limit."""
     out = defaultdict(list)
     for worker in workers:
         for held in worker.held.values() if worker.is_connected() else ():

@@ -1,4 +1,4 @@
-"""Failures of nodes and links. Each is a generator that yields while the cluster takes a step."""
+"""Node and network failures. Each is a generator that yields while the cluster takes a step."""
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S
@@ -20,11 +20,11 @@ class Faults:
         self.member_since = dict.fromkeys(self.cluster.nodes, 0.0)
 
     def is_calm_since(self, time):
-        """Whether no failure has had an effect since this time."""
+        """Return whether the cluster has been free of failures since `time`."""
         return self.count == self.over and self.calm_since <= time
 
     def is_member_since(self, node, time):
-        """Whether a node has been a member since before a packet of this time was sent."""
+        """Return whether a node has been a member since before any packet received at `time`."""
         return self.member_since[node.name] < time - FAILURE_TIMEOUT_S
 
     def watch_members(self):
@@ -122,13 +122,13 @@ class Faults:
             self.cluster.begin(node)
 
     def stall(self):
-        """A process stops for long enough to lose its links, but hardly for a failover."""
+        """Pause a process long enough to lose its peer connections, but rarely for a failover."""
         yield from self.hang(
             self.victim(), self.random.uniform(FAILURE_TIMEOUT_S - 0.8, FAILURE_TIMEOUT_S)
         )
 
     def long_stall(self):
-        """A process stops until the others have gone on without it."""
+        """Pause a process until the cluster has removed it."""
         yield from self.hang(self.victim(), FAILURE_TIMEOUT_S + self.random.uniform(0.0, 2.0))
 
     def reset_link(self):
@@ -137,7 +137,7 @@ class Faults:
         yield from self.cut(node, [self.other_than(node)], self.random.choice((0.0, 0.25, 0.5)))
 
     def isolation(self):
-        """A node reaches no other node for some seconds, and its clients go on."""
+        """Cut a node off from all others for some seconds, while its clients keep working."""
         nodes = self.cluster.nodes.values()
         yield from self.cut(self.victim(), nodes, FAILURE_TIMEOUT_S + self.random.uniform(0.5, 4.0))
 
@@ -157,7 +157,7 @@ class Faults:
         self.cluster.register_is_away = False
 
     def handover(self):
-        """A queue gets another leader while nothing fails."""
+        """Hand a queue over to another leader, without any failure."""
         controller = self.run.operator.controller()
         if controller is not None:
             self.count += 1

@@ -40,9 +40,9 @@ class Record:
         # The connection of its first publish.
         self.connection = None
         self.is_confirmed = False
-        # A worker has acknowledged it, or an operator may have purged it.
+        # Whether a worker has acknowledged it, or an operator may have purged it.
         self.may_be_gone = False
-        # It was only published in a transaction that was refused.
+        # Whether it was published only in a transaction that was refused.
         self.is_refused = False
         # The message that a transaction publishes when it acknowledges this one.
         self.output = None
@@ -62,14 +62,16 @@ class Record:
         return Basic.Properties(delivery_mode=2, priority=self.priority, headers=headers)
 
     def accepted_max(self):
-        """How many of its publishes the queue may have accepted."""
+        """Return how many publishes of this message the queue may have accepted."""
         is_once = self.queue.deduplicates and self.queue.replication != "async"
         return 1 if is_once else self.publishes
 
 
 def place_of(queue, message):
-    """The queue of a delivery, and how often the message was dead-lettered before. A dead letter
-    that an operator moves back is a new message in its old queue."""
+    """Return the queue of a delivery, and how often the message was dead-lettered before.
+
+    A dead letter that an operator moves back is a new message in its old queue.
+    """
     return queue.name, sum(death["count"] for death in message.headers.get("x-death", ()))
 
 
@@ -94,7 +96,7 @@ class Ledger:
         return self.records[body]
 
     def confirmed(self, record):
-        """A publisher got a confirm or tx.commit-ok."""
+        """Record that a publisher received a confirm or tx.commit-ok."""
         record.is_confirmed = True
         queue = record.queue
         may_skip_disk = record.delivered_as or record.delay_ms or queue.may_skip_disk
@@ -106,7 +108,7 @@ class Ledger:
             record.may_be_gone |= record.queue is queue
 
     def delivered(self, queue, message):
-        """A client got a message from this queue. Returns its record."""
+        """Check a delivery from this queue, and return the message's record."""
         record = self.records.get(message.body)
         assert record is not None, f"{message.body} came from nowhere"
         self.deliveries += 1
@@ -124,7 +126,7 @@ class Ledger:
         return record
 
     def _originals_max(self, record, place):
-        """How many copies in this place need no mark."""
+        """Return how many copies in this place may be delivered without `redelivered`."""
         name, deaths = place
         if name == MOVED or (self.has_moved_back and deaths):
             # An interrupted move leaves messages in both queues, and the next one moves them again.
@@ -139,7 +141,7 @@ class Ledger:
         return record.accepted_max()
 
     def _check_disks(self, record, event, needed):
-        """The message is on the disks of all replicas in sync, and on `needed` disks at least."""
+        """Check that all in-sync replicas, and at least `needed` disks, have the message."""
         nodes = self.cluster.nodes.values()
         disks = {node.name for node in nodes if record.body in node._disk.bodies}
         assert len(disks) >= needed, f"{record} was {event} while on {len(disks)} disks"
@@ -151,7 +153,7 @@ class Ledger:
             assert not lacking, f"{record} was {event} before it was on {sorted(lacking)}"
 
     def found(self, queue, message):
-        """A message was still in this queue at the end of the run."""
+        """Record a message that was still in this queue at the end of the run."""
         self.delivered(queue, message).left[place_of(queue, message)] += 1
 
     def check(self):
@@ -167,7 +169,7 @@ class Ledger:
         assert is_kept or not record.is_confirmed, f"confirmed and lost: {record}"
 
     def _check_copies(self, record):
-        """Each failure adds one copy at most, and none in a deduplicating queue."""
+        """Check that each failure adds at most one duplicate, and none with deduplication."""
         failures = self.faults.count - record.failures_before
         for place, count in record.left.items():
             allowed = self._originals_max(record, place)
@@ -178,8 +180,7 @@ class Ledger:
             )
 
     def _check_order(self):
-        """Messages of one group and one connection are first delivered in the order of their
-        publishes."""
+        """Check that the messages of one group and connection first arrive in publish order."""
         last = defaultdict(int)
         for record in self.records.values():
             queue = record.queue

@@ -8,7 +8,7 @@ from tests.sim.features.queues import DEAD, GROUP, MOVED
 
 
 class Operator:
-    """Runs one command at a time. Any command may fail while nodes do."""
+    """Runs one control command at a time. Any command may fail during a node failure."""
 
     def __init__(self, run):
         self.run, self.cluster, self.random = run, run.cluster, run.random

@@ -96,7 +96,7 @@ class DrawnQueue:
             self._set(random, {"max-length": random.choice((3, 15)), "overflow": self.overflow})
 
     def declare(self, cluster, node):
-        """Declare it through this node, which becomes its leader."""
+        """Declare the queue through `node`, which becomes its leader."""
         if self.policy:
             set_policy(cluster.administered, "/", self.name, f"^{self.name}$", self.policy)
             cluster.run()
@@ -114,7 +114,7 @@ class DrawnQueue:
 
     @property
     def may_lose(self):
-        """Whether its options allow a confirmed message to disappear."""
+        """Whether the queue's options allow a confirmed message to disappear."""
         if self.replication == "async" or self.overflow == "drop-head":
             return True
         discards = "ttl" in self.options or "delivery limit" in self.options
@@ -122,21 +122,23 @@ class DrawnQueue:
 
     @property
     def may_skip_disk(self):
-        """Whether a message can leave it without a consumer before the journal has written it."""
+        """Whether a message can be dropped or moved before the journal has written it."""
         removes = any(each in self.options for each in ("ttl", "purges", "moves"))
         return removes or self.overflow == "drop-head"
 
     @property
     def delivers_committed(self):
-        """Whether consumers get a message only when it could be confirmed."""
+        """Whether the queue delivers only committed messages."""
         has_replicated_groups = self.group_limit > 0 and self.replication != "no mirror"
         waits = self.is_quorum or self.deduplicates or has_replicated_groups
         return waits and self.replication != "async"
 
     @property
     def keeps_groups(self):
-        """Whether a worker keeps its group until it answers. A consumer timeout takes the group
-        away, and so does the restart of a queue's only node."""
+        """Whether a worker keeps its message group until it settles the delivery.
+
+        A consumer timeout releases the group, and so does the restart of a queue's only node.
+        """
         is_replicated = self.replication not in ("no mirror", "async")
         return self.group_limit > 0 and is_replicated and "timeout" not in self.options
 

@@ -63,14 +63,14 @@ KINDS = {
 
 
 class Cluster(SlowCluster):
-    """A cluster whose links and disks are never so slow that a node is taken for dead."""
+    """A cluster whose network and disks are never slow enough to trigger a failover."""
 
     def speed(self, what):
         return max(super().speed(what), 0.3)
 
 
 class Run:
-    """One seed of one kind."""
+    """One simulated run, determined by its kind and seed."""
 
     def __init__(self, name, kind, seed, *, is_encrypted=False):
         self.kind = kind
@@ -103,7 +103,7 @@ class Run:
         self.clients += [TransactionalPublisher(self, "t0"), *self.workers]
 
     def leader_of(self, queue):
-        """The node that leads a queue in the newest placement that any node has."""
+        """Return the node that leads a queue, according to the newest placement on any node."""
         nodes = self.cluster.nodes
         views = [node.node.broker.vhosts["/"].queues[queue.name] for node in nodes.values()]
         newest = max(views, key=lambda view: view.placement.version if view.placement else -1)
@@ -142,7 +142,7 @@ class Run:
             client.read()
 
     def rest(self, seconds):
-        """Let time pass quickly. Clients only read, and links and disks are fast."""
+        """Let time pass quickly. Clients only read, and the network and disks are fast."""
         cluster = self.cluster
         cluster.is_busy, cluster.is_well = False, True
         end = cluster.now + seconds
@@ -192,7 +192,7 @@ class Run:
         self.await_answers(self.clients)
         for client in self.clients:
             client.close()
-        # All delays, retries and times to live end.
+        # Wait for all delays, retries and TTLs to end.
         self.rest(6.0)
         self.repeat_unconfirmed()
         self.repeat_confirmed()
@@ -209,7 +209,7 @@ class Run:
             check_loads(node.node.broker)
 
     def repeat_unconfirmed(self):
-        """Publish again all that deduplicating queues have not confirmed."""
+        """Republish every message that a deduplicating queue has not confirmed."""
         publisher = self.new_publisher(self.random.choice(self.cluster.up()))
         for record in self.ledger.records.values():
             if record.queue.deduplicates and not record.is_confirmed and not record.is_refused:
@@ -218,7 +218,7 @@ class Run:
         publisher.close()
 
     def empty_queues(self):
-        """Take all messages. Room in a full queue lets more in, so this takes several passes."""
+        """Consume all messages, in several passes because a full queue refills as it drains."""
         peer = Peer(self.random.choice(self.cluster.up()).transport())
         peer.handshake()
         channel = peer.open_channel()

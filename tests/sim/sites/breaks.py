@@ -34,7 +34,7 @@ def _ack_unconfirmed(patch):
 
 
 def _count_attempts(patch):
-    """A link does not identify itself to its source."""
+    """A link does not identify itself to its source, so its requeues count as attempts."""
     patch(intake, "LINK_ARGUMENT", "x-ignored")
 
 
@@ -94,7 +94,7 @@ def _drop_link_ids(patch):
 
 
 def _deduplicate_returning(patch):
-    """A queue checks the publisher's id of a message that federation has brought back."""
+    """A queue deduplicates a message that returns through federation, and so drops it."""
     patch(deduplication, "may_be_returning", lambda header: False)
 
 

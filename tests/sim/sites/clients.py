@@ -57,7 +57,7 @@ class Client:
 
 
 class Publisher(Client):
-    """A publisher to all routes that have an entry in its site. It never repeats a message."""
+    """Publishes to all routes that start in its site, and never repeats a message."""
 
     def __init__(self, run, site):
         super().__init__(run, site)

@@ -4,7 +4,7 @@ from collections import Counter
 
 
 class Target:
-    """Queues, as (site, name), of which one must receive each confirmed message of a route."""
+    """A set of (site, name) queues, one of which must receive each confirmed message of a route."""
 
     def __init__(self, *queues, is_exact, is_ordered=False):
         self.queues = queues
@@ -15,7 +15,7 @@ class Target:
 
 
 class Route:
-    """A way through the links. Clients publish to its entries, which are (site, exchange, key)."""
+    """A path through the links. Clients publish to its (site, exchange, key) entries."""
 
     def __init__(self, description, entries, targets, has_odd_messages=False):
         self.description, self.entries, self.targets = description, entries, targets
@@ -63,7 +63,7 @@ class Ledger:
                 latest[target, publisher] = int(body)
 
     def missing(self):
-        """Return the confirmed messages that have neither reached all their targets nor died."""
+        """Return the confirmed messages that are missing from a target and not dead-lettered."""
         return [
             body
             for body in sorted(self.confirmed - self.dead_letters, key=int)

@@ -1,4 +1,4 @@
-"""The two sites of a run, and the unreliable wires between them."""
+"""The two sites of a run, and the unreliable network between them."""
 
 from unittest.mock import patch
 
@@ -87,13 +87,13 @@ class Sites(Network):
         return self.west if site is self.east else self.east
 
     def set_resting(self, is_resting):
-        """At rest, clients get their replies at once. Otherwise only `step` makes progress."""
+        """Switch between immediate replies (resting) and progress only through `step`."""
         for site in self.both:
             site.is_busy, site.is_well = not is_resting, is_resting
 
     def step(self):
         """Advance the clocks, and let random nodes and wires make progress."""
-        # A fault that needs short steps in one site gets them.
+        # Use the shorter steps if a fault in either site needs them.
         tick = self.random.choice(min(self.east.ticks, self.west.ticks, key=max))
         for site in self.both:
             site.ticks = (tick,)
@@ -147,7 +147,7 @@ class Sites(Network):
             wire.cut()
 
     def half_open_wires(self):
-        """Connections fail at the link, and the other site learns of it only later."""
+        """Connections fail at the link's end, and the other site notices only later."""
         stalled = {(wire, "requests") for wire in self.wires}
         self.stalled |= stalled
         for wire in self.wires:

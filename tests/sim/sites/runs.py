@@ -28,7 +28,7 @@ PATIENCE_S = 60.0
 
 
 class Run:
-    """One seed of one kind."""
+    """One simulated run, determined by its kind and seed."""
 
     def __init__(self, name, seed):
         self.random = Random(f"{name} {seed}")

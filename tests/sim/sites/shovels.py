@@ -148,9 +148,9 @@ class FailingDestinations(_WithShovels):
 
 
 class FailingSources(_WithShovels):
-    """Shovels from east to west whose sources count every attempt, with odd messages.
+    """Shovels from east to west, with sources that count every attempt and non-UTF-8 headers.
 
-    The wires and the nodes of east fail, and the shovels are paused. The destinations are always
+    The network and the nodes of east fail, and the shovels are paused. The destinations are always
     full, and their workers check the order.
     """
 

@@ -44,7 +44,7 @@ def _keep_slow_mirror(patch):
 
 
 def _spare_needed_mirror(patch):
-    """A slow mirror leaves even if too few replicas remain."""
+    """A slow mirror leaves the in-sync set even if too few replicas remain."""
 
     def spare_all(self):
         slow = self._led_queues.slow_nodes - {self._led_queues.own_id}
@@ -59,12 +59,12 @@ def _ignore_definitions(patch):
 
 
 def _drop_early_publish(patch):
-    """A leader takes every unknown queue for a deleted one."""
+    """A leader treats every unknown queue as deleted."""
     patch(deleted_queues.DeletedQueues, "may_be_new", lambda self, queue_id: False)
 
 
 def _never_probe(patch):
-    """An idle disk counts as fast."""
+    """A slow disk is never probed, so it counts as fast once it is idle."""
     patch(slow_disks, "write_local_record", lambda *arguments: 0)
 
 

@@ -1,7 +1,8 @@
 """The kinds of run with slow disks.
 
-`slow-disks` combines them with all other faults, and checks that confirms are kept. In
-`one-slow-disk` nothing else fails, so it also checks who is delayed and who is in sync.
+`slow-disks` combines them with all other faults, and checks that no confirmed message is lost. In
+`one-slow-disk` nothing else fails, so it also checks which publishers are delayed and which
+replicas are in sync.
 """
 
 from pamqp.commands import Exchange, Queue
@@ -11,7 +12,7 @@ from tests.sim.slow_disks.workload import SlowDisks
 from tests.support.cluster.slow_disk import restore_speed, slow_down
 from tests.support.peer import Peer
 
-# The time in which a slow write is noticed, plus the delays of the simulated links.
+# The time in which a slow write is noticed, plus the delays of the simulated network.
 DELAY_MAX_S = 1.0
 # The time in which two slow writes are seen, and two changes are committed on the slow disk.
 LEAVE_S = 16.0

@@ -33,8 +33,9 @@ def confirmed(ch):
 
 
 def with_queues():
-    """Return a cluster whose nodes `a` and `b` each lead three queues: one that needs a mirror on
-    `c`, one that is mirrored on each other, and one that is not replicated.
+    """Return a cluster whose nodes `a` and `b` each lead three queues.
+
+    One queue needs a mirror on `c`, one is replicated on `a` and `b` only, and one is unreplicated.
     """
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "all", "^needs", {"min-in-sync": 3})

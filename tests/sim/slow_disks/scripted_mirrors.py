@@ -56,5 +56,5 @@ def rejoin_with_backoff():
     traffic = Traffic()
     slow_down(traffic.cluster.nodes["c"], 2.0, only_above_bytes=900)
     traffic.run(110)
-    # It stays out for 10, 20, 40 and 80 seconds.
+    # The mirror stays out of sync for 10, 20, 40 and 80 seconds.
     assert traffic.logged(SLOW_TEXT) == 4, "the mirror flaps"

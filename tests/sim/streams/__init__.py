@@ -1,4 +1,4 @@
-"""Simulated runs in which clients use streams while nodes and links fail.
+"""Simulated runs in which clients use streams while nodes and the network fail.
 
 history.py   records what clients observed of one stream, and checks the guarantees
 clients.py   publishers and consumers, with and without names and transactions

@@ -14,7 +14,7 @@ def _deliver_uncommitted(patch):
 
 
 def _claim_without_start(patch):
-    """After a failover, a consumer starts again where its arguments say."""
+    """After a failover, a consumer restarts from its original `x-stream-offset`."""
     read = new_leader._read_progress
 
     def discard(unpacker, arguments):
@@ -47,17 +47,17 @@ def _jump_at_failover(patch):
 
 
 def _resume_after_deliveries(patch):
-    """A name continues after its last delivery, even if earlier ones are unacknowledged."""
+    """A named consumer resumes after its last delivery, skipping unacknowledged ones."""
     patch(progress.Progress, "resume_offset", lambda self: self.next_offset)
 
 
 def _ignore_turns(patch):
-    """A waiting consumer takes the turn from the active one, which also continues."""
+    """A standby consumer becomes active while the active one also continues."""
     patch(cursors, "_precedence", lambda cursor: int(not cursor.is_active))
 
 
 def _reuse_reserved_offsets(patch):
-    """A forced leader continues after its own last message."""
+    """A forced leader continues after its own last offset, reusing reserved offsets."""
     patch(OffsetRange, "skipped", lambda self: self)
 
 

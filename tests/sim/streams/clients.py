@@ -125,7 +125,7 @@ class TransactionalPublisher(Client):
 
 
 class Consumer(Client):
-    """Has one consumer at a time, which it sometimes replaces, and settles in any order.
+    """A client that keeps one consumer, sometimes replaces it, and settles in any order.
 
     With a `template`, all its consumers have that name, start and filter.
     """
@@ -144,7 +144,7 @@ class Consumer(Client):
             self.peer.send(1, Basic.Qos(prefetch_count=self.random.choice((2, 5, 30))))
 
     def is_consuming(self):
-        """Return whether it has a consumer that neither side has cancelled."""
+        """Return whether the client has a consumer that neither side has cancelled."""
         is_connected = self.peer is not None and not self.peer.transport.closed
         return is_connected and self.subscription in self.history.subscriptions
 
@@ -205,7 +205,7 @@ class Consumer(Client):
         self.peer.send(1, Basic.Ack(tag, multiple=True))
 
     def catch_up(self):
-        """Read, and acknowledge everything. Return whether there was anything."""
+        """Read and acknowledge all deliveries, and return whether there were any."""
         if self.peer is None or self.peer.transport.closed or not self.read() or not self.held:
             return False
         self.acknowledge_up_to(max(self.held))

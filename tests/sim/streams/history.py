@@ -1,4 +1,4 @@
-"""All that clients sent to one stream and received from it, and the checks of the guarantees.
+"""The publishes and deliveries of one stream, and the checks of its guarantees.
 
 The fault injection on real processes (interop/failures) uses the same checks. A violated guarantee
 raises AssertionError. Times are positions in the order of the recorded events.
@@ -37,7 +37,7 @@ class Subscription:
     started_at: float = NEVER
     # The time and offset of each delivery.
     deliveries: list[tuple[int, int]] = field(default_factory=list, repr=False)
-    # Whether it has stayed until it had received everything.
+    # Whether the consumer stayed until it had received every message.
     has_finished: bool = False
 
 
@@ -87,7 +87,7 @@ class History:
         subscription.deliveries.append((next(self._clock), offset))
 
     def check_flag(self, subscription, offset, redelivered):
-        """Check that a name receives an offset at most once without the redelivered flag.
+        """Check that a consumer name gets each offset at most once without `redelivered`.
 
         Two consumers may read their deliveries in another order than the broker sent them. A forced
         leader may not know the name.
@@ -171,7 +171,7 @@ class History:
                 last[record.connection] = record.published_at
 
     def _check_nothing_skipped(self, subscription, contents):
-        """Check that a consumer passed only offsets that it had received or its name settled."""
+        """Check that a consumer skipped only offsets already settled under its name."""
         due = self._offsets_for(subscription, contents)
         ending = [(NEVER, NEVER)] if subscription.has_finished else []
         received, position = set(), 0

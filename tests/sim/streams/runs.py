@@ -40,7 +40,7 @@ class WatchedStreams(Streams):
     """The workload, with the checks that depend on knowing the failures."""
 
     def on_delivery(self, consumer):
-        """Check that consumers with one name take turns while nothing fails."""
+        """Check that only one consumer per name is active while nothing fails."""
         for other in self.consumers if consumer.template is not None else ():
             if other is not consumer and other.template == consumer.template:
                 is_served = other.is_consuming() and other.received_at is not None
@@ -58,12 +58,12 @@ class WatchedStreams(Streams):
         )
 
     def copies_max(self):
-        """Return 1, plus one for each failure after the first."""
+        """Return the allowed number of copies: one per failure, and at least one."""
         return max(self.run.faults.count, 1)
 
 
 class Run(runs.Run):
-    """One seed of one kind."""
+    """One simulated run with streams, determined by its kind and seed."""
 
     def populate(self):
         cluster = self.cluster

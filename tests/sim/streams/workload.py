@@ -23,7 +23,7 @@ from tests.support.peer import Peer
 
 # The size limit holds about 25 messages in the journal.
 SIZE_LIMIT = 4400
-# The most that a message takes in an encrypted segment of its own, with its headers.
+# The maximum size of one message and its headers in an encrypted segment of its own.
 STORED_BYTES_MAX = BODY_BYTES + 340
 KEPT_MESSAGES = SIZE_LIMIT // STORED_BYTES_MAX
 RETENTIONS = ({"max-length-bytes": SIZE_LIMIT},) * 2 + ({"max-age": "3s"},)
@@ -117,10 +117,10 @@ class Streams(Part):
             assert not lacking, f"{history.name}: {body} was delivered before it was on {lacking}"
 
     def on_delivery(self, consumer):
-        """Check a delivery further, in a run that knows which nodes are healthy."""
+        """Hook for extra delivery checks, in runs that know which nodes are healthy."""
 
     def on_cancel(self, consumer):
-        """Check a cancellation by the broker, in a run that knows which nodes are healthy."""
+        """Hook for checking a broker-sent cancel, in runs that know which nodes are healthy."""
 
     def copies_max(self):
         """Return the number of copies that one publish may leave in a stream."""
@@ -194,7 +194,7 @@ class Streams(Part):
             assert is_enough, f"retention has left only {len(contents)} messages"
 
     def _check_results(self, contents):
-        """Check that no transaction has advanced its name without storing its results."""
+        """Check that no transaction advanced its named offset without storing its results."""
         events, results = self.histories[EVENTS], self.histories[RESULTS]
         found = {results.bodies[offset] for offset in contents[RESULTS]}
         for body in (events.bodies[offset] for offset in contents[EVENTS]):

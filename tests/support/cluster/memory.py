@@ -26,7 +26,7 @@ class ClusterNode(NodeBroker):
         self.life = 0
         self.is_up = True
         # The earliest time at which the node can connect to other nodes.
-        self.linked_from = 0.0
+        self.connects_from = 0.0
         # Whether the disk rejects all writes.
         self.disk_is_full = False
         self.is_draining = cluster.front_name == name
@@ -118,7 +118,7 @@ class ClusterNode(NodeBroker):
     def start(self):
         """Restart the node from its disk."""
         self.now = self.cluster.now
-        self.linked_from = self.now + self.cluster.dial_s
+        self.connects_from = self.now + self.cluster.dial_s
         self._start()
 
 
@@ -314,7 +314,7 @@ class MemoryCluster(Broker):
                     continue
                 if not other.is_up:
                     node.node.cluster.connection_refused(peer, self.now)
-                elif self.now < max(node.linked_from, other.linked_from):
+                elif self.now < max(node.connects_from, other.connects_from):
                     continue
                 elif peer not in node.node.cluster.connections:
                     if node.name in other.node.cluster.connections:
