@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import SplitResult, unquote
@@ -80,7 +83,21 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     if dry_run:
         migration.show_plan()
     else:
-        migration.run()
+        with _stopping_on_signals():
+            migration.run()
+
+
+@contextmanager
+def _stopping_on_signals() -> Iterator[None]:
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that no shovel runs on without supervision."""
+    numbers = [n for n in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(n) == signal.SIG_DFL]
+    for number in numbers:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        for number in numbers:
+            signal.signal(number, signal.SIG_DFL)
 
 
 def _read_password(url: SplitResult) -> str:

@@ -27,7 +27,7 @@ def import_definitions(document: Item, *, dry_run: bool = False) -> Response:
 def queues() -> Queues:
     """Return all queues. Their consumer counts include the shovels of a rollback."""
     columns = ["vhost", "name", "type", "state", "exclusive", "auto_delete", "consumers", "ledger"]
-    columns += ["messages", "messages_ready", "message_bytes"]
+    columns += ["messages", "messages_ready", "messages_delayed", "message_bytes"]
     columns += ["arguments", "effective_policy_definition"]
     return {key_of(row): _read_queue(row) for row in rows("list_queues", columns=columns)}
 
@@ -72,6 +72,8 @@ def _read_queue(row: Item) -> QueueState:
         type=row["type"],
         is_exclusive=row["exclusive"],
         is_auto_delete=row["auto_delete"],
+        is_paused=row["state"] == "paused",
+        waiting_retries=row["messages_delayed"] or 0,
         ready=row["messages_ready"] if is_counted else None,
         messages=row["messages"] if is_counted else None,
         size_bytes=row["message_bytes"] or 0,

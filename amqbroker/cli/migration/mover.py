@@ -18,6 +18,7 @@ from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues, QueueState
 from amqbroker.cli.migration.record import (
     CHECKSUMS,
+    HOLDINGS,
     INTERRUPTIONS,
     LEDGERS,
     LOSSES,
@@ -65,7 +66,10 @@ class Mover:
         """Include a queue in the migration."""
         key, record = queue.key, self._record
         self.queues[key] = queue
-        queue.account = Account(record.get(LOSSES, key, {}), record.get(LEDGERS, key))
+        # A ledger that a killed cutover has left describes the source of a rollback.
+        ledger = None if self._shovels.is_rollback else record.get(LEDGERS, key)
+        queue.account = Account(record.get(LOSSES, key, {}), ledger, record.get(HOLDINGS, key))
+        queue.end.is_required = not self._options.follow
         queue.interruptions = record.get(INTERRUPTIONS, key, 0)
         queue.count_source()
         if not queue.source.is_stream:
@@ -82,6 +86,7 @@ class Mover:
         for key, queue in self.queues.items():
             deleted = QueueState(delayed_exchange=queue.source.delayed_exchange)
             before, queue.source = queue.source, source_queues.get(key, deleted)
+            queue.is_deleted = key not in source_queues and not deleted.delayed_exchange
             if before.ledger and before.ledger["since"] != (queue.source.ledger or {}).get("since"):
                 queue.account.is_count_exact = False
             queue.count_source()

@@ -30,7 +30,7 @@ class Plan:
     definitions: Item
     source_queues: Queues
     destination_queues: Queues
-    # The user as which the shovels read the source; "" if they may read everything.
+    # The user as which the shovels read the source; "" if no restriction is known.
     user: str
     # The exchange types that the destination lacks.
     missing_types: Set[str] = frozenset()
@@ -48,7 +48,9 @@ class Plan:
         if queue.is_auto_delete:
             return "it is auto-delete, so a shovel would delete it; let its consumers empty it"
         if queue.type not in _QUEUE_TYPES or key.name.startswith("amq."):
-            return "it cannot be imported"
+            return "it cannot be imported; let its consumers empty it, or delete it"
+        if queue.is_paused:
+            return "it is paused; resume_queue lets it be moved"
         if not self._may_read(key):
             return f"user '{self.user}' has no permission to read it"
         if self.force:
@@ -92,6 +94,8 @@ class Plan:
         ]
         consumed = [key for key in movable if queues[key].consumers]
         dropping = [key for key in movable if self.follow and queues[key].can_drop]
+        federated = [key for key in consumed if self.follow and queues[key].is_federated]
+        retrying = [key for key in movable if queues[key].waiting_retries]
         rivalry = "consumers at the source compete with the migration in"
         if self.follow:
             rivalry = "messages stay with the source's consumers until the destination has one in"
@@ -99,6 +103,8 @@ class Plan:
             (streams, "stored offsets become invalid, because offsets and ages change in"),
             (expiring, "the message TTL starts again in"),
             (consumed, rivalry),
+            (federated, "switched consumers get no federated messages before --move-links in"),
+            (retrying, "messages that wait for a retry are moved only after retry_now in"),
             (dropping, "--follow moves nothing until the destination has a consumer in"),
             (
                 [key for key, queue in queues.items() if queue.is_temporary],
@@ -137,8 +143,7 @@ class Plan:
 
     def _may_read(self, key: QueueKey) -> bool:
         """Return False if the permissions are known to forbid consuming from a queue."""
-        if all(item.get("name") != self.user for item in self.definitions["users"]):
-            # The user comes from an external back end, so the permissions are unknown.
+        if not self.user:
             return True
         for item in self.definitions["permissions"]:
             if (item.get("user"), item.get("vhost")) == (self.user, key.vhost):

@@ -32,6 +32,7 @@ _LIMITS: Final = (*_LENGTHS, "message-ttl")
 _INTENDED: Final = ("acknowledged", "moved", "rejected", "delivery_limit", "purged", "refused")
 _MEANINGS: Final = {reason.name: reason.meaning for reason in REASONS}
 _DEAD_LETTERED: Final = "dead-lettered here that a consumer at the source might have got"
+_GONE: Final = "fewer since the last run and a restart: consumed, or lost if not persistent"
 _TRIMMED: Final = "removed by the stream's retention here, which the source may still have"
 _UNROUTED: Final = "dead-lettered here without a route, which the source may have had"
 
@@ -40,8 +41,13 @@ _UNROUTED: Final = "dead-lettered here without a route, which the source may hav
 class Account:
     """The books of one queue during one run."""
 
-    def __init__(self, losses: dict[str, int], judged_ledger: Item | None) -> None:
-        """Continue with the losses of earlier runs, and the last ledger that a killed run saw."""
+    def __init__(
+        self, losses: dict[str, int], judged_ledger: Item | None, holding: Item | None = None
+    ) -> None:
+        """Continue with the losses of earlier runs, the last ledger that a killed run saw, and
+        the `holding` with which the previous run ended.
+        """
+        self._earlier_holding = holding
         self.losses = Counter(losses)
         self.ledger = judged_ledger
         # Whether the shovels' counters have missed nothing, as they do in a crash.
@@ -57,6 +63,14 @@ class Account:
         self._last: QueueState | None = None
         self._is_contested = self._source_had_consumers = self._destination_had_consumers = False
         self._excused: list[tuple[float, str, int]] = []
+
+    @property
+    def holding(self) -> Item | None:
+        """The facts with which the next run can notice that a restart has removed messages."""
+        ledger = self.ledger
+        if ledger is None or not (self._moved and ledger["held"]):
+            return None
+        return {"since": ledger["since"], "held": ledger["held"]}
 
     def see(self, count: int) -> None:
         """Note that the source has had at least `count` messages during this run."""
@@ -141,6 +155,9 @@ class Account:
             return False
         self.ledger = ledger
         if before is None:
+            earlier = self._earlier_holding
+            if earlier and earlier["since"] != ledger["since"]:
+                self._doubtful += Counter({_GONE: earlier["held"] - ledger["at_start"]})
             return False
         has_restarted: bool = ledger["since"] != before["since"]
         if has_restarted:

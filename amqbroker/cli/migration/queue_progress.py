@@ -41,6 +41,8 @@ class QueueProgress:
     # Whether the shovel yields to other consumers, and whether the source has such consumers.
     yields: bool = False
     is_left_alone: bool = False
+    # Whether an application has deleted the queue at the source during this run.
+    is_deleted: bool = False
     # The number of times that the messages at the head of the source may have been returned.
     interruptions: int = 0
     moved_at_interruption: int = 0
@@ -75,9 +77,15 @@ class QueueProgress:
     def is_complete(self) -> bool:
         """Whether the source had no more messages to move at the last poll."""
         if self.source.is_stream:
-            known_end = self.end.upper_bound or self.end.lower_bound or 0
-            return self.has_passed_end or (self.is_at_end and (self.offset or 0) >= known_end)
+            return self.has_passed_end or (self.is_at_end and self._has_reached_known_end)
         return self.source.messages == 0 and self.pending == 0 and not self._needs_check
+
+    @property
+    def _has_reached_known_end(self) -> bool:
+        """Whether an idle shovel has copied the stream, and is not merely stalled."""
+        if (end := self.end.upper_bound or self.end.lower_bound) is not None:
+            return (self.offset or 0) >= end
+        return not self.end.is_required or not (self.moved or self.source.stream_length)
 
     @property
     def needs_shovel(self) -> bool:
@@ -119,6 +127,11 @@ class QueueProgress:
             if source.consumers:
                 return "it has consumers only at the source"
             return "--follow leaves a queue that can drop messages until it has a new consumer"
+        if self.end.error:
+            return f"its end cannot be found: {self.end.error}"
+        if source.waiting_retries:
+            count = format_count(source.waiting_retries, "message")
+            return f"{count} waiting for a retry: retry_now releases them"
         if source.messages is None and not source.is_stream:
             return "the source does not report its length"
         if source.messages and source.ready == 0:

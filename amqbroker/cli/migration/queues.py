@@ -29,10 +29,12 @@ class QueueState:
     type: str = "classic"
     is_exclusive: bool = False
     is_auto_delete: bool = False
+    is_paused: bool = False
     ready: int | None = 0
     # The number of messages, including unacknowledged ones.
     messages: int | None = 0
     size_bytes: int = 0
+    waiting_retries: int = 0
     # The number of messages that a stream retains, as far as it is known.
     stream_length: int | None = None
     # The number of consumers, without the migration's own.
@@ -66,6 +68,10 @@ class QueueState:
     @property
     def is_temporary(self) -> bool:
         return self.is_exclusive or self.is_auto_delete
+
+    @property
+    def is_federated(self) -> bool:
+        return any(key.startswith("federation-upstream") for key in self.policy)
 
     @property
     def rejects_overflow(self) -> bool:

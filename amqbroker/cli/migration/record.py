@@ -25,6 +25,8 @@ MARKS: Final = "marks"
 LOSSES: Final = "losses"
 # The ledger up to which a queue's drops have been judged, while it has a shovel.
 LEDGERS: Final = "ledgers"
+# The start of the ledger and the length of each queue to which the last run has moved messages.
+HOLDINGS: Final = "holdings"
 # The number of times that a shovel may have returned the same messages to a queue.
 INTERRUPTIONS: Final = "interruptions"
 # A random value that exists for a moment, to find out whether a URL leads to this broker.

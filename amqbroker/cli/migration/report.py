@@ -68,6 +68,11 @@ class Report:
             self.doubts.append(
                 f"only a sample says that no message is left in {name_some(sampled)}"
             )
+        deleted = [queue for queue in queues if queue.is_deleted and queue.destination]
+        if orphans := [queue.key for queue in deleted]:
+            self.doubts.append(
+                f"whether {name_some(orphans)}, deleted at the source, is still needed"
+            )
         if consumed := [queue.key for queue in queues if queue.source.consumers]:
             self.doubts.append(f"the source still has consumers of {name_some(consumed)}")
         if restarted := [q.key for q in queues if q.moved and not q.account.is_count_exact]:

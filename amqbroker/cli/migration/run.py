@@ -22,7 +22,7 @@ from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey, Queues
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.record import LEDGERS, LOSSES, PROBES, Record
+from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, PROBES, Record
 from amqbroker.cli.migration.report import Report
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
 from amqbroker.cli.output import is_quiet, print_rows
@@ -99,7 +99,9 @@ class Migration:
             with suppress(KeyboardInterrupt):
                 self._move()
         finally:
-            self._display.clear()
+            # After SIGHUP, the terminal is gone.
+            with suppress(OSError):
+                self._display.clear()
             self._clean_up()
         self._list_queues()
         self._report(report)
@@ -122,15 +124,18 @@ class Migration:
         destination_queues = direction.destination_queues(is_first_look=is_first_look)
         # Queues are listed first, so that the definitions include all of them.
         queues = self._source_queues()
-        definitions = select_definitions(direction.definitions(vhost), vhost)
+        document = direction.definitions(vhost)
+        definitions = select_definitions(document, vhost)
         if vhost and not definitions["vhosts"]:
             source = "this broker" if self._options.rollback else self._rabbitmq
             raise BrokerError("bad-argument", EXIT_USAGE, f"{source} has no virtual host '{vhost}'")
+        users = {user.get("name") for user in document["users"]}
         return Plan(
             definitions=with_actual_queues(definitions, queues),
             source_queues=queues,
             destination_queues=destination_queues,
-            user=direction.reader,
+            # The permissions of a user from an external back end are unknown.
+            user=direction.reader if direction.reader in users else "",
             missing_types=direction.missing_exchange_types(definitions),
             force=self._options.force,
             follow=self._options.follow,
@@ -239,6 +244,7 @@ class Migration:
             report.doubts += [f"{queue.name}: {text}" for text in queue.account.close(queue.source)]
             record.put(LOSSES, key, dict(queue.account.losses))
             record.put(LEDGERS, key, None)
+            record.put(HOLDINGS, key, queue.account.holding)
         record.save()
         report.add_delayed(self._delayed_in_rabbitmq())
         report.print(self._mover.queues, dict(record.items(LOSSES, vhost)))

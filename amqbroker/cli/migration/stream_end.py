@@ -26,6 +26,8 @@ PROBE_RETRY_S: Final = 2.0
 class StreamEnd:
     """The bounds on the end of a stream. Each is the offset after a message that exists."""
 
+    # False if the stream is copied until the operator stops the command.
+    is_required: bool = True
     lower_bound: int | None = None
     upper_bound: int | None = None
     # The reason why the last probe failed, or "".

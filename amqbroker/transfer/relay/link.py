@@ -394,7 +394,9 @@ class Link:
         state, reason = TERMINATED, self._destination.error or self._source.error
         reason = reason or self.driver.problem
         position = self.driver.stream_position
-        if not reason and self._source.is_ready and not (position and position.is_in_doubt):
+        if not reason and position is not None and position.is_in_doubt:
+            state = STARTING
+        elif not reason and self._source.is_ready:
             reason = self._why_blocked()
             state = BLOCKED if reason else RUNNING
         elif not reason:
@@ -405,7 +407,8 @@ class Link:
         if state != self._state:
             self._since_ms = self._broker.wall_ms()
         self._state, self._reason = state, reason
-        self._log_state()
+        if state != STARTING:
+            self._log_state()
 
     def _why_blocked(self) -> str:
         window, destination = self._window, self._destination.connection

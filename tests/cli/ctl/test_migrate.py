@@ -1,6 +1,7 @@
 """`ctl migrate` between two amqbrokers. interop/migration migrates a real RabbitMQ."""
 
 import json
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -155,11 +156,26 @@ def test_follow_moves_new_queues_until_it_is_interrupted(running, source, channe
         if not source.queues():
             fill(channel, "late")
         elif source.queues() == {"late": 0} and running.queues() == {"late": 3}:
-            raise KeyboardInterrupt
+            channel.queue_delete("late")
+            assert signal.getsignal(signal.SIGTERM) != signal.SIG_DFL
+            signal.raise_signal(signal.SIGTERM)
 
     on_poll(monkeypatch, act)
     result, rows = migrate(running, source, "--follow")
     assert (result.exit_code, rows["late"]["messages"], parameters(running)) == (0, 3, [])
+    assert "queue 'late' in vhost '/', deleted at the source" in result.stderr
+
+
+def test_a_rollback_ignores_the_ledger_of_a_killed_cutover(running, source):
+    with connect(running) as connection:
+        here = connection.channel()
+        here.confirm_delivery()
+        fill(here, "q")
+    ledger = {"since": 1, "at_start": 0, "entered": 0, "held": 0, "removed": {}, "refused": {}}
+    record = json.dumps({"ledgers": {"/": {"q": ledger}}})
+    invoke(running, "set_global_parameter", "migration_record", record)
+    result, rows = migrate(running, source, "--rollback")
+    assert (result.exit_code, rows["q"]["messages"]) == (0, 3), result.output
 
 
 def test_shovels_of_a_killed_run_are_repaired_or_deleted(running, source, channel):

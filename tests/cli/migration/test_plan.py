@@ -11,7 +11,9 @@ KEY = QueueKey("/", "q")
 FIVE = QueueState(ready=5, messages=5)
 
 
-def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force=False, **sections):
+def plan(
+    queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force=False, user="admin"
+):
     """Return the plan for one queue. `here` is its length at the destination, if it exists."""
     settings = {"arguments": arguments or {}, "policy": policy or {}}
     definitions = {
@@ -23,10 +25,10 @@ def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force
     }
     destination = QueueState(messages=here, size_bytes=10 * (here or 0), **settings)
     return Plan(
-        definitions=definitions | sections,
+        definitions=definitions,
         source_queues={KEY: replace(queue, size_bytes=50, **settings)},
         destination_queues={} if here is None else {KEY: destination},
-        user="admin",
+        user=user,
         force=force,
     )
 
@@ -38,6 +40,7 @@ def plan(queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force
         ({"queue": QueueState(is_auto_delete=True)}, "auto-delete", False),
         ({"queue": QueueState(type="rabbit_mqtt_qos0_queue")}, "cannot be imported", False),
         ({"queue": QueueState("quorum", delivery_limit=0)}, "delivery limit", True),
+        ({"queue": QueueState(is_paused=True)}, "resume_queue", False),
         ({"read": "^other$"}, "no permission", False),
         ({"read": ""}, "no permission", False),
         ({"read": None}, "no permission", False),
@@ -58,7 +61,7 @@ def test_queues_that_are_not_moved(options, reason, is_forcible):
         # A resumed migration finds part of a full queue in each broker.
         {"arguments": {"x-max-length": 7}, "here": 2},
         {"arguments": {"x-max-length": 1, "x-overflow": "reject-publish"}, "here": 1},
-        {"users": [], "read": None},
+        {"user": "", "read": None},
         {"read": r"\p{L}"},
     ],
     ids=["within the limit", "rejects instead of dropping", "external user", "PCRE only"],
@@ -83,6 +86,7 @@ def test_warnings():
     [
         (QueueState("stream"), {"x-max-length-bytes": 9}, "exceeds max-length-bytes"),
         (QueueState("quorum", delivery_limit=20), {}, "no default delivery limit"),
+        (QueueState(waiting_retries=1), {}, "retry_now"),
         (FIVE, {"x-max-length": 4, "x-overflow": "reject-publish"}, "not all messages fit"),
     ],
 )

@@ -107,3 +107,12 @@ def test_retention_is_a_loss_if_the_source_stream_keeps_more(kept, expected):
 def test_dead_letters_without_a_route_are_unverified():
     after = here(3, held=1, removed={"no_dead_letter_target": 2})
     assert outcome(3, 3, QueueState(), here(), after) == (0, 1)
+
+
+@pytest.mark.parametrize(("recovered", "doubts"), [(3, 0), (0, 1)])
+def test_a_restart_between_two_runs_is_unverified_if_it_removes_messages(recovered, doubts):
+    first = Account({}, None)
+    first.update(3, QueueState(), here(3, held=3), 0)
+    second = Account({}, None, first.holding)
+    second.update(0, QueueState(), here(since=2, at_start=recovered, held=recovered), 0)
+    assert len(second.close(QueueState())) == doubts

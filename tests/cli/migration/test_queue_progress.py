@@ -25,11 +25,14 @@ def test_only_a_shovel_can_show_that_a_quorum_queue_is_empty():
     assert (queue.is_complete, queue.problem()) == (True, "")
 
 
-def test_a_stream_is_complete_once_its_shovel_is_idle():
+def test_a_stream_is_complete_once_its_shovel_is_idle_at_a_known_end():
     queue = progress("stream", None)
     queue.observe(status(forwarded=5, backlog=None), 1.0)
     assert not queue.is_complete
     queue.observe(status(forwarded=5, backlog=None), 1.0 + IDLE_S)
+    queue.end.error = "queue limit reached"
+    assert queue.problem() == "its end cannot be found: queue limit reached"
+    queue.offset = queue.end.lower_bound = 5
     assert queue.is_complete
 
 

@@ -95,3 +95,15 @@ def test_a_shovel_without_a_prefetch_limit_reads_a_stream(sites):
     sites.pull(src_consumer_args=FIRST, src_prefetch_count=0)
     sites.send(sites.far, numbers(3))
     assert sites.here.get_bodies("out") == numbers(3)
+
+
+def test_a_shovel_is_not_running_while_it_examines_a_stream_that_ends_too_early(sites):
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.send(sites.far, numbers(3))
+    sites.pull(src_consumer_args=FIRST, src_resume_offset=100)
+    for _ in range(120):
+        sites.wires[0].delays_replies = not sites.wires[0].delays_replies
+        was_running = sites.status.state == "running"
+        sites.advance(0.1)
+        assert not (was_running and sites.status.state == "running" and sites.status.offset == 100)
+    assert sites.here.get_bodies("out") == numbers(3)
