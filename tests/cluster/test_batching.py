@@ -80,7 +80,7 @@ def ack_during_the_settlement_delay(cluster):
     consumer.ack(consumer.expect_delivery().method.delivery_tag)
 
 
-def test_a_settlement_waits_briefly_for_the_next_message(cluster):
+def test_replication_of_an_ack_is_briefly_delayed_for_batching(cluster):
     ack_during_the_settlement_delay(cluster)
     assert bodies(cluster, "a") == [b"1"]
     assert cluster.nodes["b"].node.next_deadline() < cluster.now + SETTLEMENT_DELAY_S

@@ -49,7 +49,7 @@ def test_a_token_renewal_updates_the_permissions_of_the_proxy():
 
 @pytest.mark.parametrize("client_node", "ac")
 @pytest.mark.parametrize("turns", [0, 1, 2, 4])
-def test_no_failover_revives_a_revoked_consumer(client_node, turns):
+def test_a_failover_does_not_restore_a_consumer_whose_permission_was_revoked(client_node, turns):
     """The renewal arrives a given number of turns after the leader has died."""
     cluster, issuer = trusting_cluster()
     peer = log_in(cluster.nodes[client_node], issuer.token())

@@ -223,7 +223,7 @@ def check_cancelled(cluster, ch, leader):
 
 
 @pytest.mark.parametrize("node", "ac")
-def test_a_consumer_that_is_cancelled_while_its_claim_is_held_stays_cancelled(node):
+def test_a_consumer_cancelled_during_a_takeover_stays_cancelled(node):
     cluster = MemoryCluster()
     ch = consumer_of_a_leader(cluster, node)
     takeovers = broker(cluster, "a").cluster.new_leader.takeovers
@@ -237,7 +237,7 @@ def test_a_consumer_that_is_cancelled_while_its_claim_is_held_stays_cancelled(no
 
 
 @pytest.mark.parametrize("leader", "ab")
-def test_a_consumer_that_is_claimed_while_its_cancel_is_answered_stays_cancelled(leader):
+def test_a_consumer_stays_cancelled_if_the_leader_changes_before_cancel_ok(leader):
     cluster = MemoryCluster()
     ch = consumer_of_a_leader(cluster, "c")
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), leader)

@@ -369,7 +369,7 @@ def test_a_forced_leader_reissues_uncommitted_messages_at_unused_offsets(cluster
     assert contents(cluster, "a") == expected
 
 
-def test_readers_that_are_inside_a_segment_skip_its_reissued_messages(cluster):
+def test_stream_readers_skip_the_old_offsets_of_reissued_messages(cluster):
     reader = Reader(channel(cluster, "a"), arguments=BILLING, prefetch=1)
     leave_uncommitted_message_on_c(cluster)
     forced, peeked = stream(cluster, "c"), []

@@ -57,7 +57,7 @@ def test_a_disconnect_during_a_commit_requeues_a_local_input():
     assert surviving_bodies(cluster) == [b"input", b"output"]
 
 
-def test_a_commit_that_was_sent_with_the_login_waits_for_every_leader():
+def test_a_commit_pipelined_with_the_login_waits_for_every_leader():
     cluster, _ = begin("a")
     # After a restart, no password is cached.
     cluster.restart(clean=True)

@@ -79,7 +79,7 @@ def test_committed_messages_are_delivered_while_later_ones_wait(cluster):
             worker.ack(tag)
 
 
-def test_a_mirrored_classic_queue_with_groups_delivers_only_committed_messages(cluster):
+def test_a_replicated_classic_queue_with_groups_delivers_only_committed_messages(cluster):
     """Otherwise a failover could give the publisher's second attempt to another worker."""
     set_policy(cluster.administered, "/", "p", "^q$", {"ha-mode": "all"}, 0, "all")
     ch = declared(cluster, {"x-group-header": "customer"})

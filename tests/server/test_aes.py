@@ -11,7 +11,7 @@ from tests.support.store.filled import filled_disk
 from tests.support.store.keys import blocks_of, make_key
 
 
-def test_a_block_decrypts_as_specified() -> None:
+def test_a_journal_block_decrypts_with_the_documented_construction() -> None:
     key, name = make_key(1), journal_name(2)
     content = filled_disk().content(name)
     assert (

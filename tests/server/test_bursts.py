@@ -32,7 +32,7 @@ def test_input_below_or_above_the_size_limits_is_not_a_burst(size):
     assert not send_burst(with_sole_client(), size)
 
 
-def test_a_burst_is_incomplete_until_a_turn_has_little_input():
+def test_a_burst_ends_with_the_first_turn_that_has_little_input():
     bursts = with_sole_client()
     bursts.record_traffic(1, BURST_BYTES_MIN)
     assert bursts.is_arriving()

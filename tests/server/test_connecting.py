@@ -46,7 +46,7 @@ async def cancel_after(iterations, coroutine):
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_a_cancelled_attempt_leaves_no_peer_connection(run, has_tls, tmp_path):
+def test_a_cancelled_connect_leaks_no_peer_connection(run, has_tls, tmp_path):
     first_tls = second_tls = None
     if has_tls:
         authority = Authority(tmp_path)

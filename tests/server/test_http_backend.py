@@ -74,7 +74,7 @@ def open_channel(running, name, password=None):
 
 
 @pytest.mark.parametrize("method", ["post", "get"])
-def test_auth_requests_have_the_same_fields_as_rabbitmq_s(service, method):
+def test_auth_requests_have_the_same_fields_as_in_rabbitmq(service, method):
     name = "ann &=+%é"
     service.respond = lambda kind, _: "Allow  Monitoring x\n" if kind == "user" else (201, "ALLOW")
     with broker(auth={"http": service.settings(method=method)}) as started:
@@ -165,7 +165,7 @@ def test_an_auth_service_timeout_refuses_the_command(service, caplog):
     assert "resource_path failed, so access is refused: no response within 1 s" in caplog.text
 
 
-def test_a_dead_service_is_logged_once_and_without_the_password(caplog):
+def test_an_unreachable_auth_service_is_logged_once_without_the_password(caplog):
     with http_service() as stopped:
         settings = stopped.settings(method="get")
     with broker(auth={"http": settings}) as started:

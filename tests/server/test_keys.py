@@ -50,7 +50,7 @@ def test_a_key_source_error_names_the_setting_but_reveals_no_key(
 
 
 @pytest.mark.parametrize("script", ["sleep 60; :", "exec >&-; sleep 60; :"])
-def test_a_command_that_hangs_is_killed(script: str, tmp_path: Path) -> None:
+def test_a_hanging_key_command_is_killed(script: str, tmp_path: Path) -> None:
     with pytest.raises(KeysUnavailableError, match=r"sh did not finish within 0\.05 s"):
         load_keys(Encryption(key_command=f"sh -c '{script}'"), tmp_path, timeout_s=0.05)
 

@@ -118,13 +118,13 @@ def test_core_log_lines_are_formatted_like_logger_records(log_format: str) -> No
     assert from_core == from_logger
 
 
-def test_a_closed_stream_does_not_stop_the_broker() -> None:
+def test_logging_to_a_closed_stream_raises_no_error() -> None:
     stream, _ = configured("text")
     stream.close()
     logs.write_line(LogLine(logging.INFO, "event", {}))
 
 
-def test_configuring_again_replaces_the_first_stream() -> None:
+def test_reconfiguring_logging_replaces_the_output_stream() -> None:
     first, _ = configured("text")
     second, logger = configured("text")
     logger.info("event")

@@ -73,7 +73,7 @@ def test_only_an_unsupported_full_sync_falls_back_to_fsync(drive, tmp_path):
 
 
 @pytest.mark.usefixtures("drive")
-def test_memory_is_read_without_proc():
+def test_resident_memory_is_measured_without_procfs():
     pytest.importorskip("psutil")
     assert monitor.resident_bytes() > 0
 

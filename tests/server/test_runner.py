@@ -117,7 +117,9 @@ def test_a_burst_into_a_growing_backlog_briefly_postpones_the_batch(
 
 
 @pytest.mark.parametrize(("has_backlog", "clients"), [(True, 1), (True, 2), (False, 1)])
-def test_only_a_lone_publisher_to_a_backlog_may_block_the_event_loop(has_backlog, clients):
+def test_journal_writes_block_the_event_loop_only_for_a_sole_backlog_publisher(
+    has_backlog, clients
+):
     node = MemoryNode()
     node.is_unfinished = True
     ids = [node.core_client(node.connect()).id for _ in range(clients)]

@@ -63,8 +63,8 @@ def _leader_adds_behind(patch):
     """A leader proposes a mirror as in sync before the mirror has caught up."""
     answered = leader.QueueLeader.add_mirror
 
-    def add(self, node, link, has):
-        answered(self, node, link, has)
+    def add(self, node, connection, has):
+        answered(self, node, connection, has)
         in_sync = [*self.placement.in_sync, node]
         self._led_queues.placements.propose_in_sync(self.queue, self.placement.version, in_sync)
 

@@ -188,7 +188,7 @@ class World:
     def is_cut(self, a, b):
         return frozenset((a, b)) in self.cuts
 
-    def links(self):
+    def update_connections(self):
         """Open and close connections to match the running nodes and the network cuts."""
         for node in self.up():
             for peer in list(node.cluster.connections):
@@ -228,7 +228,7 @@ class World:
     def turn(self, seconds=0.05):
         """Advance the clock and run one turn on every node."""
         self.now += seconds
-        self.links()
+        self.update_connections()
         for node in self.up():
             self.ask_register(node)
             node.cluster.tick(self.now)

@@ -50,7 +50,7 @@ def test_a_blocked_event_loop_does_not_delay_confirms_for_unrelated_queues(clust
 
 @pytest.mark.parametrize("node", "abc")
 @pytest.mark.parametrize("waits_for", "ab")
-def test_a_confirm_still_waits_for_each_replica_of_its_queue(cluster, node, waits_for):
+def test_a_confirm_waits_for_its_own_replicas_while_another_disk_is_slow(cluster, node, waits_for):
     ch = confirming(cluster, node)
     stall(cluster)
     cluster.slow_disks.add(waits_for)
@@ -75,7 +75,7 @@ def test_a_publish_to_several_queues_is_confirmed_once_all_have_stored_it(cluste
     assert confirmed(ch) == [1]
 
 
-def test_a_transaction_still_waits_for_the_slow_mirror(cluster):
+def test_a_commit_waits_for_a_required_mirror_with_a_slow_disk(cluster):
     ch = channel(cluster, "a")
     ch.call(Tx.Select(), Tx.SelectOk)
     stall(cluster)

@@ -9,14 +9,14 @@ OTHER = "c71e04b8a2f9435d9e60b7d3158cfa24"
 FILE = f"{OWN}\n".encode()
 
 
-def test_the_id_survives_every_flipped_bit_and_truncation_of_its_file():
+def test_the_node_id_survives_any_bit_flip_or_truncation_of_its_file():
     damaged = [FILE[:size] for size in range(len(FILE))] + [bytes(len(FILE))]
     bits = range(8 * len(FILE))
     damaged += [(int.from_bytes(FILE) ^ (1 << bit)).to_bytes(len(FILE)) for bit in bits]
     assert {choose_node_id(each, recovered_with(OWN, OTHER), "new") for each in damaged} == {OWN}
 
 
-def test_the_id_survives_the_loss_of_the_journal():
+def test_the_node_id_survives_the_loss_of_the_journal():
     recovered = Recovered()
     recovered.problems.append(Problem("journal.last", 0, "data is lost"))
     assert choose_node_id(FILE, recovered, "new") == OWN

@@ -55,7 +55,7 @@ def test_a_single_slow_write_removes_no_mirror(traffic):
     assert not traffic.logged(SLOW_TEXT)
 
 
-def test_a_paused_process_is_not_taken_for_a_slow_disk(traffic):
+def test_a_paused_process_is_not_mistaken_for_a_slow_disk(traffic):
     cluster = traffic.cluster
     for _ in range(3):
         cluster.slow_disks = {"c"}

@@ -68,7 +68,7 @@ def test_a_node_with_an_empty_disk_does_not_count_as_a_witness():
     assert verdict(register("abc"), "a", {"a": OLD}, replaced="b") == WAIT
 
 
-def test_a_node_that_returns_with_an_empty_disk_is_not_awaited():
+def test_an_election_does_not_wait_for_a_witness_with_an_empty_disk():
     assert verdict(register("abc", "ab", "a"), "b", {"b": OLD}, replaced="a") == REPLACE
 
 
@@ -85,11 +85,11 @@ def test_no_witness_is_needed_while_a_member_runs_an_older_release():
         ({"has_lost_definitions": True}, WAIT),
     ],
 )
-def test_only_an_undamaged_node_stops_waiting_after_the_timeout(attributes, expected):
+def test_only_an_undamaged_node_takes_over_after_the_witness_timeout(attributes, expected):
     assert verdict(register("abc"), "a", {"a": NEW}, waited_s=60.0, **attributes) == expected
 
 
-def test_a_lone_node_explains_its_wait_and_continues_after_a_minute():
+def test_a_lone_node_logs_its_wait_for_a_witness_and_starts_after_a_minute():
     cluster = MemoryCluster()
     power_cut(cluster)
     start_in_turn(cluster, "b")

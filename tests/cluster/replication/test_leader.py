@@ -72,7 +72,7 @@ def test_draining_a_node_does_not_wait_for_single_replica_queues():
     assert led.has_in_sync_mirrors()
 
 
-def test_a_publish_keeps_its_number_when_admitting_it_publishes_a_trace():
+def test_a_nested_trace_publish_does_not_clear_the_outer_publish_number():
     """Without the number, a promoted mirror would accept the publish again when it is resent."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 1, "x-overflow": "reject-publish"})

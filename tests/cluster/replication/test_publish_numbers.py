@@ -74,7 +74,7 @@ def test_a_catch_up_records_only_the_numbers_of_messages_before_the_gap():
 
 @pytest.mark.parametrize("leaders_numbers", [{}, {SOURCE: 4}])
 @pytest.mark.parametrize("refusals", [1, 2])
-def test_a_full_disk_forgets_a_dropped_publish_together_with_its_message(leaders_numbers, refusals):
+def test_a_dropped_publish_number_is_erased_even_when_the_disk_is_full(leaders_numbers, refusals):
     """A full disk still records settled messages. If the number of such a message survived a
     restart, this node as the next leader would discard the publisher's second attempt."""
     disk = MemoryDisk()

@@ -140,7 +140,7 @@ def test_a_queue_with_one_in_sync_replica_of_two_continues_after_damage():
     assert contents(cluster, "a") == [1]
 
 
-def test_the_record_of_a_gap_is_discarded_after_an_older_release_has_run(cluster):
+def test_a_catch_up_gap_record_is_discarded_after_a_downgrade(cluster):
     attach(queue(cluster, "c").line, None).missing_until = 2
     broker(cluster, "c").cluster.repairs.gap_changed(queue(cluster, "c"))
     journal = broker(cluster, "c").journal

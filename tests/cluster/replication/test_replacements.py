@@ -25,7 +25,7 @@ def register(*members):
     return Register(7, "c1", 3, members[0].id, 1, {each.id: each for each in members}, 9)
 
 
-def test_a_node_remembers_all_ids_that_its_data_has_had():
+def test_a_data_directory_records_all_its_former_node_ids():
     records = Records()
     for node, expected in (("x", []), ("y", ["x"]), ("y", ["x"]), ("z", ["y", "x"])):
         assert former_ids(records, dict(records.own), Member(node, "b", "b:1", 0), None) == expected

@@ -30,7 +30,7 @@ def bodies(run):
     return [message and message.body for message in run.messages]
 
 
-def test_consecutive_messages_form_one_run():
+def test_consecutive_messages_are_encoded_as_one_append_run():
     connection = PeerLink("b", 0.0)
     contents = [
         (b"to", b"header", b"1", True),
@@ -66,7 +66,7 @@ def test_a_change_in_message_metadata_starts_a_new_run(difference):
     assert [len(run.messages) for run in runs(connection)] == [1, 1]
 
 
-def test_settled_messages_are_omitted_and_their_settlement_follows():
+def test_messages_settled_before_sending_are_omitted_from_the_append_run():
     connection = PeerLink("b", 0.0)
     connection.changes.settle(QUEUE, QUEUE, [(0, 1)])
     for index in range(2, 7):
@@ -104,7 +104,7 @@ def test_control_messages_do_not_overtake_buffered_queue_changes():
     ]
 
 
-def test_a_truncated_run_is_refused():
+def test_a_truncated_append_run_raises_a_packet_error():
     connection = PeerLink("b", 0.0)
     append(connection, 0)
     ((_, body),) = take(connection).messages

@@ -13,7 +13,7 @@ from tests.support.admin.api import Api
 from tests.support.auth.provider import API_ONLY
 
 
-def test_a_missing_extra_names_the_install_command(trusted, monkeypatch):
+def test_a_missing_oauth_extra_names_the_install_command(trusted, monkeypatch):
     monkeypatch.setitem(sys.modules, "jwt", None)
     with (
         pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[oauth\]'"),

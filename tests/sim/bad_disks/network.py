@@ -147,8 +147,11 @@ class Cluster(runs.Cluster):
             node = self.nodes[name]
             if not node.is_up or node.life != connection.lives[name]:
                 return True
-            link = node.node.cluster.connections.get(connection.ids[peer])
-            if link is None or self.now - link.last_received_at > FAILURE_TIMEOUT_S:
+            peer_connection = node.node.cluster.connections.get(connection.ids[peer])
+            if (
+                peer_connection is None
+                or self.now - peer_connection.last_received_at > FAILURE_TIMEOUT_S
+            ):
                 return True
         return False
 
