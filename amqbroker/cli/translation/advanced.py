@@ -32,6 +32,14 @@ _RENAMED: Final = {
     "rabbitmq_management.rates_mode": "management.rates_mode",
     "rabbitmq_auth_backend_cache.cached_backend": "auth_cache.cached_backend",
     "rabbitmq_auth_backend_cache.cache_ttl": "auth_cache.cache_ttl",
+    "rabbitmq_auth_backend_oauth2.extra_scopes_source": "auth_oauth2.additional_scopes_key",
+    **{
+        f"rabbitmq_auth_backend_oauth2.{name}": f"auth_oauth2.{name}"
+        for name in (
+            *("issuer", "jwks_uri", "resource_server_id", "verify_aud"),
+            *("scope_prefix", "scope_aliases", "preferred_username_claims"),
+        )
+    },
     **{
         f"rabbitmq_auth_backend_http.{name}": f"auth_http.{name}"
         for name in ("http_method", "user_path", "vhost_path", "resource_path", "topic_path")
@@ -69,8 +77,11 @@ def _convert(key: str, term: Term) -> Iterator[tuple[str, Term]]:
         yield from _flatten(f"{key}.{'relative' if is_relative else 'absolute'}", amount)
     elif key in ("loopback_users", "default_user_tags") and term.items:
         for item in term.items:
-            name = _scalar(item).replace(".", "\\.")
-            yield f"{key}.{name}", Term(item.line, text="true")
+            yield f"{key}.{_word(item)}", Term(item.line, text="true")
+    elif key == "auth_oauth2.scope_aliases" and term.bracket == "#{":
+        for alias, scopes in zip(term.items[::2], term.items[1::2], strict=False):
+            text = " ".join(map(_scalar, scopes.items or [scopes]))
+            yield f"{key}.{_word(alias)}", Term(alias.line, text=text)
     elif key == "default_permissions" and len(term.items) == 3:
         # The same order in which RabbitMQ lists the keys of rabbitmq.conf (see users.py).
         for name, item in zip(("configure", "read", "write"), term.items, strict=True):
@@ -110,6 +121,11 @@ def _flatten(key: str, term: Term) -> Iterator[tuple[str, Term]]:
         yield key, Term(term.line, text="encrypted:")
     else:
         yield from _flatten(f"{key}.{term.items[0].text}", term.items[1])
+
+
+def _word(term: Term) -> str:
+    """Return a name as one part of a key."""
+    return _scalar(term).replace(".", "\\.")
 
 
 def _scalar(term: Term) -> str:

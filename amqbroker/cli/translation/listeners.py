@@ -51,7 +51,7 @@ def translate_listeners(translation: Translation) -> bool:
         unused = translation.find("ssl_options ssl_options.** ssl_cert_login_\\w+")
         translation.report(Verdict.NO_EFFECT, "there is no TLS listener", *sources, *unused)
         return False
-    verification = translate_identity(translation, "ssl_options", "tls")
+    verification = translate_identity(translation, "ssl_options", "tls", sources[0])
     usable = [*passwords, *_certificate_logins(translation, listed, verification)]
     offered = [each for each in mechanisms if each in usable]
     if offered == [EXTERNAL] and verification == "optional":

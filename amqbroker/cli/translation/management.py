@@ -63,7 +63,8 @@ def translate_management(translation: Translation, accepts_tokens: bool) -> list
     else:
         return []
     options = "management.ssl" if tls else "management.listener.ssl_opts"
-    translate_identity(translation, options, "management.tls")
+    listener = translation.find("management.ssl.**" if tls else "management.listener.ssl")[0]
+    translate_identity(translation, options, "management.tls", listener)
     return [options]
 
 

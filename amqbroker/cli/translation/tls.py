@@ -20,7 +20,7 @@ _TUNING: Final = (
 )
 
 
-def translate_identity(translation: Translation, prefix: str, section: str) -> str:
+def translate_identity(translation: Translation, prefix: str, section: str, listener: Entry) -> str:
     """Translate a listener's certificate and its check of clients, and return that check.
 
     `prefix` starts RabbitMQ's keys, and `section` amqbroker's. The result is a value of
@@ -28,8 +28,7 @@ def translate_identity(translation: Translation, prefix: str, section: str) -> s
     """
     if translation.get(f"{prefix}.certfile") is None:
         reason = f"a TLS listener needs {prefix}.certfile"
-        listeners = translation.find("listeners.ssl.*" if section == "tls" else f"{prefix}.port")
-        translation.report(Verdict.INVALID, reason, *listeners)
+        translation.report(Verdict.INVALID, reason, listener)
     for key, name in (
         ("certfile", "certificate"),
         ("keyfile", "key"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.cli.translation.examples import MUTUAL_TLS
+from tests.cli.translation.examples import MUTUAL_TLS, OAUTH
 
 
 def test_a_term_replaces_all_keys_of_its_setting(translate):
@@ -10,6 +10,13 @@ def test_a_term_replaces_all_keys_of_its_setting(translate):
     lines = ("consumer_timeout = 5", "loopback_users.ann = true")
     config = translate(*lines, files={"advanced.config": terms}).config
     assert (config.limits.consumer_timeout_ms, config.loopback_users) == (0, ("a.b",))
+
+
+def test_scope_aliases(translate):
+    aliases = '#{<<"api://a.b">> => [<<"r.read:*/*">>, <<"r.tag:management">>]}'
+    terms = f"[{{rabbitmq_auth_backend_oauth2, [{{scope_aliases, {aliases}}}]}}]."
+    oauth = translate(*OAUTH, files={"advanced.config": terms}).config.auth.oauth
+    assert oauth.scope_aliases == {"api://a.b": ("r.read:*/*", "r.tag:management")}
 
 
 def test_the_older_format_is_preferred_as_in_rabbitmq(translate):

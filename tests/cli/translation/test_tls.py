@@ -30,6 +30,7 @@ def test_a_required_certificate_that_is_not_verified_is_unsafe(translate):
 
 def test_a_listener_needs_a_certificate(translate):
     assert translate(TLS[0]).keys("invalid") == ["listeners.ssl.default"]
+    assert translate(*TLS, "management.ssl.ip = ::1").keys("invalid") == ["management.ssl.ip"]
 
 
 def test_the_strictest_versions_and_ciphers_apply_to_all_listeners(translate):
