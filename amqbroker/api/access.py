@@ -67,10 +67,13 @@ class HttpAuthenticator:
         user_name = credentials.user
         users = self._broker.users
         churn = self._broker.churn
-        if not users.may_connect_from(user_name, host):
+        user = None
+        if users.may_connect_from(user_name, host):
+            user = await self._authenticate(credentials)
+        # The name in a token is known only after its check.
+        if not users.may_connect_from(user_name if user is None else user.name, host):
             churn.count_login("http", True)
             raise ApiError(401, "not_authorised", "User can only log in via localhost", **challenge)
-        user = await self._authenticate(credentials)
         churn.count_login("http", user is None)
         if user is None:
             logger.warning("HTTP API: login refused for user '%s' at %s", user_name, host)

@@ -166,6 +166,11 @@ def _complete_login(
 
 
 def _accept_login(client: Client, user: User) -> None:
+    # The name in a token is known only now.
+    host = _host_for_access_control(client)
+    if not client.broker.users.may_connect_from(user.name, host):
+        _refuse_login(client, Credentials(user.name, b"", host), _loopback_only_error(user.name))
+        return
     client.user = user
     events.login(client, user.name)
     client.send(0, client.handshake.authenticated())

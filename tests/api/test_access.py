@@ -1,9 +1,13 @@
 """The requests that each user tag allows."""
 
+import anyio
 import pytest
 
+from amqbroker.api.access import HttpAuthenticator
+from amqbroker.api.http import ApiError
 from tests.api.conftest import EVERYTHING
 from tests.api.queue_requests import wait_for_queue
+from tests.support.auth.token_node import TokenNode
 
 
 def statuses(api, *asked):
@@ -114,3 +118,18 @@ def test_new_tags_leave_the_password(api):
 def test_the_realm_is_rabbitmqs(api):
     challenge = api.open("GET", "/api/overview", Authorization="").headers["WWW-Authenticate"]
     assert challenge == 'Basic realm="RabbitMQ Management"'
+
+
+def test_loopback_users_applies_to_the_name_in_a_bearer_token():
+    node = TokenNode()
+    node.node.broker.users.loopback_users["svc"] = True
+    header = f"Bearer {node.issuer.token('tag:management')}"
+
+    async def log_in(host):
+        authenticator = HttpAuthenticator(node.node.broker)
+        return await authenticator.authenticate(header, host, is_web_ui=False)
+
+    assert anyio.run(log_in, "127.0.0.1").name == "svc"
+    with pytest.raises(ApiError) as raised:
+        anyio.run(log_in, "192.0.2.1")
+    assert raised.value.status == 401

@@ -17,6 +17,7 @@ from tests.support.process import wait_until
 QUEUE = "queues/%2F/q"
 GET = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_false", "wait_s": 300}
 LEASE = GET | {"ackmode": "manual", "return_after_s": 86_400}
+FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 TOKEN_LIFETIME_S = 3600
 
 
@@ -76,8 +77,7 @@ def test_leased_messages_are_requeued_when_their_user_loses_access(revocable):
 
 def test_a_move_fails_when_its_user_loses_access(revocable):
     admin, user, revoke = revocable
-    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
-    admin.put("queues/%2F/full", {"durable": True, "arguments": full})
+    admin.put("queues/%2F/full", {"durable": True, "arguments": FULL})
     publish(admin)
     assert user.ask("POST", f"{QUEUE}/move", {"destination": "full", "wait": False})[0] == 200
     wait_until(lambda: admin.get("moves")[0]["state"] == "waiting", "a waiting move")
@@ -86,14 +86,22 @@ def test_a_move_fails_when_its_user_loses_access(revocable):
     wait_for_queue(admin, messages_ready=1)
 
 
-def test_deleting_a_user_ends_its_request_waiting_on_another_node():
-    with cluster(nodes=2, management=API_ONLY) as nodes, ThreadPoolExecutor() as pool:
+@pytest.fixture
+def remote_queue():
+    """The clients of an administrator and of ann on one node, and the other node, which leads q."""
+    with cluster(nodes=2, management=API_ONLY) as nodes:
         port = nodes._nodes[0].wait().http_listeners[0]["port"]
         first = SimpleNamespace(management_url=f"http://127.0.0.1:{port}")
         admin, user = Api(first), Api(first, "ann")
         add_ann(admin)
         (leader,) = {each["name"] for each in admin.get("nodes")} - {admin.get("overview")["node"]}
         admin.put(QUEUE, {"durable": True, "node": leader})
+        yield admin, user, leader
+
+
+def test_deleting_a_user_ends_its_request_waiting_on_another_node(remote_queue):
+    admin, user, leader = remote_queue
+    with ThreadPoolExecutor() as pool:
         waiting = pool.submit(user.ask, "POST", f"{QUEUE}/get", GET)
         wait_for_queue(admin, consumers=1, node=leader)
         admin.ask("DELETE", "users/ann")
@@ -101,6 +109,21 @@ def test_deleting_a_user_ends_its_request_waiting_on_another_node():
             401,
             {"error": "not_authorised", "reason": "user 'ann' was deleted"},
         )
+
+
+@pytest.mark.parametrize("revoked", ["users/ann", "permissions/%2F/ann"])
+def test_a_revocation_ends_leases_and_moves_on_another_node(remote_queue, revoked):
+    admin, user, leader = remote_queue
+    admin.put("queues/%2F/full", {"durable": True, "arguments": FULL, "node": leader})
+    publish(admin)
+    publish(admin)
+    assert len(user.ask("POST", f"{QUEUE}/get", LEASE)[1]) == 1
+    assert user.ask("POST", f"{QUEUE}/move", {"destination": "full", "wait": False})[0] == 200
+    wait_until(lambda: admin.get("moves")[0]["state"] == "waiting", "a waiting move")
+    admin.ask("DELETE", revoked)
+    wait_until(lambda: admin.get("moves")[0]["state"] == "failed", "a failed move")
+    assert "'ann'" in admin.get("moves")[0]["reason"]
+    wait_for_queue(admin, messages_ready=2, messages_unacknowledged=0, node=leader)
 
 
 def test_a_new_user_of_the_same_name_does_not_inherit_leases(node, ch):

@@ -20,6 +20,15 @@ def test_a_token_login_ignores_the_sasl_user_name(node):
     assert [client.user.name for client in node.node.broker.clients.values()] == ["svc"]
 
 
+def test_loopback_users_applies_to_the_name_in_a_token(node):
+    node.node.broker.users.loopback_users["svc"] = True
+    log_in(node, node.issuer.token())
+    remote = Peer(node.transport("192.0.2.1"))
+    remote.greet()
+    remote.start_ok("PLAIN", f"\0\0{node.issuer.token()}")
+    assert remote.expect(Connection.Close).reply_code == 403
+
+
 def test_a_connection_is_closed_when_its_token_expires(node):
     peer = log_in(node, node.issuer.token(lifetime_s=60))
     node.advance(59)

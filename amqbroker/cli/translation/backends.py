@@ -53,7 +53,9 @@ def translate_backends(translation: Translation) -> set[str]:
     if sources:
         translation.set("auth.internal_users", INTERNAL in usable, *sources)
     if not usable:
-        translation.report(Verdict.INVALID, "nobody could log in: no supported back end is left", sources[0])
+        translation.report(
+            Verdict.INVALID, "nobody could log in: no supported back end is left", sources[0]
+        )
     if INTERNAL in usable and HTTP in usable:
         reason = "the service is never asked about the name of an internal user"
         translation.report(Verdict.WARNING, reason, usable[HTTP].sources[0])
