@@ -1,4 +1,4 @@
-"""Shared benchmark helpers: a private broker, the amqload load generator and /proc statistics.
+"""Shared benchmark helpers: the broker to measure, the amqload load generator and result tables.
 
 The broker runs in its own process as `python -m amqbroker`, just as users run it. The installed
 package is used if there is one, and otherwise this repository.
@@ -14,18 +14,18 @@ import shutil
 import statistics
 import subprocess
 import sys
-import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from types import TracebackType
 
 from load import run_workloads
 
 ROOT = Path(__file__).resolve().parents[1]
+# For tests.support, and for amqbroker itself if it is not installed.
+sys.path.append(str(ROOT))
+
+from tests.support.process import BrokerProcess  # noqa: E402 (needs the path above)
+
 AMQLOAD_SOURCE = ROOT / "benchmarks" / "load" / "amqload.c"
-START_S = 120.0
-STOP_S = 30.0
-READY = re.compile(r" ready on (\S+?):(\d+)[, ]")
 
 
 class Installed:
@@ -61,6 +61,19 @@ class Installed:
             sys.exit(f"{path} is neither a checkout nor a virtual environment")
         return cls(str(path / "bin" / "python"))
 
+    def broker(self, folder: Path, port: int = 0, arguments: Sequence[str] = ()) -> BrokerProcess:
+        """Return a broker that is not started yet, with its data in `folder`/data."""
+        data = folder / "data"
+        options = ("--bind", f"127.0.0.1:{port}", "--data-dir", str(data), *arguments)
+        return BrokerProcess(
+            [self.python, "-m", "amqbroker", *options],
+            data,
+            python=self.python,
+            environment=self.environment,
+            cwd=Path("/"),
+            detached=True,
+        )
+
     def _ask_version(self) -> str:
         """Return the `--version` output. Runs elsewhere so that local sources are not imported."""
         done = subprocess.run(
@@ -77,103 +90,9 @@ class Installed:
         return f"amqbroker {self.version} ({self.build})"
 
 
-class Broker:
-    """A broker process on its own port, with its data in `folder`/data and its log in `folder`/log.
-
-    `arguments` are appended to its command line. Leaving the `with` block terminates the process.
-    """
-
-    def __init__(
-        self, installed: Installed, folder: Path, port: int = 0, arguments: tuple[str, ...] = ()
-    ) -> None:
-        self.log = folder / "log"
-        self.data = folder / "data"
-        self._installed = installed
-        self.port = port
-        self.ready_at = 0.0
-        with self.log.open("wb") as log:
-            self.started_at = time.monotonic()
-            self._process = subprocess.Popen(
-                [
-                    *(installed.python, "-m", "amqbroker"),
-                    *("--bind", f"127.0.0.1:{port}", "--data-dir", str(self.data), *arguments),
-                ],
-                cwd="/",
-                env=installed.environment,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
-        self.pid = self._process.pid
-
-    def look_ready(self) -> bool:
-        """Return whether the log reports that the broker is ready, and if so set `port`."""
-        found = READY.search(self.log.read_text())
-        if found is not None:
-            self.ready_at = time.monotonic()
-            self.port = int(found[2])
-            return True
-        if self._process.poll() is not None or time.monotonic() > self.started_at + START_S:
-            self.stop()
-            sys.exit(f"the broker did not start:\n{self.log.read_text()}")
-        return False
-
-    def wait_ready(self) -> Broker:
-        """Block until the broker is ready."""
-        while not self.look_ready():
-            time.sleep(0.001)
-        return self
-
-    @property
-    def address(self) -> str:
-        """The listener address, as `host:port`."""
-        return f"127.0.0.1:{self.port}"
-
-    def control(self, *words: str) -> None:
-        """Run an `amqbroker ctl` command, and abort the benchmark if it fails."""
-        subprocess.run(
-            [self._installed.python, "-m", "amqbroker", "ctl", "--data-dir", self.data, *words],
-            cwd="/",
-            env=self._installed.environment,
-            stdout=subprocess.DEVNULL,
-            check=True,
-        )
-
-    def rss_kib(self) -> int:
-        """Return the resident memory of the process, in KiB."""
-        found = re.search(r"VmRSS:\s+(\d+) kB", Path(f"/proc/{self.pid}/status").read_text())
-        return int(found[1]) if found else 0
-
-    def open_sockets(self) -> int:
-        """Return the number of open sockets, including listeners."""
-        count = 0
-        for name in os.listdir(f"/proc/{self.pid}/fd"):
-            try:
-                count += os.readlink(f"/proc/{self.pid}/fd/{name}").startswith("socket:")
-            except FileNotFoundError:
-                continue
-        return count
-
-    def stop(self) -> None:
-        """Stop the broker with SIGTERM, as a service manager would."""
-        self._process.terminate()
-        try:
-            self._process.wait(STOP_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
-
-    def __enter__(self) -> Broker:
-        return self.wait_ready()
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        self.stop()
+def rss_kib(broker: BrokerProcess) -> int:
+    """Return a broker's resident memory."""
+    return broker.resident_bytes() // 1024
 
 
 def build_amqload(folder: Path) -> Path:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
-import signal
 import ssl
 import tempfile
 from collections.abc import Callable, Iterator
@@ -14,11 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import trustme
-from _broker import Broker, Installed, build_amqload, median, run_amqload
+from _broker import Installed, build_amqload, median, run_amqload
 from load.run_workloads import listeners
 
 from interop.beside import brokers
 from interop.beside.installed import in_prefix
+from tests.support.ports import free_port
 
 # The names of the brokers in results.
 THIS, OTHER, RABBITMQ = "amqbroker", "against", "RabbitMQ"
@@ -91,25 +90,18 @@ def testbed(options: argparse.Namespace) -> Iterator[Testbed]:
 def _start_amqbroker(
     stack: ExitStack, installed: Installed, home: Path, certificate: Path, amqload: Path
 ) -> Target:
-    tls_port = brokers.free_port()
+    tls_port = free_port()
     home.mkdir()
     config = home / "config.yaml"
     tls = {"tls_listeners": [f"127.0.0.1:{tls_port}"], "tls": {"certificate": str(certificate)}}
     config.write_text(json.dumps(tls))
     arguments = ("--config", str(config))
-    broker = stack.enter_context(Broker(installed, home, arguments=arguments))
-
-    def crash() -> None:
-        nonlocal broker
-        os.kill(broker.pid, signal.SIGKILL)
-        broker.stop()
-        broker = stack.enter_context(Broker(installed, home, broker.port, arguments))
-
-    return Target(broker.port, tls_port, amqload, crash)
+    broker = stack.enter_context(installed.broker(home, free_port(), arguments))
+    return Target(broker.port, tls_port, amqload, lambda: broker.restart(kill=True))
 
 
 def _start_rabbitmq(stack: ExitStack, prefix: Path, certificate: Path, amqload: Path) -> Target:
-    tls_port = brokers.free_port()
+    tls_port = free_port()
     settings = (
         f"listeners.ssl.1 = 127.0.0.1:{tls_port}\nssl_options.verify = verify_none\n"
         f"ssl_options.certfile = {certificate}\nssl_options.keyfile = {certificate}\n"

@@ -37,22 +37,23 @@ from pathlib import Path
 from typing import Any
 
 from _broker import (
-    Broker,
     Installed,
     build_amqload,
     machine_line,
     median,
     parser_of,
+    rss_kib,
     run_amqload,
     table,
 )
-from _client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
 from connections import raise_file_limit
 from load.run_workloads import WORKLOADS
 from pamqp import base, commands
 
 from amqbroker.cli.client import ControlClient
+from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+from tests.support.process import START_S, BrokerProcess
 
 NAMES = "abc"
 # The nodes of the publishers and the consumers, as indexes into NAMES. The queues are on node 0.
@@ -78,9 +79,9 @@ class Cluster:
         self._installed = installed
         self._folder = folder
         self.zookeeper = RealZooKeeper(folder / "zookeeper")
-        self.nodes: list[Broker] = []
+        self.nodes: list[BrokerProcess] = []
 
-    def start(self, name: str) -> Broker:
+    def start(self, name: str) -> BrokerProcess:
         """Start a node, and wait until it has joined the cluster and accepts clients."""
         home = self._folder / name
         home.mkdir()
@@ -92,15 +93,16 @@ class Cluster:
             "zookeeper": {"hosts": self.zookeeper.hosts.split(",")},
         }
         (home / "config.yaml").write_text(json.dumps({"cluster": settings}))
-        node = Broker(self._installed, home, arguments=("--config", str(home / "config.yaml")))
+        node = self._installed.broker(home, arguments=("--config", str(home / "config.yaml")))
         self.nodes.append(node)
-        return node.wait_ready()
+        node.start_serving()
+        return node
 
     def await_members(self) -> None:
         """Wait until every node knows all the others."""
         shown = f"nodes of the cluster: {', '.join(NAMES[: len(self.nodes)])};"
-        while not all(shown in node.log.read_text() for node in self.nodes):
-            time.sleep(0.01)
+        for node in self.nodes:
+            node.expect_log(shown, timeout_s=START_S)
 
 
 @contextmanager
@@ -111,7 +113,7 @@ def cluster(installed: Installed, nodes: str = NAMES) -> Iterator[Cluster]:
         found = Cluster(installed, Path(name))
         ends.callback(found.zookeeper.stop)
         found.zookeeper.start_all()
-        ends.callback(lambda: [node.stop() for node in found.nodes])
+        ends.callback(lambda: [node.close() for node in found.nodes])
         for node in nodes:
             found.start(node)
         found.await_members()
@@ -138,7 +140,7 @@ def measure_messages(installed: Installed, amqload: Path, options: argparse.Name
     return found
 
 
-def declare_queues(node: Broker, *, is_durable: bool) -> None:
+def declare_queues(node: BrokerProcess, *, is_durable: bool) -> None:
     """Declare amqload's queues in advance, so that `node` becomes their leader."""
     client = Client(node.port)
     for number in range(10):
@@ -149,7 +151,7 @@ def declare_queues(node: Broker, *, is_durable: bool) -> None:
 
 def steps_of(queue: str, exchange: str) -> Iterator[tuple[type[base.Frame], bytes]]:
     """Yield each method that a client expects during its setup, and the frames to send next."""
-    start_ok, tune_ok, opening, channel = (method(number, value) for number, value, _ in OPEN_STEPS)
+    start_ok, tune_ok, opening, channel = (method(number, value) for number, value in OPEN_STEPS)
     yield commands.Connection.Start, start_ok
     yield commands.Connection.Tune, tune_ok + opening
     yield commands.Connection.OpenOk, channel
@@ -194,10 +196,10 @@ def measure_clients(installed: Installed, count: int) -> Result:
     return {"median_s": median(ready), "all_s": ready[-1], "message_for_all_s": confirmed}
 
 
-def ask(node: Broker, command: str, **arguments: object) -> list[list[Any]]:
+def ask(node: BrokerProcess, command: str, **arguments: object) -> list[list[Any]]:
     """Run an `amqbroker ctl` command on a node and return its rows. Exit if the command fails."""
     rows: list[list[Any]] = []
-    with ControlClient(node.data) as client:
+    with ControlClient(node.data_dir) as client:
         answer = client.ask(command, arguments, rows.extend)
     if "error" in answer:
         sys.exit(f"{command} {arguments}: {answer['error']}")
@@ -223,7 +225,7 @@ def measure_join(installed: Installed, queues: int) -> Result:
     }
     with cluster(installed, NAMES[:1]) as nodes:
         (first,) = nodes.nodes
-        empty = first.rss_kib()
+        empty = rss_kib(first)
         ask(first, "import_definitions", definitions=whole, vhost="", strict=True)
         second = nodes.start(NAMES[1])
         client = Client(second.port)
@@ -233,11 +235,11 @@ def measure_join(installed: Installed, queues: int) -> Result:
         return {
             "queues": queues,
             "bindings": queues * BINDINGS_EACH,
-            "empty_ready_s": first.ready_at - first.started_at,
-            "joined_ready_s": second.ready_at - second.started_at,
+            "empty_ready_s": first.start_s,
+            "joined_ready_s": second.start_s,
             "empty_rss_kib": empty,
-            "first_rss_kib": first.rss_kib(),
-            "joined_rss_kib": second.rss_kib(),
+            "first_rss_kib": rss_kib(first),
+            "joined_rss_kib": rss_kib(second),
         }
 
 
@@ -281,7 +283,7 @@ def measure_away(installed: Installed, amqload: Path, seconds: float) -> Result:
 class Asker:
     """A client that makes changes on one node and checks that they are visible on another."""
 
-    def __init__(self, nodes: list[Broker], number: int) -> None:
+    def __init__(self, nodes: list[BrokerProcess], number: int) -> None:
         self._nodes = nodes
         self._clients = [Client(node.port) for node in nodes]
         for client in self._clients:
@@ -315,7 +317,7 @@ class Asker:
             first.call(commands.Queue.Delete(0, name))
             self._check("delete", second.find_queue(name), -1)
 
-    def _change_rules(self, name: str, here: Broker, there: Broker) -> None:
+    def _change_rules(self, name: str, here: BrokerProcess, there: BrokerProcess) -> None:
         allowed = {"configure": name, "write": name, "read": name}
         ask(here, "set_permissions", vhost="/", name=self._name, **allowed)
         rows = ask(there, "list_user_permissions", name=self._name)

@@ -19,10 +19,12 @@ import tempfile
 import time
 from pathlib import Path
 
-from _broker import Broker, Installed, build_amqload, machine_line, parser_of, percentile, table
-from _client import Client, publish
+from _broker import Installed, build_amqload, machine_line, parser_of, percentile, table
 from load.run_workloads import cpu_seconds
 from pamqp import commands
+
+from tests.support.client import Client, publish
+from tests.support.process import BrokerProcess
 
 SPARE_FILES = 100
 OPEN_S_MAX = 300.0
@@ -61,7 +63,7 @@ def time_confirms(port: int, count: int) -> dict[str, float]:
 
 
 def hold_connections(
-    broker: Broker, amqload: Path, before: int, connections: int, probes: int, hold_s: float
+    broker: BrokerProcess, amqload: Path, before: int, connections: int, probes: int, hold_s: float
 ) -> dict[str, float]:
     """Open all connections, measure confirm latency while they are open, and close them.
 
@@ -109,7 +111,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
         folder = Path(name)
         amqload = build_amqload(folder)
-        with Broker(installed, folder) as broker:
+        with installed.broker(folder) as broker:
             before = broker.open_sockets()
             alone = time_confirms(broker.port, options.probes)
             found = {f"alone_{key}": value for key, value in alone.items()} | hold_connections(

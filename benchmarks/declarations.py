@@ -17,13 +17,14 @@ import time
 from pathlib import Path
 from typing import Any
 
-from _broker import Broker, Installed, machine_line, parser_of, table
-from _client import Client
+from _broker import Installed, machine_line, parser_of, table
 from cluster import cluster
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient
+from tests.support.client import Client
 from tests.support.cluster.zookeeper import is_installed
+from tests.support.process import BrokerProcess
 
 QUEUES = "500,10000,20000"
 ARGUMENTS = {"x-queue-type": "quorum"}
@@ -31,7 +32,7 @@ IMPORT_S = 600.0
 TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
-def cpu_s(nodes: list[Broker]) -> float:
+def cpu_s(nodes: list[BrokerProcess]) -> float:
     """Return the total CPU time of the nodes, in seconds."""
     ticks = 0
     for node in nodes:
@@ -40,11 +41,11 @@ def cpu_s(nodes: list[Broker]) -> float:
     return ticks * TICK_S
 
 
-def import_queues(node: Broker, first: int, end: int) -> None:
+def import_queues(node: BrokerProcess, first: int, end: int) -> None:
     """Create the queues numbered `first` to `end - 1` with one definitions import."""
     queue = {"vhost": "/", "durable": True, "auto_delete": False, "arguments": ARGUMENTS}
     queues = [{"name": f"queue-{number}", **queue} for number in range(first, end)]
-    with ControlClient(node.data, IMPORT_S) as control:
+    with ControlClient(node.data_dir, IMPORT_S) as control:
         control.ask("import_definitions", {"definitions": {"queues": queues}})
 
 

@@ -25,9 +25,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from _broker import Broker, Installed, build_amqload, machine_line, median, parser_of, table
+from _broker import Installed, build_amqload, machine_line, median, parser_of, table
 from load import run_workloads
 from load.run_workloads import WORKLOADS, Endpoint
+
+from tests.support.process import BrokerProcess
 
 # Column heading, path in amqload's result, scale factor, format.
 COLUMNS = (
@@ -72,12 +74,12 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
     return options
 
 
-def encrypted_broker(installed: Installed, home: Path) -> Broker:
+def encrypted_broker(installed: Installed, home: Path) -> BrokerProcess:
     """Start a broker with a new encryption key."""
     home.mkdir()
     config = home / "amqbroker.yaml"
     config.write_text(f"encryption: {{keys: {secrets.token_hex(32)}}}")
-    return Broker(installed, home, arguments=("--config", str(config)))
+    return installed.broker(home, arguments=("--config", str(config)))
 
 
 def measure(
@@ -87,7 +89,7 @@ def measure(
     home = folder / workload
     home.mkdir()
     with ExitStack() as stack:
-        broker = stack.enter_context(Broker(installed, home))
+        broker = stack.enter_context(installed.broker(home))
         options.endpoints = [Endpoint(f"amqbroker={broker.address}"), *options.beside]
         if options.encrypted:
             broker = stack.enter_context(encrypted_broker(installed, home / "encrypted"))

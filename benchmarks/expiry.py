@@ -24,17 +24,13 @@ from __future__ import annotations
 
 import argparse
 import json
-import shutil
-import signal
-import subprocess
-import sys
-import tempfile
 import time
-from pathlib import Path
 
-from pamqp import commands, frame, header
+from pamqp import commands
 
-from benchmarks.paging import Broker, Client, Publisher, disk_mib, show
+from benchmarks.paging import Publisher, disk_mib, memory_mib, running, show
+from tests.support.client import Client, Delivery, publish
+from tests.support.process import BrokerProcess
 
 QUEUE, OTHER, DEAD = "expiring", "other", "dead"
 
@@ -56,81 +52,68 @@ def arguments_of(arguments: argparse.Namespace) -> dict[str, object]:
     return table
 
 
-def fill(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
+def fill(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Declare the queues, publish all messages, and report the rate and resource use."""
-    client = broker.client()
+    client = Client(broker.port)
     table = arguments_of(arguments)
     declare = commands.Queue.Declare(queue=QUEUE, durable=True, arguments=table)  # type: ignore[arg-type]
     client.call(declare, commands.Queue.DeclareOk)
     for name in (OTHER, DEAD):
         client.call(commands.Queue.Declare(queue=name, durable=True), commands.Queue.DeclareOk)
     publisher = Publisher(client, arguments.body, True, max(arguments.priorities, 1))
-    start, processor = time.monotonic(), broker.processor_s()
+    start, processor = time.monotonic(), broker.cpu_s()
     publisher.publish(QUEUE, 0, arguments.messages)
     took = time.monotonic() - start
     show(
         "publish",
         messages=arguments.messages,
         rate=round(arguments.messages / took),
-        processor_us=round((broker.processor_s() - processor) / arguments.messages * 1e6, 2),
-        memory_mib=round(broker.memory_mib(), 1),
-        disk_mib=round(disk_mib(folder), 1),
+        processor_us=round((broker.cpu_s() - processor) / arguments.messages * 1e6, 2),
+        memory_mib=round(memory_mib(broker), 1),
+        disk_mib=round(disk_mib(broker.data_dir), 1),
     )
-    client.close()
-
-
-def ready(client: Client, queue: str) -> int:
-    """Return the number of ready messages in a queue."""
-    ok = client.call(commands.Queue.Declare(queue=queue, passive=True), commands.Queue.DeclareOk)
-    assert isinstance(ok, commands.Queue.DeclareOk)
-    return ok.message_count or 0
+    client.drop()
 
 
 def round_trip(client: Client) -> float:
     """Return the seconds needed to publish one message to the other queue and purge it."""
     start = time.monotonic()
-    content = header.ContentHeader(0, 1, commands.Basic.Properties())
-    client.send(1, commands.Basic.Publish(exchange="", routing_key=OTHER))
-    client.socket.sendall(frame.marshal(content, 1) + b"\3\0\1\0\0\0\1x\xce")
+    client.send(publish("", OTHER, b"x", persistent=False))
     client.call(commands.Queue.Purge(queue=OTHER), commands.Queue.PurgeOk)
     return time.monotonic() - start
 
 
-def first_delivery(broker: Broker, folder: Path, arguments: argparse.Namespace) -> Broker:
-    """Kill and restart the broker, report the time to the first delivery, and return the broker."""
-    broker.end(signal.SIGKILL)
-    again = Broker(folder, arguments.set)
-    client = again.client()
-    connected = time.monotonic() - again.started_at
+def first_delivery(broker: BrokerProcess) -> None:
+    """Kill and restart the broker, and report the time to the first delivery."""
+    broker.restart(kill=True)
+    client = Client(broker.port)
+    connected = time.monotonic() - broker.started_at
     client.call(commands.Basic.Qos(prefetch_count=1), commands.Basic.QosOk)
     client.call(commands.Basic.Consume(queue=QUEUE), commands.Basic.ConsumeOk)
-    client.expect(commands.Basic.Deliver)
+    client.expect(Delivery)
     show(
         "restart",
         connected_s=round(connected, 3),
-        first_delivery_s=round(time.monotonic() - again.started_at, 3),
-        processor_s=round(again.processor_s(), 3),
-        memory_mib=round(again.memory_mib(), 1),
+        first_delivery_s=round(time.monotonic() - broker.started_at, 3),
+        processor_s=round(broker.cpu_s(), 3),
+        memory_mib=round(memory_mib(broker), 1),
     )
-    client.close()
-    return again
+    client.drop()
 
 
-def watch(
-    step: str, broker: Broker, folder: Path, left: int, arguments: argparse.Namespace
-) -> None:
+def watch(step: str, broker: BrokerProcess, left: int, arguments: argparse.Namespace) -> None:
     """Wait until the queue has shrunk to `left` messages and all dead letters have arrived.
 
     Report the elapsed time, the resource use and the latency of another queue.
     """
-    start, processor = time.monotonic(), broker.processor_s()
-    client = broker.client()
+    start, processor = time.monotonic(), broker.cpu_s()
+    client = Client(broker.port)
     trips: list[float] = []
     memory_max = 0.0
     expected = arguments.messages - left if arguments.dead_letter else 0
-    while ready(client, QUEUE) > left or ready(client, DEAD) < expected:
+    while client.queue_depth(QUEUE) > left or client.queue_depth(DEAD) < expected:
         trips.append(round_trip(client))
-        memory_max = max(memory_max, broker.memory_mib())
+        memory_max = max(memory_max, memory_mib(broker))
         # Pause, so that polling does not distort the measurement.
         time.sleep(0.001)
     took = time.monotonic() - start
@@ -139,36 +122,33 @@ def watch(
     time.sleep(0.5)
     show(
         step,
-        left=ready(client, QUEUE),
+        left=client.queue_depth(QUEUE),
         took_s=round(took, 3),
-        dead_letters=ready(client, DEAD),
-        processor_s=round(broker.processor_s() - processor, 2),
+        dead_letters=client.queue_depth(DEAD),
+        processor_s=round(broker.cpu_s() - processor, 2),
         trip_median_ms=round(sorted(trips)[len(trips) // 2] * 1000, 2),
         trip_p99_ms=round(sorted(trips)[len(trips) * 99 // 100] * 1000, 2),
         trip_max_ms=round(max(trips) * 1000, 2),
-        memory_max_mib=round(max(memory_max, broker.memory_mib()), 1),
-        disk_mib=round(disk_mib(folder), 1),
+        memory_max_mib=round(max(memory_max, memory_mib(broker)), 1),
+        disk_mib=round(disk_mib(broker.data_dir), 1),
     )
-    client.close()
+    client.drop()
 
 
-def expired(broker: Broker, folder: Path, arguments: argparse.Namespace) -> Broker:
+def expired(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Restart the broker after all messages have expired, and measure until the queue is empty."""
-    broker.end(signal.SIGKILL)
+    broker.kill()
     # The broker is down, so there is no event to wait for. Sleep for the whole TTL.
     time.sleep(arguments.ttl)
-    again = Broker(folder, arguments.set)
-    watch("expired", again, folder, 0, arguments)
-    return again
+    broker.start_serving()
+    watch("expired", broker, 0, arguments)
 
 
-def limited(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
+def limited(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Apply the policy, and measure until the queue has shrunk to its length limit."""
-    command = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(folder)]
-    command += ["set_policy", "bench", QUEUE, arguments.policy]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    broker.control("set_policy", "bench", QUEUE, arguments.policy)
     left = json.loads(arguments.policy).get("max-length", arguments.messages)
-    watch("policy", broker, folder, left, arguments)
+    watch("policy", broker, left, arguments)
 
 
 def main() -> None:
@@ -198,18 +178,13 @@ def main() -> None:
         "--set", action="append", default=[], help="set a broker environment variable (NAME=VALUE)"
     )
     arguments = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(dir=arguments.folder))
-    broker = Broker(folder, arguments.set)
-    try:
-        fill(broker, folder, arguments)
-        broker = first_delivery(broker, folder, arguments)
+    with running(arguments) as broker:
+        fill(broker, arguments)
+        first_delivery(broker)
         if arguments.policy:
-            limited(broker, folder, arguments)
+            limited(broker, arguments)
         elif arguments.ttl:
-            broker = expired(broker, folder, arguments)
-    finally:
-        broker.end(signal.SIGKILL)
-        shutil.rmtree(folder)
+            expired(broker, arguments)
 
 
 if __name__ == "__main__":

@@ -18,11 +18,11 @@ import tempfile
 import time
 from pathlib import Path
 
-from _client import Client, publish
 from pamqp import commands
 
 from interop.failures.machines import CLIENT_PORT, Machines, wait_for
 from interop.failures.network import BROKERS, Network
+from tests.support.client import Client, publish
 from tests.support.cluster.zookeeper import is_installed
 
 WHOLE_S = 120.0

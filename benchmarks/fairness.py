@@ -21,9 +21,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from _broker import Broker, Installed, machine_line, parser_of, table
-from _client import Client, method, publish
+from _broker import Installed, machine_line, parser_of, rss_kib, table
 from pamqp import commands
+
+from tests.support.client import Client, method, publish
+from tests.support.process import BrokerProcess
 
 PROBE = "fairness-probe"
 PAUSE_S = 0.001
@@ -34,7 +36,7 @@ SETTLE_S = 0.5
 QUIET_S = 1.0
 
 
-def cpu_ms(broker: Broker) -> float:
+def cpu_ms(broker: BrokerProcess) -> float:
     """Return the CPU time of the broker's main thread, in milliseconds."""
     path = Path(f"/proc/{broker.pid}/task/{broker.pid}/schedstat")
     return int(path.read_text().split()[0]) / 1e6
@@ -46,7 +48,7 @@ class Probe(threading.Thread):
     `waited_ms` holds the CPU time that the broker used between each request and its reply.
     """
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: BrokerProcess) -> None:
         super().__init__()
         self._broker = broker
         self._client = Client(broker.port)
@@ -60,7 +62,7 @@ class Probe(threading.Thread):
             before = cpu_ms(self._broker)
             self._client.queue_depth(PROBE)
             self.waited_ms.append(cpu_ms(self._broker) - before)
-            self.rss_kib = max(self.rss_kib, self._broker.rss_kib())
+            self.rss_kib = max(self.rss_kib, rss_kib(self._broker))
 
     def __enter__(self) -> Probe:
         self.start()
@@ -75,7 +77,7 @@ class Probe(threading.Thread):
 class Load:
     """The client that sets up a case, and the scale factor of that case."""
 
-    def __init__(self, broker: Broker, scale: float) -> None:
+    def __init__(self, broker: BrokerProcess, scale: float) -> None:
         self.broker = broker
         self.client = Client(broker.port)
         self._scale = scale
@@ -218,7 +220,7 @@ def definitions(load: Load) -> Callable[[], None]:
         | {"arguments": {}}
         for number in range(load.count(20_000))
     ]
-    file = load.broker.log.with_name("definitions.json")
+    file = load.broker.data_dir.with_name("definitions.json")
     file.write_text(json.dumps({"vhosts": [{"name": "/"}], "queues": queues}))
     return lambda: load.control("import_definitions", str(file))
 
@@ -236,7 +238,7 @@ def measure(installed: Installed, name: str, scale: float) -> dict[str, float]:
     """Run one case on a dedicated broker."""
     with (
         tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as folder,
-        Broker(installed, Path(folder)) as broker,
+        installed.broker(Path(folder)) as broker,
     ):
         load = Load(broker, scale)
         load.client.call(commands.Queue.Declare(0, PROBE))

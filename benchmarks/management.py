@@ -21,11 +21,11 @@ from base64 import b64encode
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
-from _broker import Broker, Installed, machine_line, median, parser_of, table
-from _client import Client, publish
+from _broker import Installed, machine_line, median, parser_of, table
 from fairness import PROBE, Load
 from pamqp import commands
 
+from tests.support.client import Client, publish
 from tests.support.ports import free_port
 
 QUEUES = 10_000
@@ -115,7 +115,7 @@ def measure(installed: Installed, queues: int, runs: int) -> dict[str, dict[str,
         ProcessPoolExecutor(1) as other,
     ):
         ports = Ports(Path(name))
-        with Broker(installed, Path(name), arguments=ports.arguments) as broker:
+        with installed.broker(Path(name), arguments=ports.arguments) as broker:
             load = Load(broker, 1.0)
             load.client.call(commands.Queue.Declare(0, PROBE))
             load.queues(queues, "all")

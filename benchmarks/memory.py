@@ -26,9 +26,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from _broker import Broker, Installed, machine_line, parser_of, table
-from _client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
+from _broker import Installed, machine_line, parser_of, table
 from pamqp import commands
+
+from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
+from tests.support.process import BrokerProcess
 
 # Longer than the broker's minimum interval between two heap trims.
 SETTLE_S = 13.0
@@ -40,7 +42,7 @@ COUNT_MIN = 1000
 class Situation:
     """A broker, and the clients that populate it for one scenario."""
 
-    def __init__(self, installed: Installed, broker: Broker, folder: Path) -> None:
+    def __init__(self, installed: Installed, broker: BrokerProcess, folder: Path) -> None:
         self.broker = broker
         self._installed = installed
         self._folder = folder
@@ -69,7 +71,7 @@ class Situation:
         part = count // MESSAGE_QUEUES
         for number in range(MESSAGE_QUEUES):
             frames = publish("", f"queue-{number:06d}", bytes(size), persistent=False)
-            self.client._socket.sendall(frames * part)
+            self.client.send(frames * part)
         self.client.call(commands.Queue.Declare(0, "queue-000000", passive=True))
 
     def consumed(self) -> None:
@@ -97,7 +99,7 @@ class Situation:
         """Declare `count` queues."""
         for number in range(count):
             name = f"queue-{number:06d}"
-            self.client._socket.sendall(
+            self.client.send(
                 method(1, commands.Queue.Declare(0, name, durable=durable, nowait=True))
             )
         self.client.call(commands.Queue.Declare(0, name, passive=True))
@@ -108,7 +110,7 @@ class Situation:
         for number in range(count):
             key = f"key.{number:06d}"
             bind = commands.Queue.Bind(0, "bound", "amq.topic", key, nowait=True)
-            self.client._socket.sendall(method(1, bind))
+            self.client.send(method(1, bind))
         self.client.call(commands.Queue.Declare(0, "bound", passive=True))
 
     def connections(self, count: int) -> None:
@@ -122,7 +124,7 @@ class Situation:
     def _open(self, one: socket.socket) -> None:
         one.sendall(PROTOCOL_HEADER)
         one.recv(4096)
-        for channel, value, _answer in OPEN_STEPS:
+        for channel, value in OPEN_STEPS:
             one.sendall(method(channel, value))
             if not isinstance(value, commands.Connection.TuneOk):
                 one.recv(4096)
@@ -149,7 +151,7 @@ class Situation:
         count = int(str(self.status()["queues"]))
         for number in range(count):
             name = f"queue-{number:06d}"
-            self.client._socket.sendall(method(1, commands.Queue.Delete(0, name, nowait=True)))
+            self.client.send(method(1, commands.Queue.Delete(0, name, nowait=True)))
         if count:
             self.client.call(commands.Queue.Delete(0, "bound"))
 
@@ -166,7 +168,7 @@ def measure(
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
         folder = Path(name)
         installed.environment["AMQBROKER_MEMORY_QUEUE_BYTES_MAX"] = "8GiB"
-        with Broker(installed, folder) as broker:
+        with installed.broker(folder) as broker:
             situation = Situation(installed, broker, folder)
             before = situation.status()
             for step, act, settles in [*steps, (", all gone", Situation.empty, True)]:

@@ -30,23 +30,24 @@ from pathlib import Path
 from typing import Any
 
 from _broker import (
-    Broker,
     Installed,
     build_amqload,
     machine_line,
     median,
     parser_of,
     percentile,
+    rss_kib,
     run_amqload,
     table,
 )
-from _client import Client, publish
 from cluster import ask, cluster
 from load.run_workloads import WORKLOADS, listeners
 from pamqp import commands
 
 from interop.beside.brokers import NoBrokerError, rabbitmq_cluster
+from tests.support.client import Client, publish
 from tests.support.cluster.zookeeper import is_installed
+from tests.support.process import BrokerProcess
 
 # What the queues of each way to have mirrors are called, and how amqload declares them.
 OURS = {"no mirror": "none", "1 mirror": "one", "2 mirrors": "two"}
@@ -114,7 +115,7 @@ def others(*, with_rabbitmq: bool) -> Iterator[tuple[str, list[int]] | None]:
 class Measured(threading.Thread):
     """A client that publishes to the long queue: how long its confirms take."""
 
-    def __init__(self, node: Broker) -> None:
+    def __init__(self, node: BrokerProcess) -> None:
         super().__init__(daemon=True)
         self._client = Client(node.port)
         self._client.call(commands.Confirm.Select())
@@ -157,14 +158,14 @@ def measure_backlog(installed: Installed, amqload: Path, count: int, seconds: fl
         client = Measured(leader)
         client.start()
         time.sleep(seconds)
-        before, rss = client.take(), [node.rss_kib() for node in found.nodes]
+        before, rss = client.take(), [rss_kib(node) for node in found.nodes]
         highest = rss
         started = time.monotonic()
         definition = {"ha-mode": "exactly", "ha-params": 2}
         leader.control("set_policy", PREFIX, f"^{PREFIX}", json.dumps(definition))
         while len(ask(leader, "list_queues", columns=["in_sync"])[0][0]) < 2:
             highest = [
-                max(most, node.rss_kib()) for most, node in zip(highest, found.nodes, strict=True)
+                max(most, rss_kib(node)) for most, node in zip(highest, found.nodes, strict=True)
             ]
             time.sleep(0.1)
         taken = time.monotonic() - started
@@ -194,7 +195,7 @@ def measure_builds(
         for number, installed in enumerate(builds):
             home = folder / str(number)
             home.mkdir()
-            alone.append([ends.enter_context(Broker(installed, home))])
+            alone.append([ends.enter_context(installed.broker(home))])
             mirrored.append(ends.enter_context(cluster(installed)).nodes)
             definition = json.dumps({"ha-mode": "exactly", "ha-params": 3})
             mirrored[-1][0].control("set_policy", "two", "^two", definition)
@@ -213,7 +214,7 @@ def measure_builds(
     return found
 
 
-def cost(amqload: Path, nodes: list[Broker], load: list[str], seconds: float) -> float:
+def cost(amqload: Path, nodes: list[BrokerProcess], load: list[str], seconds: float) -> float:
     """Microseconds of all nodes for each message. The clients are on the first."""
     taken = run_amqload(
         amqload,

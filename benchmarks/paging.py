@@ -28,22 +28,20 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import random
-import shutil
-import signal
-import socket
 import statistics
 import struct
-import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from pamqp import commands, frame, header
-from pamqp.base import Frame
 
-HEADER = b"AMQP\0\0\x09\x01"
+from tests.support.client import Client, ack_frame
+from tests.support.process import BrokerProcess
+
 PART = 500_000
 CHUNK = 512
 # A queue within both of these limits stays in memory.
@@ -58,107 +56,21 @@ SHORT = "short"
 MIB = 1024 * 1024
 
 
-class Client:
-    """A minimal client with one channel, so that client overhead does not distort the results."""
-
-    def __init__(self, port: int) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout=120)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._data = b""
-        self.socket.sendall(HEADER)
-        self.expect(commands.Connection.Start)
-        self.send(0, commands.Connection.StartOk({}, "PLAIN", "\0guest\0guest", "en_US"))
-        tune = self.expect(commands.Connection.Tune)
-        assert isinstance(tune, commands.Connection.Tune)
-        self.send(0, commands.Connection.TuneOk(tune.channel_max, tune.frame_max, 0))
-        self.send(0, commands.Connection.Open("/"))
-        self.expect(commands.Connection.OpenOk)
-        self.send(1, commands.Channel.Open())
-        self.expect(commands.Channel.OpenOk)
-
-    def send(self, channel: int, method: Frame) -> None:
-        """Send a method."""
-        self.socket.sendall(frame.marshal(method, channel))
-
-    def call(self, method: Frame, answer: type[Frame]) -> Frame:
-        """Send a method on channel 1, and return the reply, which must have the type `answer`."""
-        self.send(1, method)
-        return self.expect(answer)
-
-    def expect(self, kind: type[Frame]) -> Frame:
-        """Return the next method, which must have the type `kind`."""
-        while True:
-            if self._data:
-                used, _, method = frame.unmarshal(self._data)
-                if used:
-                    self._data = self._data[used:]
-                    assert isinstance(method, kind), method
-                    return method
-            more = self.socket.recv(65536)
-            assert more, "the broker closed the connection"
-            self._data += more
-
-    def close(self) -> None:
-        """Close the socket without the AMQP closing handshake."""
-        self.socket.close()
+@contextmanager
+def running(arguments: argparse.Namespace) -> Iterator[BrokerProcess]:
+    """Run a broker with the settings of `--set`, and a temporary data directory in `--folder`."""
+    environment = os.environ | dict(setting.split("=", 1) for setting in arguments.set)
+    # Allow bytecode caching, so that restarts do not recompile, as in an installed broker.
+    environment.pop("PYTHONDONTWRITEBYTECODE", None)
+    with tempfile.TemporaryDirectory(dir=arguments.folder) as name:
+        command = [sys.executable, "-m", "amqbroker", "--data-dir", name, "--bind", "127.0.0.1:0"]
+        with BrokerProcess(command, Path(name), environment=environment) as broker:
+            yield broker
 
 
-def free_port() -> int:
-    """Return an unused port below the ephemeral range.
-
-    A client that repeatedly tries to connect to an ephemeral port can connect to itself.
-    """
-    while True:
-        port = random.randrange(20_000, 30_000)
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        return port
-
-
-class Broker:
-    """A broker process that uses the given data directory."""
-
-    def __init__(self, folder: Path, settings: list[str]) -> None:
-        self.port = free_port()
-        environment = dict(os.environ)
-        # Allow bytecode caching, so that restarts do not recompile, as in an installed broker.
-        environment.pop("PYTHONDONTWRITEBYTECODE", None)
-        for setting in settings:
-            name, _, value = setting.partition("=")
-            environment[name] = value
-        command = [sys.executable, "-m", "amqbroker", "serve"]
-        command += ["--data-dir", str(folder), "--bind", f"127.0.0.1:{self.port}"]
-        self.started_at = time.monotonic()
-        self.process = subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL)
-
-    def client(self) -> Client:
-        """Connect to the broker, retrying until it listens."""
-        while True:
-            try:
-                return Client(self.port)
-            except ConnectionRefusedError:
-                assert self.process.poll() is None, "the broker ended"
-                time.sleep(0.002)
-
-    def memory_mib(self) -> float:
-        """Return the broker's resident memory."""
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        line = next(line for line in status.splitlines() if line.startswith("VmRSS"))
-        return int(line.split()[1]) / 1024
-
-    def processor_s(self) -> float:
-        """Return the total CPU time of the broker's threads."""
-        spent = 0
-        for path in Path(f"/proc/{self.process.pid}/task").glob("*/schedstat"):
-            spent += int(path.read_text().split()[0])
-        return spent / 1e9
-
-    def end(self, number: int) -> None:
-        """Send a signal to the broker, and wait for it to exit."""
-        self.process.send_signal(number)
-        self.process.wait()
+def memory_mib(broker: BrokerProcess) -> float:
+    """Return the broker's resident memory."""
+    return broker.resident_bytes() / MIB
 
 
 class Publisher:
@@ -237,8 +149,7 @@ class Consumer:
         self._acks = acks and not no_ack
         method = commands.Basic.Consume(queue=queue, consumer_tag="c", no_ack=no_ack)
         client.call(method, commands.Basic.ConsumeOk)
-        self._data = client._data
-        client._data = b""
+        self._data = b""
         deliver = commands.Basic.Deliver("c", 1, False, "", queue)
         properties = commands.Basic.Properties(delivery_mode=1)
         content = header.ContentHeader(0, body_bytes, properties)
@@ -252,14 +163,10 @@ class Consumer:
     def take_until(self, end: int) -> None:
         """Consume all messages numbered below `end`, and any others in the same read."""
         number = self._next
-        connection = self.client.socket
         while number < end:
             data = self._data
-            # The first deliveries may have arrived in the same read as basic.consume-ok.
             if len(data) < self._size:
-                more = connection.recv(1 << 20)
-                assert more, "the broker closed the connection"
-                data = data + more if data else more
+                data += self.client.read_some()
             whole = len(data) // self._size * self._size
             for (found,) in self._record.iter_unpack(memoryview(data)[:whole]):
                 assert found == number, f"message {found} where {number} was due"
@@ -269,7 +176,7 @@ class Consumer:
             self._next = number
             if self._acks and (self.count - self._acked >= 1000 or number >= end):
                 self._acked = self.count
-                connection.sendall(frame.marshal(commands.Basic.Ack(self.count, True), 1))
+                self.client.send(ack_frame(self.count, True))
 
 
 def show(step: str, **figures: object) -> None:
@@ -288,11 +195,9 @@ def disk_mib(folder: Path) -> float:
     return sizes / MIB
 
 
-def publish_all(
-    broker: Broker, folder: Path, names: list[str], arguments: argparse.Namespace
-) -> None:
+def publish_all(broker: BrokerProcess, names: list[str], arguments: argparse.Namespace) -> None:
     """Publish equally many messages to each queue in rotation, and report on each batch."""
-    client = broker.client()
+    client = Client(broker.port)
     for name in [*names, SHORT]:
         client.call(
             commands.Queue.Declare(queue=name, durable=not arguments.transient),
@@ -305,7 +210,7 @@ def publish_all(
     done = 0
     while done < each:
         size = min(step, each - done)
-        start, processor = time.monotonic(), broker.processor_s()
+        start, processor = time.monotonic(), broker.cpu_s()
         for name in names:
             publisher.publish(name, done, size)
         took = time.monotonic() - start
@@ -314,16 +219,16 @@ def publish_all(
         figures = {
             "waiting": done * len(names),
             "rate": round(count / took),
-            "processor_us": round((broker.processor_s() - processor) / count * 1e6, 2),
-            "memory_mib": round(broker.memory_mib(), 1),
-            "disk_mib": round(disk_mib(folder), 1),
+            "processor_us": round((broker.cpu_s() - processor) / count * 1e6, 2),
+            "memory_mib": round(memory_mib(broker), 1),
+            "disk_mib": round(disk_mib(broker.data_dir), 1),
         }
         if len(names) == 1:
             rate = publish_short(broker, publisher, size, arguments)
             figures["rate_short"] = round(rate)
             ratios.append(count / took / rate)
         show("publish", **figures)
-    client.close()
+    client.drop()
     show_ratios("publish to a long queue and to a short one", ratios)
 
 
@@ -333,10 +238,10 @@ def short_count(arguments: argparse.Namespace) -> int:
 
 
 def publish_short(
-    broker: Broker, publisher: Publisher, count: int, arguments: argparse.Namespace
+    broker: BrokerProcess, publisher: Publisher, count: int, arguments: argparse.Namespace
 ) -> float:
     """Publish `count` messages to a short queue, purging it before it pages. Return the rate."""
-    purger = broker.client()
+    purger = Client(broker.port)
     size = min(count, short_count(arguments))
     took = 0.0
     done = 0
@@ -346,34 +251,32 @@ def publish_short(
         took += time.monotonic() - start
         done += size
         purger.call(commands.Queue.Purge(queue=SHORT), commands.Queue.PurgeOk)
-    purger.close()
+    purger.drop()
     return done / took
 
 
-def drain(broker: Broker, folder: Path, names: list[str], arguments: argparse.Namespace) -> None:
+def drain(broker: BrokerProcess, names: list[str], arguments: argparse.Namespace) -> None:
     """Drain the queues one after another, and report the rate and resource use."""
     each = arguments.messages // len(names)
     memory_max = took = spent = 0.0
     ratios: list[float] = []
     for name in names:
-        client = broker.client()
+        client = Client(broker.port)
         consumer = Consumer(client, name, arguments.body, arguments.no_ack)
         while consumer.count < each:
-            start, processor, before = time.monotonic(), broker.processor_s(), consumer.count
+            start, processor, before = time.monotonic(), broker.cpu_s(), consumer.count
             consumer.take_until(min(before + DRAIN_PART, each))
             part = time.monotonic() - start
             took += part
-            spent += broker.processor_s() - processor
-            memory_max = max(memory_max, broker.memory_mib())
+            spent += broker.cpu_s() - processor
+            memory_max = max(memory_max, memory_mib(broker))
             if len(names) == 1 and consumer.count + BUFFERED < each:
                 rate, _ = drain_memory(broker, arguments)
                 ratios.append((consumer.count - before) / part / rate)
                 # Exclude the messages that were buffered meanwhile from the next batch's timing.
                 consumer.take_until(consumer.count + BUFFERED)
-        ok = client.call(commands.Queue.Declare(queue=name, passive=True), commands.Queue.DeclareOk)
-        assert isinstance(ok, commands.Queue.DeclareOk)
-        assert ok.message_count == 0
-        client.close()
+        assert client.queue_depth(name) == 0
+        client.drop()
     count = each * len(names) - len(ratios) * BUFFERED
     time.sleep(0.5)
     show(
@@ -382,8 +285,8 @@ def drain(broker: Broker, folder: Path, names: list[str], arguments: argparse.Na
         rate=round(count / took),
         processor_us=round(spent / count * 1e6, 2),
         memory_max_mib=round(memory_max, 1),
-        disk_mib=round(disk_mib(folder), 1),
-        segments=len(list(folder.glob("queues/*"))),
+        disk_mib=round(disk_mib(broker.data_dir), 1),
+        segments=len(list(broker.data_dir.glob("queues/*"))),
     )
     show_ratios("drain from disk and from memory", ratios)
 
@@ -394,12 +297,12 @@ def show_ratios(step: str, ratios: list[float]) -> None:
         show(step, lowest=round(min(ratios), 2), median=round(statistics.median(ratios), 2))
 
 
-def drain_memory(broker: Broker, arguments: argparse.Namespace) -> tuple[float, float]:
+def drain_memory(broker: BrokerProcess, arguments: argparse.Namespace) -> tuple[float, float]:
     """Measure consumption from memory, by repeatedly filling and draining a short queue.
 
     Return the rate, and the CPU time per message in microseconds.
     """
-    client = broker.client()
+    client = Client(broker.port)
     client.call(
         commands.Queue.Declare(queue=SHORT, durable=not arguments.transient),
         commands.Queue.DeclareOk,
@@ -411,61 +314,47 @@ def drain_memory(broker: Broker, arguments: argparse.Namespace) -> tuple[float, 
     took = spent = 0.0
     for _ in range(MEMORY_ROUNDS):
         publisher.publish(SHORT, 0, size)
-        start, processor = time.monotonic(), broker.processor_s()
-        consumer = Consumer(broker.client(), SHORT, arguments.body, arguments.no_ack)
+        start, processor = time.monotonic(), broker.cpu_s()
+        consumer = Consumer(Client(broker.port), SHORT, arguments.body, arguments.no_ack)
         consumer.take_until(size)
         took += time.monotonic() - start
-        ok = client.call(
-            commands.Queue.Declare(queue=SHORT, passive=True), commands.Queue.DeclareOk
-        )
-        assert isinstance(ok, commands.Queue.DeclareOk)
-        spent += broker.processor_s() - processor
-        consumer.client.close()
-    client.close()
+        # A round trip, so that the CPU time includes the last acks.
+        client.queue_depth(SHORT)
+        spent += broker.cpu_s() - processor
+        consumer.client.drop()
+    client.drop()
     count = size * MEMORY_ROUNDS
     return count / took, spent / count * 1e6
 
 
-def restart(broker: Broker, folder: Path, name: str, arguments: argparse.Namespace) -> Broker:
-    """Kill and restart the broker, wait for a delivery, and return the new broker."""
-    broker.end(signal.SIGKILL)
-    again = Broker(folder, arguments.set)
-    try:
-        await_delivery(again, name, arguments)
-    except BaseException:
-        again.end(signal.SIGKILL)
-        raise
-    return again
-
-
-def await_delivery(broker: Broker, name: str, arguments: argparse.Namespace) -> None:
-    """Report the time from the broker's start to the first delivery from a queue."""
-    client = broker.client()
+def restart(broker: BrokerProcess, name: str, arguments: argparse.Namespace) -> None:
+    """Kill and restart the broker, and report the time to the first delivery from a queue."""
+    broker.restart(kill=True)
+    client = Client(broker.port)
     connected = time.monotonic() - broker.started_at
-    client.send(1, commands.Basic.Qos(prefetch_count=1))
-    client.expect(commands.Basic.QosOk)
+    client.call(commands.Basic.Qos(prefetch_count=1), commands.Basic.QosOk)
     consumer = Consumer(client, name, arguments.body, False, acks=False)
     consumer.take_until(1)
     show(
         "restart",
         connected_s=round(connected, 3),
         first_delivery_s=round(time.monotonic() - broker.started_at, 3),
-        processor_s=round(broker.processor_s(), 3),
-        memory_mib=round(broker.memory_mib(), 1),
+        processor_s=round(broker.cpu_s(), 3),
+        memory_mib=round(memory_mib(broker), 1),
     )
-    client.close()
+    client.drop()
 
 
-def beside(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
+def beside(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Measure disk use while one queue holds a backlog and messages flow through another."""
-    client = broker.client()
+    client = Client(broker.port)
     for name in ("old", "busy"):
         client.call(commands.Queue.Declare(queue=name, durable=True), commands.Queue.DeclareOk)
     publisher = Publisher(client, arguments.body, True)
     publisher.publish("old", 0, arguments.backlog)
     time.sleep(0.5)
-    before = disk_mib(folder)
-    consumer = Consumer(broker.client(), "busy", arguments.body, False)
+    before = disk_mib(broker.data_dir)
+    consumer = Consumer(Client(broker.port), "busy", arguments.body, False)
     highest = 0.0
     done = 0
     start = time.monotonic()
@@ -474,7 +363,7 @@ def beside(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
         done += CHUNK
         consumer.take_until(done)
         if done % (CHUNK * 50) == 0:
-            highest = max(highest, disk_mib(folder))
+            highest = max(highest, disk_mib(broker.data_dir))
     show(
         "beside",
         messages=done,
@@ -483,14 +372,14 @@ def beside(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
         disk_before_mib=round(before, 1),
         disk_highest_mib=round(highest, 1),
     )
-    old = Consumer(broker.client(), "old", arguments.body, False)
+    old = Consumer(Client(broker.port), "old", arguments.body, False)
     old.take_until(arguments.backlog)
 
 
-def drop(broker: Broker, arguments: argparse.Namespace) -> None:
+def drop(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Measure the time to purge and to delete a short queue and a long one."""
-    client = broker.client()
-    publisher = Publisher(broker.client(), arguments.body, not arguments.transient)
+    client = Client(broker.port)
+    publisher = Publisher(Client(broker.port), arguments.body, not arguments.transient)
     for count in (10, arguments.messages):
         took: list[int] = []
         for method, answer in (
@@ -503,34 +392,33 @@ def drop(broker: Broker, arguments: argparse.Namespace) -> None:
             start = time.perf_counter()
             ok = client.call(method, answer)
             took.append(round((time.perf_counter() - start) * 1e6))
-            assert isinstance(ok, commands.Queue.PurgeOk | commands.Queue.DeleteOk)
             assert ok.message_count == count
         show("drop", messages=count, purge_us=took[0], delete_us=took[1])
 
 
-def unacked(broker: Broker, folder: Path, arguments: argparse.Namespace) -> None:
+def unacked(broker: BrokerProcess, arguments: argparse.Namespace) -> None:
     """Measure a consumer that never acknowledges, and then drain the requeued messages."""
-    publish_all(broker, folder, ["q"], arguments)
-    client = broker.client()
+    publish_all(broker, ["q"], arguments)
+    client = Client(broker.port)
     consumer = Consumer(client, "q", arguments.body, False, acks=False)
     memory_max = 0.0
-    start, processor = time.monotonic(), broker.processor_s()
+    start, processor = time.monotonic(), broker.cpu_s()
     done = 0
     while done < arguments.messages:
         done = min(done + PART, arguments.messages)
         consumer.take_until(done)
-        memory_max = max(memory_max, broker.memory_mib())
+        memory_max = max(memory_max, memory_mib(broker))
     took = time.monotonic() - start
     show(
         "unacked",
         messages=arguments.messages,
         rate=round(arguments.messages / took),
-        processor_us=round((broker.processor_s() - processor) / arguments.messages * 1e6, 2),
+        processor_us=round((broker.cpu_s() - processor) / arguments.messages * 1e6, 2),
         memory_max_mib=round(memory_max, 1),
-        memory_mib=round(broker.memory_mib(), 1),
+        memory_mib=round(memory_mib(broker), 1),
     )
-    client.close()
-    drain(broker, folder, ["q"], arguments)
+    client.drop()
+    drain(broker, ["q"], arguments)
 
 
 def main() -> None:
@@ -553,29 +441,24 @@ def main() -> None:
         "--set", action="append", default=[], help="set a broker environment variable (NAME=VALUE)"
     )
     arguments = parser.parse_args()
-    folder = Path(tempfile.mkdtemp(dir=arguments.folder))
-    broker = Broker(folder, arguments.set)
-    try:
+    with running(arguments) as broker:
         if arguments.beside:
-            beside(broker, folder, arguments)
+            beside(broker, arguments)
             return
         if arguments.drop:
             drop(broker, arguments)
             return
         if arguments.unacked:
-            unacked(broker, folder, arguments)
+            unacked(broker, arguments)
             return
         rate, processor_us = drain_memory(broker, arguments)
         show("drain from memory", rate=round(rate), processor_us=round(processor_us, 2))
         names = [f"q{number:05d}" for number in range(arguments.queues)]
-        publish_all(broker, folder, names, arguments)
+        publish_all(broker, names, arguments)
         if not arguments.transient:
-            broker = restart(broker, folder, names[-1], arguments)
+            restart(broker, names[-1], arguments)
         if not arguments.no_drain:
-            drain(broker, folder, names, arguments)
-    finally:
-        broker.end(signal.SIGKILL)
-        shutil.rmtree(folder)
+            drain(broker, names, arguments)
 
 
 if __name__ == "__main__":

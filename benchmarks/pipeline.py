@@ -26,15 +26,10 @@ import subprocess
 import sys
 import tempfile
 import time
-from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 
-if find_spec("amqbroker") is None:
-    sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-
 from _broker import machine_line, table
-from _client import OPEN_STEPS, PROTOCOL_HEADER, method, publish
 from pamqp import commands
 
 import amqbroker
@@ -44,6 +39,7 @@ from amqbroker.node import Node, PeerInfo
 from amqbroker.server.startup import GC_THRESHOLDS, keep_freed_memory
 from amqbroker.store.journal import Journal
 from amqbroker.wire.parser import Parser
+from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, method, publish
 
 READ_MESSAGES = 500
 SIZES = (100, 1024)
@@ -89,7 +85,7 @@ class Case:
         peer = PeerInfo("127.0.0.1", 40_000 + connection, "127.0.0.1", 5672)
         self.node.client_connected(connection, peer, self.now)
         self.node.client_received(connection, PROTOCOL_HEADER, self.now)
-        for channel, value, _ in OPEN_STEPS:
+        for channel, value in OPEN_STEPS:
             self.node.client_received(connection, method(channel, value), self.now)
             for check in self.node.take_password_checks(1):
                 self.node.password_checked(check, True, self.now)

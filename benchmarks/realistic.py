@@ -24,10 +24,11 @@ from typing import Any
 
 import _testbed
 from _broker import machine_line, parser_of, table
-from _client import Client
 from _testbed import OTHER, THIS, Figures, Target, Testbed, in_turns, testbed
 from load.run_workloads import cpu_seconds
 from pamqp import body, commands, frame, header
+
+from tests.support.client import Client
 
 NAME = "realistic"
 # Each body starts with this mark, so that the consumer can count messages without parsing.

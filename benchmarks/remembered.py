@@ -14,8 +14,6 @@ a consumer receives a message.
 
 from __future__ import annotations
 
-import os
-import signal
 import sys
 import tempfile
 import time
@@ -23,12 +21,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from _broker import Broker, Installed, machine_line, parser_of, table
-from _client import Client, publish
+from _broker import Installed, machine_line, parser_of, rss_kib, table
 from load.run_workloads import cpu_seconds
 from pamqp import commands
 from pamqp.common import FieldTable
 from workers import BODY, PUBLISH_AT_ONCE, REJECT, Worker, accept, answer
+
+from tests.support.client import Client, publish
 
 QUEUE = "bench-remembered"
 HEADER = "x-deduplication-header"
@@ -86,17 +85,17 @@ def consume(port: int) -> Worker:
 def measure(installed: Installed, kind: Kind, count: int) -> list[str]:
     """Measure one kind of state, and return its row of the table."""
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
-        with Broker(installed, Path(name)) as broker:
-            memory, at_start = broker.rss_kib(), cpu_seconds([broker.pid])
+        with installed.broker(Path(name)) as broker:
+            memory, at_start = rss_kib(broker), cpu_seconds([broker.pid])
             fill(broker.port, kind.arguments, range(count))
             filled = cpu_seconds([broker.pid])
             worker = consume(broker.port)
             worker.work(count, kind.decide)
             time.sleep(SETTLE_S)
             done = cpu_seconds([broker.pid])
-            memory = broker.rss_kib() - memory
-            os.kill(broker.pid, signal.SIGKILL)
-        with Broker(installed, Path(name)) as broker:
+            memory = rss_kib(broker) - memory
+            broker.kill()
+        with installed.broker(Path(name)) as broker:
             fill(broker.port, kind.arguments, range(count, count + 1))
             consume(broker.port).work(1, keep)
             first_s = time.monotonic() - broker.started_at

@@ -21,10 +21,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from _broker import Broker, Installed, machine_line, median, parser_of, table
-from _client import Client, publish
+from _broker import Installed, machine_line, median, parser_of, table
 from load.run_workloads import cpu_seconds
 from pamqp import commands
+
+from tests.support.client import Client, publish
+from tests.support.process import BrokerProcess
 
 BATCH_BYTES = 1 << 20
 POLL_S = 0.01
@@ -57,7 +59,7 @@ class Host(NamedTuple):
     set_shovel: Callable[[dict[str, object] | None], None]
 
 
-def amqbroker_host(installed: Installed, broker: Broker) -> Host:
+def amqbroker_host(installed: Installed, broker: BrokerProcess) -> Host:
     """Return a host for one of the benchmark's own brokers."""
 
     def set_shovel(value: dict[str, object] | None) -> None:
@@ -72,7 +74,6 @@ def amqbroker_host(installed: Installed, broker: Broker) -> Host:
 @contextmanager
 def rabbitmq_host(prefix: Path) -> Iterator[Host]:
     """Run RabbitMQ with its shovel plugin."""
-    sys.path.append(str(Path(__file__).resolve().parents[1]))
     from interop.links import servers
 
     with servers.rabbitmq(prefix) as server:
@@ -103,7 +104,7 @@ def fill(client: Client, workload: Workload, count: int) -> None:
 
 
 def measure(
-    host: Host, source: Broker, destination: Broker, workload: Workload, count: int
+    host: Host, source: BrokerProcess, destination: BrokerProcess, workload: Workload, count: int
 ) -> dict[str, float]:
     """Move `count` messages once."""
     publisher, observer = Client(source.port), Client(destination.port)
@@ -161,9 +162,9 @@ def main() -> None:
     results = []
     with ExitStack() as stack:
 
-        def start() -> Broker:
+        def start() -> BrokerProcess:
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="shovel-")))
-            return stack.enter_context(Broker(installed, directory))
+            return stack.enter_context(installed.broker(directory))
 
         source, destination = start(), start()
         runner = {"push": source, "pull": destination}.get(options.route) or start()

@@ -12,17 +12,14 @@ startup includes crash recovery.
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import signal
-import socket
 import sys
 import tempfile
 import time
 from pathlib import Path
 
 from _broker import (
-    Broker,
     Installed,
     build_amqload,
     machine_line,
@@ -31,28 +28,17 @@ from _broker import (
     run_amqload,
     table,
 )
-from _client import PROTOCOL_HEADER, Client
 
-KNOCK_S = 0.001
+from tests.support.client import Client
+from tests.support.polling import wait_until
+from tests.support.ports import free_port
+from tests.support.process import READY, START_S
+from tests.support.sockets import answers
+
+RETRY_S = 0.001
 QUEUE_PREFIX = "startup"
 # The name that amqload gives its first durable queue.
 QUEUE = f"{QUEUE_PREFIX}-d-0"
-
-
-def free_port() -> int:
-    """Return an unused TCP port."""
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return int(server.getsockname()[1])
-
-
-def is_answered(port: int) -> bool:
-    """Return whether the broker responds to a protocol header."""
-    try:
-        with socket.create_connection(("127.0.0.1", port), timeout=10.0) as client:
-            client.sendall(PROTOCOL_HEADER)
-            return client.recv(1) == b"\x01"
-    except OSError:
-        return False
 
 
 def start_once(installed: Installed, folder: Path, expected: int, end: int) -> tuple[float, float]:
@@ -60,25 +46,23 @@ def start_once(installed: Installed, folder: Path, expected: int, end: int) -> t
 
     Return the seconds until the "ready" log line and until the first reply to a client.
     """
-    broker = Broker(installed, folder, free_port())
-    ready = answered = 0.0
+    port = free_port()
+    broker = installed.broker(folder, port)
+    broker.start()
     try:
-        while not (ready and answered):
-            if not ready and broker.look_ready():
-                ready = broker.ready_at - broker.started_at
-            if not answered and is_answered(broker.port):
-                answered = time.monotonic() - broker.started_at
-            time.sleep(KNOCK_S)
+        wait_until(lambda: broker.check() or answers(port), "the broker answers", START_S, RETRY_S)
+        answered = time.monotonic() - broker.started_at
+        broker.expect_log(READY)
         if expected:
             client = Client(broker.port)
             depth = client.queue_depth(QUEUE)
             client.close()
             if depth != expected:
                 sys.exit(f"the queue holds {depth} messages after a start, not {expected}")
-        os.kill(broker.pid, end)
+        broker.stop(end)
     finally:
-        broker.stop()
-    return ready, answered
+        broker.kill()
+    return broker.start_s, answered
 
 
 def fill(installed: Installed, folder: Path, messages: int, size: int) -> None:
@@ -86,7 +70,7 @@ def fill(installed: Installed, folder: Path, messages: int, size: int) -> None:
     options = ["--mode", "publish", "--durable", "--persistent", "--prefix", QUEUE_PREFIX]
     options += ["--confirms", "1000", "--size", str(size), "--count", str(messages)]
     amqload = build_amqload(folder)
-    with Broker(installed, folder) as broker:
+    with installed.broker(folder) as broker:
         run_amqload(amqload, broker.address, *options)
 
 

@@ -18,9 +18,7 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
-import signal
 import sys
 import tempfile
 import time
@@ -31,19 +29,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 from _broker import (
-    ROOT,
-    Broker,
     Installed,
     build_amqload,
     machine_line,
     median,
     parser_of,
+    rss_kib,
     run_amqload,
     table,
 )
-from _client import Client, method, publish
 from load.run_workloads import listeners
 from pamqp import commands
+
+from tests.support.client import Client, method, publish
+from tests.support.process import BrokerProcess
 
 MIB = 1024 * 1024
 SEEKS = 50
@@ -87,10 +86,9 @@ class Bench:
 def measure_cpu(bench: Bench) -> list[Row]:
     """Write and replay each message size on each broker."""
     options = bench.options
-    with bench.home() as home, Broker(bench.installed, home) as ours, ExitStack() as stack:
+    with bench.home() as home, bench.installed.broker(home) as ours, ExitStack() as stack:
         targets = [Target(str(bench.installed), ours.port, [ours.pid])]
         if options.rabbitmq:
-            sys.path.append(str(ROOT))
             from interop.beside import brokers
             from interop.beside.installed import in_prefix
 
@@ -128,21 +126,21 @@ def measure_long_stream(bench: Bench) -> list[Row]:
     """Fill one stream, and measure the broker after that and after each kind of restart."""
     length = bench.options.length
     with bench.home() as home:
-        with Broker(bench.installed, home) as broker:
+        with bench.installed.broker(home) as broker:
             started = time.time()
             fill = ("--mode", "publish", "--count", length, "--confirms", 20_000)
             bench.load(broker.port, *STREAM, *fill)
             period = started, time.time()
             rows = [inspect_long_stream("filling", broker, length, period)]
-            os.kill(broker.pid, signal.SIGKILL)
+            broker.kill()
         for event in ("SIGKILL", "SIGTERM"):
-            with Broker(bench.installed, home) as broker:
+            with bench.installed.broker(home) as broker:
                 rows.append(inspect_long_stream(event, broker, length, period))
         return rows
 
 
 def inspect_long_stream(
-    event: str, broker: Broker, length: int, period: tuple[float, float]
+    event: str, broker: BrokerProcess, length: int, period: tuple[float, float]
 ) -> Row:
     """Seek in a stream of `length` messages that arrived during `period`."""
     client = Client(broker.port)
@@ -156,9 +154,9 @@ def inspect_long_stream(
     by_offset = [seek_ms(broker, choose.randrange(length)) for _ in range(SEEKS)]
     return {
         "after": event,
-        "start s": broker.ready_at - broker.started_at,
-        "memory MiB": broker.rss_kib() / 1024,
-        "disk MiB": disk_mib(broker.data, "*"),
+        "start s": broker.start_s,
+        "memory MiB": rss_kib(broker) / 1024,
+        "disk MiB": disk_mib(broker.data_dir, "*"),
         "offset seek ms": median(by_offset),
         "slowest offset seek": max(by_offset),
         "time seek ms": median(by_time),
@@ -166,7 +164,7 @@ def inspect_long_stream(
     }
 
 
-def seek_ms(broker: Broker, start: int | datetime) -> float:
+def seek_ms(broker: BrokerProcess, start: int | datetime) -> float:
     """Return the time from basic.consume to the first delivery."""
     client = Client(broker.port)
     client.call(commands.Basic.Qos(prefetch_count=1))
@@ -185,7 +183,7 @@ def seek_ms(broker: Broker, start: int | datetime) -> float:
 def measure_idle_streams(bench: Bench) -> list[Row]:
     """Report the journal and the memory after each round of traffic through a queue."""
     options = bench.options
-    with bench.home() as home, Broker(bench.installed, home) as broker:
+    with bench.home() as home, bench.installed.broker(home) as broker:
         client = Client(broker.port)
         client.call(commands.Confirm.Select())
         for number in range(1, options.streams + 1):
@@ -204,9 +202,9 @@ def measure_idle_streams(bench: Bench) -> list[Row]:
             rows.append(
                 {
                     "MiB through the queue": number * options.runs * options.messages / 1024,
-                    "journal MiB": disk_mib(broker.data, "journal*"),
-                    "disk MiB": disk_mib(broker.data, "*"),
-                    "memory MiB": broker.rss_kib() / 1024,
+                    "journal MiB": disk_mib(broker.data_dir, "journal*"),
+                    "disk MiB": disk_mib(broker.data_dir, "*"),
+                    "memory MiB": rss_kib(broker) / 1024,
                 }
             )
         names = (f"idle-{number}" for number in range(1, options.streams + 1))

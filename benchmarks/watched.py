@@ -24,10 +24,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from _broker import Broker, Installed, build_amqload, machine_line, median, parser_of, table
+from _broker import Installed, build_amqload, machine_line, median, parser_of, table
 from load import run_workloads
 from load.run_workloads import WORKLOADS, Endpoint
 from management import Ports, get
+
+from tests.support.process import BrokerProcess
 
 CPU = "broker_cpu_us_per_message"
 SAMPLES = "msg_rates_age=600&msg_rates_incr=10&lengths_age=600&lengths_incr=10"
@@ -52,7 +54,7 @@ def watch(ports: dict[str, int]) -> None:
 
 
 @contextmanager
-def both(installed: Installed, folder: Path) -> Iterator[tuple[Broker, Broker]]:
+def both(installed: Installed, folder: Path) -> Iterator[tuple[BrokerProcess, BrokerProcess]]:
     """Provide an unmonitored broker and a monitored one."""
     homes = [folder / name for name in ("alone", "watched")]
     for home in homes:
@@ -62,8 +64,8 @@ def both(installed: Installed, folder: Path) -> Iterator[tuple[Broker, Broker]]:
     ports = Ports(homes[1])
     places = {path: ports.of(path) for path in PAGE + PROMETHEUS}
     with (
-        Broker(installed, homes[0], arguments=("--config", str(settings))) as alone,
-        Broker(installed, homes[1], arguments=ports.arguments) as watched,
+        installed.broker(homes[0], arguments=("--config", str(settings))) as alone,
+        installed.broker(homes[1], arguments=ports.arguments) as watched,
     ):
         for path, port in places.items():
             get(port, path)  # the first request imports the libraries

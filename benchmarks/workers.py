@@ -27,11 +27,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from _broker import Broker, Installed, machine_line, median, parser_of, table
-from _client import FRAME_HEAD, Client, method, publish
+from _broker import Installed, machine_line, median, parser_of, table
 from load.run_workloads import Endpoint, cpu_seconds, listeners
 from pamqp import commands
 from pamqp.common import FieldTable
+
+from tests.support.client import FRAME_HEAD, Client, method, publish
 
 QUEUE, SECOND = "bench-work", "bench-waiting"
 DELAY_MS = 100
@@ -66,7 +67,7 @@ class Worker(Client):
         data = b""
         tag, is_again = 0, False
         while count > 0:
-            data += self._socket.recv(262_144)
+            data += self.read_some()
             answers, at = [], 0
             while len(data) - at >= FRAME_HEAD.size:
                 kind, _, size = FRAME_HEAD.unpack_from(data, at)
@@ -202,7 +203,7 @@ def main() -> int:
     installed = Installed(options.python)
     with (
         tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as folder,
-        Broker(installed, Path(folder)) as own,
+        installed.broker(Path(folder)) as own,
     ):
         for _ in range(options.runs):
             for name, way in WAYS.items():

@@ -18,6 +18,8 @@ from tempfile import TemporaryDirectory
 from interop import broker, catalog, cluster, report, runner
 from interop.checklist import FAIL, Result
 from interop.runner import Outcome
+from tests.support.polling import FailedError
+from tests.support.process import BrokerProcess
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -36,7 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         clients = [client for client in clients if not wanted.isdisjoint(_names(client))]
     try:
         outcomes = _run_all(clients, options)
-    except broker.BrokerFailedError as error:
+    except FailedError as error:
         print(f"{error}", file=sys.stderr)
         return 1
     colour = sys.stdout.isatty() and "NO_COLOR" not in os.environ
@@ -96,7 +98,7 @@ def _run_all(clients: list[catalog.Client], options: argparse.Namespace) -> list
 
 
 @contextmanager
-def _own(options: argparse.Namespace) -> Iterator[broker.Broker]:
+def _own(options: argparse.Namespace) -> Iterator[BrokerProcess]:
     """The broker of this run, or the node of its cluster that clients use."""
     if not options.cluster:
         with broker.started(options.broker) as own:

@@ -15,8 +15,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from interop.broker import DEFAULT_COMMAND, Broker, BrokerFailedError, started
+from interop.broker import DEFAULT_COMMAND, started
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+from tests.support.polling import FailedError, wait_until
+from tests.support.process import BrokerProcess
 
 _FRONT: Final = "front"
 _OTHERS: Final = ("first", "second")
@@ -25,18 +27,18 @@ _POLL_S: Final = 0.1
 
 
 class Others:
-    """Two nodes, and the line of the configuration file that makes a third one of theirs."""
+    """Two running nodes, and the configuration section with which a third node joins them."""
 
-    def __init__(self, section: str, nodes: list[Broker]) -> None:
+    def __init__(self, section: str, nodes: list[BrokerProcess]) -> None:
         self.section = section
         self.nodes = nodes
 
 
 @contextmanager
 def others(copies: int = 1) -> Iterator[Others]:
-    """Start ZooKeeper and two nodes. Durable queues are on so many nodes."""
+    """Start ZooKeeper and two nodes. Each durable queue has `copies` replicas."""
     if not is_installed():
-        raise BrokerFailedError("ZooKeeper is not installed: apt-get install zookeeper")
+        raise FailedError("ZooKeeper is not installed: apt-get install zookeeper")
     with TemporaryDirectory(prefix="amqbroker-interop-") as name, ExitStack() as stack:
         zookeeper = RealZooKeeper(Path(name, "zookeeper"))
         stack.callback(zookeeper.stop)
@@ -50,9 +52,11 @@ def others(copies: int = 1) -> Iterator[Others]:
 
 
 @contextmanager
-def restarting(front: Broker, nodes: list[Broker]) -> Iterator[None]:
-    """Restart these nodes one after another, as an upgrade does, until the block is left. A node is
-    next when all queues have all copies."""
+def restarting(front: BrokerProcess, nodes: list[BrokerProcess]) -> Iterator[None]:
+    """Restart these nodes one after another, as an upgrade does, until the block exits.
+
+    Each restart waits until all replicas are in sync.
+    """
     is_over = threading.Event()
     restarts: list[float] = []
 
@@ -77,25 +81,20 @@ def restarting(front: Broker, nodes: list[Broker]) -> Iterator[None]:
         print(f"the leaders of all durable queues were restarted {len(restarts)} times")
 
 
-def _is_whole(front: Broker) -> bool:
-    """Whether both others lead queues, and each queue of several nodes is on all of them."""
+def _is_whole(front: BrokerProcess) -> bool:
+    """Return whether all nodes are members, and all replicas are in sync."""
     queues = json.loads(front.control("list_queues", "in_sync", "--json"))
     return _is_ready(front) and all(len(each["in_sync"]) in (0, 3) for each in queues)
 
 
-def lead_nothing(front: Broker) -> None:
-    """Let the durable queues of this node's clients go to the others. That is what `drain` does;
-    then clients are let in all the same."""
+def lead_nothing(front: BrokerProcess) -> None:
+    """Drain a node, so that it leads no durable queue, but let it accept clients."""
     front.control("drain")
     front.control("resume_listeners")
-    deadline = time.monotonic() + _JOIN_S
-    while not _is_ready(front):
-        if time.monotonic() > deadline:
-            raise BrokerFailedError(f"the nodes do not find each other\n{front.log_tail()}")
-        time.sleep(_POLL_S)
+    wait_until(lambda: _is_ready(front), "all nodes are members", _JOIN_S)
 
 
-def _is_ready(front: Broker) -> bool:
+def _is_ready(front: BrokerProcess) -> bool:
     members = json.loads(front.control("cluster_status", "--json"))
     draining = {each["name"]: each["draining"] for each in members if each["running"]}
     return draining == {_FRONT: True} | dict.fromkeys(_OTHERS, False)

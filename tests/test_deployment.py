@@ -18,8 +18,8 @@ from amqbroker.admin.commands import maintenance
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
 from tests.support.documents import blocks
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
-from tests.support.process import wait_until
 
 CONFIG = Path(__file__).parent.parent / "config"
 IMAGE = dict(re.findall(r"(AMQBROKER_\w+)=(\S+)", (CONFIG / "Containerfile").read_text()))

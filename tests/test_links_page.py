@@ -9,7 +9,7 @@ import pytest
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
 from tests.support.documents import ROOT, blocks
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS, REMOVAL = blocks(ROOT / "docs" / "LINKS.md", "sh")
 

@@ -19,7 +19,7 @@ from typing import Final
 from interop.beside import brokers, catalogue, compare, definitions, walks
 from interop.beside.brokers import Broker
 from interop.beside.running import running, version_of
-from interop.broker import BrokerFailedError
+from tests.support.polling import FailedError
 
 DIFFERENCES: Final = Path(__file__).parents[2] / "docs" / "internals" / "DIFFERENCES.md"
 #: What the page is about.
@@ -67,7 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             found = [] if options.walks else compare.run(theirs, ours, scenarios, is_listed)
             count = options.walks or (0 if options.only else _WALKS)
             failures = _walk(theirs, ours, options.seed, count)
-    except (brokers.NoBrokerError, BrokerFailedError) as error:
+    except (brokers.NoBrokerError, FailedError) as error:
         print(error, file=sys.stderr)
         return 1
     if options.show:

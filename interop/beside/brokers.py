@@ -21,6 +21,8 @@ from interop.beside import definitions
 from interop.beside.installed import SYSTEM, Installed, reference
 from interop.clients.python.address import Address
 from tests.support.ports import free_port
+from tests.support.process import BrokerProcess
+from tests.support.sockets import answers
 
 _START_S: Final = 180.0
 _STOP_S: Final = 20.0
@@ -163,7 +165,7 @@ class Node(Controls):
 class Own(Controls):
     """An amqbroker started by the run. Its configuration file begins with `section`."""
 
-    def __init__(self, broker: amqbroker.Broker, settings: Path, section: str) -> None:
+    def __init__(self, broker: BrokerProcess, settings: Path, section: str) -> None:
         self._broker = broker
         self._settings = settings
         self._section = section
@@ -395,7 +397,7 @@ def _binary(text: str) -> str:
 
 def _wait_answers(port: int, process: subprocess.Popen[bytes], log: Path) -> None:
     deadline = time.monotonic() + _START_S
-    while not amqbroker.answers(port):
+    while not answers(port):
         if process.poll() is not None or time.monotonic() > deadline:
             raise NoBrokerError(f"RabbitMQ does not start\n{log.read_text(errors='replace')}")
         time.sleep(_POLL_S)

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from kombu import Exchange
 from interop.celery_app import app as tasks
 from interop.checklist import NotApplicableError
 from interop.clients.python.relay import Relay
+from tests.support.polling import wait_until
 
 RESULT_S: Final = 10.0
 _REPLY_S: Final = 2.0
@@ -92,7 +92,7 @@ class Checks:
     # Tasks and results.
 
     def worker_ready(self) -> None:
-        wait_until(lambda: bool(self._inspect().ping()), 20, "the worker answers no ping")
+        wait_until(lambda: bool(self._inspect().ping()), "the worker answers a ping", 20)
 
     def task(self) -> None:
         expect(tasks.add.delay(2, 3).get(RESULT_S), 5, "result")
@@ -140,9 +140,7 @@ class Checks:
         sent = time.time()
         delayed = [tasks.now.apply_async(countdown=_COUNTDOWN_S) for _ in range(6 * _POOL_SIZE)]
         ids = {result.id for result in delayed}
-        wait_until(
-            lambda: ids <= self._scheduled(), _COUNTDOWN_S, "the prefetch limit did not grow"
-        )
+        wait_until(lambda: ids <= self._scheduled(), "the prefetch limit grows", _COUNTDOWN_S)
         assert self._inspect().ping(), "the worker answers no ping"
         published = time.time()
         overtook = tasks.now.delay().get(RESULT_S)
@@ -164,7 +162,7 @@ class Checks:
 
     def revoke_terminate(self) -> None:
         result = tasks.sleep.delay(60)
-        wait_until(lambda: result.id in self._active(), 5, "the task did not start")
+        wait_until(lambda: result.id in self._active(), "the task starts", 5)
         self._control("revoke", result.id, terminate=True, signal="SIGKILL")
         expect_revoked(result)
 
@@ -174,7 +172,7 @@ class Checks:
     def worker_killed(self) -> None:
         """All of the worker is killed while it runs a task that is acknowledged late."""
         result = tasks.survive.delay()
-        wait_until(lambda: result.id in self._active(), 5, "the task did not start")
+        wait_until(lambda: result.id in self._active(), "the task starts", 5)
         for pid in (self._worker.process.pid, *self._pids()):
             os.kill(pid, signal.SIGKILL)
         self._worker.process.wait()
@@ -199,9 +197,9 @@ class Checks:
 
     def inspect_active(self) -> None:
         result = tasks.sleep.delay(1.5)
-        wait_until(lambda: result.id in self._active(), 5, "the running task is not in active()")
+        wait_until(lambda: result.id in self._active(), "the task is in active()", 5)
         expect(result.get(RESULT_S), "slept", "result")
-        wait_until(lambda: not self._active(), 5, "the finished task is still in active()")
+        wait_until(lambda: not self._active(), "the task has left active()", 5)
 
     def _scheduled(self) -> set[str]:
         reply = self._inspect().scheduled() or {}
@@ -209,7 +207,7 @@ class Checks:
 
     def inspect_scheduled(self) -> None:
         result = tasks.add.apply_async((1, 2), countdown=3)
-        wait_until(lambda: result.id in self._scheduled(), 3, "the task is not in scheduled()")
+        wait_until(lambda: result.id in self._scheduled(), "the task is in scheduled()", 3)
         expect(result.get(RESULT_S), 3, "result")
 
     def inspect_stats(self) -> None:
@@ -230,9 +228,9 @@ class Checks:
 
     def pool_grow(self) -> None:
         self._control("pool_grow", 1)
-        wait_until(lambda: self._processes() == _POOL_SIZE + 1, 5, "pool_grow had no effect")
+        wait_until(lambda: self._processes() == _POOL_SIZE + 1, "pool_grow takes effect", 5)
         self._control("pool_shrink", 1)
-        wait_until(lambda: self._processes() == _POOL_SIZE, 5, "pool_shrink had no effect")
+        wait_until(lambda: self._processes() == _POOL_SIZE, "pool_shrink takes effect", 5)
 
     def _processes(self) -> int:
         return len(self._pids())
@@ -282,8 +280,8 @@ class Checks:
             expect(result.get(RESULT_S), 2, "result")
             wait_until(
                 lambda: "task-succeeded" in seen.get(result.id, []),
+                "the event task-succeeded arrives",
                 5,
-                "the event task-succeeded did not arrive",
             )
             receiver.should_stop = True
             thread.join(6)
@@ -294,9 +292,9 @@ class Checks:
 
     def lost_connection(self) -> None:
         running = tasks.sleep.delay(2)
-        wait_until(lambda: running.id in self._active(), 5, "the task did not start")
+        wait_until(lambda: running.id in self._active(), "the task starts", 5)
         self._relay.cut()
-        wait_until(lambda: bool(self._inspect().ping()), 15, "the worker did not come back")
+        wait_until(lambda: bool(self._inspect().ping()), "the worker reconnects", 15)
         expect(tasks.add.delay(4, 5).get(RESULT_S), 9, "result after the loss")
         expect(running.get(RESULT_S), "slept", "result of the task that ran meanwhile")
 
@@ -343,11 +341,3 @@ def expect_revoked(result: AsyncResult[Any]) -> None:
     except TaskRevokedError:
         return
     raise AssertionError(f"the revoked task returned {value!r}")
-
-
-def wait_until(condition: Callable[[], bool], timeout_s: float, otherwise: str) -> None:
-    """Poll a condition, and fail with the text if it does not come true in time."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline, otherwise
-        time.sleep(0.1)

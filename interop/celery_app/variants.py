@@ -8,10 +8,11 @@ from typing import Any, Final
 from kombu import Exchange
 from kombu.transport.native_delayed_delivery import MAX_LEVEL, level_name
 
-from interop.broker import Broker
 from interop.celery_app import app as tasks
-from interop.celery_app.checks import RESULT_S, Checks, Worker, delete_all, expect, wait_until
+from interop.celery_app.checks import RESULT_S, Checks, Worker, delete_all, expect
 from interop.clients.python.relay import Relay
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess
 
 _POOL_MAX: Final = 3
 
@@ -23,8 +24,8 @@ class QuorumChecks(Checks):
         """A countdown of 3 s is 2 + 1: two of the delay queues hold the message, not the worker."""
         sent = time.time()
         result = tasks.now.apply_async(countdown=3)
-        wait_until(lambda: self._held(1), 1.5, "the task is not in the queue of 2 s")
-        wait_until(lambda: self._held(0), 2.5, "the task is not in the queue of 1 s")
+        wait_until(lambda: self._held(1), "the task is in the queue of 2 s", 1.5)
+        wait_until(lambda: self._held(0), "the task is in the queue of 1 s", 2.5)
         after = result.get(RESULT_S) - sent
         assert 2.9 < after < 6, f"a task with a countdown of 3 s ran after {after:.1f} s"
 
@@ -49,7 +50,7 @@ class PriorityChecks(Checks):
     def priorities(self) -> None:
         """While the worker is busy tasks gather; then they run in the order of their priority."""
         blocker = tasks.sleep.delay(1.5)
-        wait_until(lambda: blocker.id in self._active(), 5, "the first task did not start")
+        wait_until(lambda: blocker.id in self._active(), "the first task starts", 5)
         order = (1, 9, 5, 3, 9, 0)
         results = [tasks.now.apply_async(priority=priority) for priority in order]
         times = [result.get(RESULT_S) for result in results]
@@ -64,16 +65,16 @@ class AutoscaleChecks(Checks):
 
     def autoscale(self) -> None:
         results = [tasks.sleep.delay(2) for _ in range(3 * _POOL_MAX)]
-        wait_until(lambda: self._processes() == _POOL_MAX, 10, "the pool did not grow")
+        wait_until(lambda: self._processes() == _POOL_MAX, "the pool grows", 10)
         expect([result.get(3 * RESULT_S) for result in results], ["slept"] * 9, "results")
-        wait_until(lambda: self._processes() == 1, 20, "the pool did not shrink")
+        wait_until(lambda: self._processes() == 1, "the pool shrinks", 20)
         expect(tasks.add.delay(2, 3).get(RESULT_S), 5, "result afterwards")
 
 
 class RestartChecks(Checks):
     """A broker of their own, which ends under the worker and is started again."""
 
-    def __init__(self, worker: Worker, relay: Relay, broker: Broker) -> None:
+    def __init__(self, worker: Worker, relay: Relay, broker: BrokerProcess) -> None:
         super().__init__(worker, relay)
         self._broker = broker
 
@@ -87,7 +88,7 @@ class RestartChecks(Checks):
         """A task that runs, tasks that wait in the queue and one that waits for its time in the
         worker: none is lost."""
         running = tasks.survive.delay()
-        wait_until(lambda: running.id in self._active(), 10, "the first task did not start")
+        wait_until(lambda: running.id in self._active(), "the first task starts", 10)
         later = tasks.now.apply_async(countdown=4)
         sent = time.time()
         waiting = [tasks.add.delay(n, n) for n in range(50)]
@@ -96,7 +97,7 @@ class RestartChecks(Checks):
         expect([each.get(3 * RESULT_S) for each in waiting], [2 * n for n in range(50)], "results")
         after = later.get(3 * RESULT_S) - sent
         assert after > 3.5, f"a task with a countdown of 4 s ran after {after:.1f} s"
-        wait_until(self._answers, 15, "the worker answers no ping")
+        wait_until(self._answers, "the worker answers a ping", 15)
 
     def _answers(self) -> bool:
         try:

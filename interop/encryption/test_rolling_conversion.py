@@ -18,7 +18,7 @@ from tests.durability.encrypted import convert, leaks
 from tests.support.admin.control import ask, rows
 from tests.support.cluster.processes import Processes
 from tests.support.cluster.zookeeper import RealZooKeeper
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 QUEUE = "customer orders"
 PLAINTEXT = (QUEUE.encode(), b"card number", b"$argon2")

@@ -22,10 +22,11 @@ from typing import Final
 
 from interop.failures.faults import Fault, Faults
 from interop.failures.load import Load
-from interop.failures.machines import FailedError, Machines
+from interop.failures.machines import Machines
 from interop.failures.network import Network, enter_own_namespaces
 from interop.failures.upgrade import rolling_restart
 from tests.support.cluster.zookeeper import is_installed
+from tests.support.polling import FailedError
 
 # How long clients of surviving nodes may wait, and how much longer after a cut.
 PAUSE_S: Final = 5.0

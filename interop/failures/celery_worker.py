@@ -22,9 +22,11 @@ from kombu.exceptions import OperationalError
 
 from amqbroker.cli.client import ControlClient
 from interop import checklist
-from interop.broker import DEFAULT_COMMAND, Broker, started
+from interop.broker import DEFAULT_COMMAND, started
 from interop.cluster import others
 from interop.failures.celery_tasks import BROKERS_VARIABLE, DONE_VARIABLE, app, note
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess
 
 # How long a worker may wait when its broker dies.
 PAUSE_S: Final = 5.0
@@ -100,7 +102,7 @@ class Sender:
 class Check:
     """A worker and three brokers, each of which is killed once."""
 
-    def __init__(self, brokers: list[Broker], worker: Worker, sender: Sender) -> None:
+    def __init__(self, brokers: list[BrokerProcess], worker: Worker, sender: Sender) -> None:
         self._brokers = brokers
         self._worker = worker
         self._sender = sender
@@ -127,11 +129,8 @@ class Check:
         try:
             self._wait(PAUSE_S)
         finally:
-            broker.start_again()
-        deadline = time.monotonic() + _START_S
-        while not all(is_whole(each) for each in self._brokers):
-            assert time.monotonic() < deadline, "the brokers do not become one cluster again"
-            time.sleep(PERIOD_S)
+            broker.start_serving()
+        wait_until(lambda: all(map(is_whole, self._brokers)), "the cluster has recovered", _START_S)
 
     def _wait(self, limit_s: float) -> None:
         """Until a task is done that was sent after this moment: workers have others already."""
@@ -142,10 +141,10 @@ class Check:
             time.sleep(PERIOD_S)
 
 
-def is_whole(broker: Broker) -> bool:
+def is_whole(broker: BrokerProcess) -> bool:
     """Whether this node knows two others that run, and all queues that last are on all three."""
     queues: list[list[Any]] = []
-    with ControlClient(broker.data, _ASK_S) as client:
+    with ControlClient(broker.data_dir, _ASK_S) as client:
         status = client.ask("cluster_status", {}, queues.extend)["result"]
         client.ask("list_queues", {"columns": ["durable", "in_sync"]}, queues.extend)
     members = [each for each in status["members"] if each["running"]]
@@ -153,7 +152,7 @@ def is_whole(broker: Broker) -> bool:
 
 
 @contextmanager
-def brokers() -> Iterator[list[Broker]]:
+def brokers() -> Iterator[list[BrokerProcess]]:
     """Three that are one cluster; the first one is the controller. Queues are on all of them."""
     with ExitStack() as stack:
         cluster = stack.enter_context(others(copies=3))

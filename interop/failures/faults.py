@@ -138,9 +138,9 @@ class Faults:
         keeper = wait_for(self.machines.keeper_that_leads, "ZooKeeper has a leader")
 
         def carry_out() -> None:
-            self.machines.keepers[keeper].signal(signal.SIGSTOP)
+            self.machines.keepers[keeper].send_signal(signal.SIGSTOP)
             time.sleep(HUNG_S)
-            self.machines.keepers[keeper].signal(signal.SIGCONT)
+            self.machines.keepers[keeper].send_signal(signal.SIGCONT)
             wait_for(self.machines.keeper_that_leads, "ZooKeeper has a leader")
 
         return keeper, set(), carry_out
@@ -149,9 +149,9 @@ class Faults:
         node = self._node
 
         def carry_out() -> None:
-            self.machines.brokers[node].signal(signal.SIGSTOP)
+            self.machines.brokers[node].send_signal(signal.SIGSTOP)
             time.sleep(seconds)
-            self.machines.brokers[node].signal(signal.SIGCONT)
+            self.machines.brokers[node].send_signal(signal.SIGCONT)
 
         return node, {node}, carry_out
 

@@ -20,11 +20,12 @@ from interop.failures.clients import (
 )
 from interop.failures.faults import Fault
 from interop.failures.features import FEATURES
-from interop.failures.machines import CLIENT_PORT, START_S, FailedError, Machines, wait_for
+from interop.failures.machines import CLIENT_PORT, START_S, Machines, wait_for
 from interop.failures.movers import MOVERS, Mover
 from interop.failures.network import BROKERS
 from interop.failures.record import Key, Record
 from interop.failures.streams import STREAMS
+from tests.support.polling import FailedError
 
 T = TypeVar("T")
 

@@ -7,9 +7,7 @@ import os
 import re
 import signal
 import socket
-import subprocess
 import sys
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +16,9 @@ from amqbroker.cli.client import ControlClient
 from interop.failures.network import BROKERS, KEEPERS, Network, mount_memory
 from tests.support.balance import describe_unbalanced
 from tests.support.cluster.zookeeper import JARS, MAIN, QUICK, SETTINGS
+from tests.support.polling import FailedError, wait_until
+from tests.support.process import BrokerProcess
+from tests.support.program import Program
 
 CLIENT_PORT: Final = 17672
 PEER_PORT: Final = 17673
@@ -27,89 +28,24 @@ PASSING: Final = "passing-"
 DISK_BYTES: Final = 512 << 20
 
 START_S: Final = 60.0
-_STOP_S: Final = 20.0
 _ASK_S: Final = 2.0
-_POLL_S: Final = 0.05
 
 
-class FailedError(Exception):
-    """The cluster did not reach an expected state in time."""
+def wait_for(condition: Callable[[], Any], description: str, timeout_s: float = START_S) -> Any:
+    """Like `wait_until`, but allow as much time as a start may take."""
+    return wait_until(condition, description, timeout_s)
 
 
-def wait_for(what: Callable[[], Any], description: str, timeout_s: float = START_S) -> Any:
-    """Poll `what` until it returns a true value, and return that value."""
-    deadline = time.monotonic() + timeout_s
-    while not (found := what()):
-        if time.monotonic() > deadline:
-            raise FailedError(f"not after {timeout_s:.0f} s: {description}")
-        time.sleep(_POLL_S)
-    return found
-
-
-class Program:
-    """A process that can be killed, suspended, and restarted with the same data."""
-
-    def __init__(self, words: list[str], log: Path) -> None:
-        self.words = words
-        self.log = log
-        self.environment = {"PYTHONFAULTHANDLER": "1"}
-        self.process: subprocess.Popen[bytes] | None = None
-        self._started_at = 0
-
-    def start(self) -> None:
-        with self.log.open("ab") as log:
-            self._started_at = log.tell()
-            self.process = subprocess.Popen(
-                self.words,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=os.environ | self.environment,
-            )
+class Broker(BrokerProcess):
+    """A broker that can switch between releases."""
 
     def use_python(self, python: str) -> None:
         """From the next start on, run the release that is installed for this interpreter."""
-        at = self.words.index("-m")
-        start = at - 2 if self.words[at - 1] == "-I" else at - 1
+        at = self.command.index("-m")
+        start = at - 2 if self.command[at - 1] == "-I" else at - 1
         # Without -I, another interpreter would import the package of this checkout.
         isolated = [] if python == sys.executable else ["-I"]
-        self.words = [*self.words[:start], python, *isolated, *self.words[at:]]
-
-    def signal(self, number: int) -> None:
-        assert self.process is not None
-        self.process.send_signal(number)
-
-    def is_still(self) -> bool:
-        """Return whether the process is suspended or has exited."""
-        assert self.process is not None
-        if self.process.poll() is not None:
-            return True
-        changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
-        return os.waitid(os.P_PID, self.process.pid, changes) is not None
-
-    def kill(self) -> None:
-        """Kill the process with SIGKILL."""
-        if self.process is not None:
-            self.process.kill()
-            self.process.wait()
-
-    def stop(self) -> None:
-        """Ask the process to shut down."""
-        assert self.process is not None
-        self.process.terminate()
-        self.process.wait(_STOP_S)
-
-    def check(self) -> None:
-        """Raise if the process has exited unexpectedly."""
-        if self.process is not None and (code := self.process.poll()) is not None:
-            tail = "\n".join(self.text().splitlines()[-30:])
-            raise FailedError(f"{self.log.name} ended with code {code}:\n{tail}")
-
-    def text(self) -> str:
-        """Return the log output since the last start."""
-        with self.log.open("rb") as log:
-            log.seek(self._started_at)
-            return log.read().decode(errors="replace")
+        self.command[start:at] = [python, *isolated]
 
 
 class Machines:
@@ -127,7 +63,7 @@ class Machines:
         self.brokers = {name: self._broker(name, keepers) for name in brokers}
         self.keepers = {name: self._keeper(name, keepers) for name in keepers}
 
-    def _broker(self, name: str, keepers: Sequence[str]) -> Program:
+    def _broker(self, name: str, keepers: Sequence[str]) -> Broker:
         data = self.data(name)
         data.mkdir()
         if self.network.can_cut:
@@ -135,7 +71,12 @@ class Machines:
         file = self.folder / f"{name}.json"
         file.write_text(json.dumps(self.settings(name, keepers)))
         words = [sys.executable, "-m", "amqbroker", "--config", str(file)]
-        return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
+        return Broker(
+            [*self.network.enter(name), *words],
+            data / "broker",
+            environment=os.environ | {"PYTHONFAULTHANDLER": "1"},
+            log_file=self.folder / f"{name}.log",
+        )
 
     def settings(self, name: str, keepers: Sequence[str]) -> dict[str, Any]:
         """Return the configuration of a broker."""
@@ -179,7 +120,7 @@ class Machines:
         (home / "myid").write_text(f"{keepers.index(name) + 1}\n")
         words = ["java", "-Xmx96m", *QUICK]
         words += ["-cp", f"{JARS}/*", MAIN, str(home / "zoo.cfg")]
-        return Program([*self.network.enter(name), *words], self.folder / f"{name}.log")
+        return Program([*self.network.enter(name), *words], log_file=self.folder / f"{name}.log")
 
     def data(self, name: str) -> Path:
         """Return the directory that serves as this broker's disk."""
@@ -206,10 +147,9 @@ class Machines:
     def show_stacks(self) -> None:
         """Terminate the brokers, making each dump its stack to its log."""
         for broker in self.brokers.values():
-            if broker.process is not None and broker.process.poll() is None:
-                broker.signal(signal.SIGCONT)
-                broker.signal(signal.SIGABRT)
-                broker.process.wait(_STOP_S)
+            if broker.pid:
+                broker.send_signal(signal.SIGCONT)
+                broker.stop(signal.SIGABRT)
 
     def end(self) -> None:
         """Terminate all processes."""
@@ -218,8 +158,7 @@ class Machines:
 
     def is_ready(self, name: str) -> bool:
         """Return whether this broker has begun to accept clients since it was started."""
-        self.brokers[name].check()
-        return " ready on " in self.brokers[name].text()
+        return self.brokers[name].is_ready()
 
     def wait_ready(self, name: str) -> None:
         """Wait until this broker accepts clients."""

@@ -16,6 +16,7 @@ from interop.beside.installed import in_prefix, reference
 from interop.clients.python.address import Address
 from interop.management.api import Api
 from tests.support.ports import free_port
+from tests.support.process import BrokerProcess
 
 _PLUGINS: Final = (
     "rabbitmq_shovel_management",
@@ -25,7 +26,7 @@ _PLUGINS: Final = (
 #: How often RabbitMQ updates the statistics in its API. Its default is 5,000 ms.
 _STATISTICS_INTERVAL_MS: Final = 250
 
-Process = TypeVar("Process", broker.Broker, brokers.Node)
+Process = TypeVar("Process", BrokerProcess, brokers.Node)
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,7 @@ class Server(Generic[Process]):
 
 
 @contextmanager
-def amqbroker(cluster_name: str) -> Iterator[Server[broker.Broker]]:
+def amqbroker(cluster_name: str) -> Iterator[Server[BrokerProcess]]:
     """Run this checkout's amqbroker."""
     http_port = free_port()
     settings = {

@@ -10,8 +10,9 @@ from pika.exceptions import ProbableAuthenticationError
 
 from interop.logins.servers import Server
 from tests.support.auth.certificates import Authority
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
-from tests.support.process import broker_process, wait_until
+from tests.support.process import broker_process
 
 # HAProxy connects from this address, so that the broker can tell it from a direct client.
 BALANCER = "127.0.0.2"

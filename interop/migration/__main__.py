@@ -21,7 +21,6 @@ from typing import Any, Final
 import pika
 
 from interop.beside.brokers import Node
-from interop.broker import Broker
 from interop.clients.python.address import Address
 from interop.links import servers
 from interop.links.proxy import Proxy
@@ -30,6 +29,7 @@ from interop.migration import load, tasks
 from interop.migration.command import TIMEOUT_S, running
 from interop.migration.gate import Gate
 from interop.migration.rollback import check_rollback
+from tests.support.process import BrokerProcess
 
 TASK_COUNT: Final = 100
 STREAM: Final = "events"
@@ -39,7 +39,7 @@ STREAM_LENGTH: Final = 2000
 class Run:
     """A migration between two running brokers."""
 
-    def __init__(self, ours: servers.Server[Broker], theirs: servers.Server[Node]) -> None:
+    def __init__(self, ours: servers.Server[BrokerProcess], theirs: servers.Server[Node]) -> None:
         self._ours = ours
         self._theirs = theirs
         self._started_at = time.monotonic()
@@ -62,7 +62,7 @@ class Run:
             ours.process.kill()
             proxy.cut()
             gate.move_to(count * 3 // 10)
-            ours.process.start_again()
+            ours.process.start_serving()
             self._before_kill("RabbitMQ", gate)
             theirs.process.kill()
             proxy.cut()

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from interop.beside.brokers import Node
-from interop.broker import Broker
 from interop.links.servers import Server
+from tests.support.process import BrokerProcess
 
 #: The longest time to wait for each step. A million messages take minutes on a slow machine.
 TIMEOUT_S: Final = 900
@@ -19,10 +19,10 @@ TIMEOUT_S: Final = 900
 
 @contextmanager
 def running(
-    ours: Server[Broker], theirs: Server[Node], *options: str
+    ours: Server[BrokerProcess], theirs: Server[Node], *options: str
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Start the command, with its rows as JSON in a pipe. Kill it on exit if it still runs."""
-    ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(ours.process.data)]
+    ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(ours.process.data_dir)]
     url = f"http://guest:guest@127.0.0.1:{theirs.api.port}"
     # A shell starts background jobs with SIGINT ignored, and the command would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)

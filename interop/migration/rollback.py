@@ -7,9 +7,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from amqbroker import queue_options as options
-from interop.broker import Broker
 from interop.links.servers import Server
 from interop.links.sites import check
+from tests.support.process import BrokerProcess
 
 VHOST: Final = "rollback"
 #: Valid values that cannot be derived from the table of options.
@@ -18,7 +18,7 @@ _VALUES: Final = {"max-age": "1D", "ha-mode": "exactly", "delivery-limit": -1}
 _COMPANIONS: Final = {"ha-": {"ha-mode": "exactly", "ha-params": 1}}
 
 
-def check_rollback(ours: Server[Broker], theirs: Server[Any], directory: Path) -> None:
+def check_rollback(ours: Server[BrokerProcess], theirs: Server[Any], directory: Path) -> None:
     """Use every policy key and other extensions, and import the export into RabbitMQ."""
     _use_extensions(ours)
     file = directory / "rollback.json"
@@ -36,7 +36,7 @@ def check_rollback(ours: Server[Broker], theirs: Server[Any], directory: Path) -
     assert check(theirs.api.ask("GET", f"queues/{VHOST}/limited"))["durable"]
 
 
-def _use_extensions(ours: Server[Broker]) -> None:
+def _use_extensions(ours: Server[BrokerProcess]) -> None:
     put = ours.api.put
     put(f"vhosts/{VHOST}", {})
     put(f"permissions/{VHOST}/guest", {"configure": ".*", "write": ".*", "read": ".*"})

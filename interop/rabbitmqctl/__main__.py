@@ -33,7 +33,7 @@ def main() -> int:
     with TemporaryDirectory(prefix="rabbitmqctl-") as name, broker.started() as running:
         folder = Path(name)
         fetch_collection(folder)
-        write_scripts(folder / "bin", running.data)
+        write_scripts(folder / "bin", running.data_dir)
         first, second = play(folder), play(folder)
         maintenance = play(folder, "--tags", "maintenance")
     print(f"rabbitmqctl: {first} changes, then {second}; {maintenance} around maintenance")

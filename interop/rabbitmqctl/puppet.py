@@ -70,7 +70,7 @@ def apply_all() -> int:
     SETTINGS.write_text("[default]\nport = 15672\n")
     with TemporaryDirectory(prefix="puppet-") as name, broker.started() as running:
         folder = Path(name)
-        write_scripts(folder / "bin", running.data)
+        write_scripts(folder / "bin", running.data_dir)
         return int(not all(apply_twice(folder, each) for each in MANIFESTS))
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import time
+from tests.support.polling import wait_until
 
 MESSAGE = {
     "properties": {"delivery_mode": 2, "headers": {"h": 1}},
@@ -17,10 +17,5 @@ def publish(api, **more):
 
 
 def wait_for_queue(api, path, **wanted):
-    """Ask until a queue has these figures."""
-    end = time.monotonic() + 10
-    while time.monotonic() < end:
-        found = api.get(path)
-        if all(found[name] == value for name, value in wanted.items()):
-            return
-    raise AssertionError((wanted, {name: found[name] for name in wanted}))
+    """Wait until the fields of a queue have these values."""
+    wait_until(lambda: wanted.items() <= api.get(path).items(), f"{path} has {wanted}")

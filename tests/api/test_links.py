@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.admin.metrics import metrics
 from tests.support.links.parameters import SHOVEL
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pika
 
 from amqbroker import testing
 from tests.support.admin.metrics import RULES, assert_firing, needs_promtool, scrape
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 def test_each_metric_of_a_rule_is_served(metrics_url):

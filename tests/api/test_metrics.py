@@ -1,10 +1,11 @@
 """The Prometheus metrics endpoints."""
 
-import time
 import urllib.request
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
+
+from tests.support.polling import wait_until
 
 
 @pytest.fixture
@@ -59,9 +60,7 @@ def test_routed_messages_are_counted_for_each_queue(read, api):
     for _ in range(3):
         api.ask("POST", "exchanges/%2F/amq.fanout/publish", message)
     name = "rabbitmq_global_messages_routed_total"
-    end = time.monotonic() + 10
-    while (found := read("/metrics")[name, ("protocol", "amqp091")]) < 6:
-        assert time.monotonic() < end, found
+    wait_until(lambda: read("/metrics")[name, ("protocol", "amqp091")] >= 6, "all are counted")
 
 
 @pytest.mark.parametrize(

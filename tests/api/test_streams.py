@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.admin.metrics import metrics
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 LOG = "queues/%2F/log"
 ARGUMENTS = {"x-queue-type": "stream", "x-max-age": "1D"}

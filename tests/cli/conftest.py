@@ -11,7 +11,7 @@ import pytest
 from amqbroker.testing import Broker, broker
 from tests.support.admin.ctl import invoke
 from tests.support.links.parameters import SHOVEL
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture

@@ -19,7 +19,8 @@ from tests.cli.encrypted_node import NodeFiles
 from tests.cli.interruptions import FULL_DISK, KILL, interrupter
 from tests.support.admin.control import ask
 from tests.support.messages import PERSISTENT
-from tests.support.process import BrokerProcess, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess
 from tests.support.store.keys import make_key
 
 every_fault = pytest.mark.parametrize("fault", [KILL, FULL_DISK])

@@ -14,7 +14,8 @@ from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
 from tests.cli.encrypted_node import NodeFiles
 from tests.support.messages import PERSISTENT
-from tests.support.process import broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import broker_process
 from tests.support.store.filled import SEGMENT
 from tests.support.store.keys import flipped, make_key
 

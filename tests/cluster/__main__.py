@@ -5,10 +5,8 @@ stops them and deletes their data.
 """
 
 import os
-import re
 import secrets
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -16,25 +14,24 @@ from pathlib import Path
 
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 from tests.support.ports import free_port
+from tests.support.process import READY, BrokerProcess
 
 CONFIG = Path(__file__).parents[2] / "config" / "cluster.yaml"
-STOP_S = 10.0
-LOOK_S = 0.1
+POLL_S = 0.1
 # A node that exits is restarted after this time.
 AWAY_S = 5.0
 
 
-class Node:
-    """A node process whose log is copied to standard output."""
+class Node(BrokerProcess):
+    """A node on free ports, whose log is copied to standard output."""
 
     def __init__(self, name, folder, hosts, secret):
         self.name = name
-        self.address = f"127.0.0.1:{free_port()}"
         self.http_address = f"127.0.0.1:{free_port()}"
         self.metrics_address = f"127.0.0.1:{free_port()}"
-        self._environment = os.environ | {
+        environment = os.environ | {
             "AMQBROKER_DATA_DIR": str(folder),
-            "AMQBROKER_LISTENERS": self.address,
+            "AMQBROKER_LISTENERS": f"127.0.0.1:{free_port()}",
             "AMQBROKER_MANAGEMENT_LISTENERS": self.http_address,
             "AMQBROKER_MANAGEMENT_METRICS_LISTENERS": self.metrics_address,
             "AMQBROKER_CLUSTER_SECRET": secret,
@@ -42,66 +39,34 @@ class Node:
             "AMQBROKER_CLUSTER_BIND": f"127.0.0.1:{free_port()}",
             "AMQBROKER_CLUSTER_ZOOKEEPER_HOSTS": hosts,
         }
+        command = [sys.executable, "-m", "amqbroker", "--config", str(CONFIG)]
+        super().__init__(command, folder, environment=environment, echo=f"{name} | ", detached=True)
         self.start()
-
-    def start(self):
-        """Start or restart the process."""
-        self.is_ready = threading.Event()
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "amqbroker", "--config", str(CONFIG)],
-            env=self._environment,
-            stderr=subprocess.PIPE,
-            text=True,
-            start_new_session=True,
-        )
-        self._reader = threading.Thread(target=self._show_log, daemon=True)
-        self._reader.start()
-
-    def _show_log(self):
-        for line in self.process.stderr:
-            print(f"{self.name} | {line}", end="", flush=True)
-            if re.search(r" ready on \S", line):
-                self.is_ready.set()
-
-    def has_ended(self):
-        """Return whether the process has exited."""
-        return self.process.poll() is not None
-
-    def wait(self):
-        """Wait for the process to exit, and kill it after a timeout."""
-        try:
-            self.process.wait(STOP_S)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        self._reader.join()
 
 
 def show(nodes, folder):
     """Print the nodes' addresses and some commands to try."""
     print("\nOne broker, three addresses; user guest, password guest:\n")
     for node in nodes:
-        print(
-            f"  amqp://guest:guest@{node.address}/    node {node.name}, process {node.process.pid}"
-        )
+        print(f"  amqp://guest:guest@{node.address}/    node {node.name}, process {node.pid}")
         print(f"    web UI   http://{node.http_address}/")
         print(f"    metrics  http://{node.metrics_address}/metrics")
     print(f"\nCommands:  amqbroker ctl --data-dir {folder}/a list_queues")
-    print(f"Try:       kill -9 {nodes[0].process.pid}    it is started again after {AWAY_S:.0f} s")
+    print(f"Try:       kill -9 {nodes[0].pid}    it is started again after {AWAY_S:.0f} s")
     print("Ctrl-C ends all of it.\n", flush=True)
 
 
 def serve(nodes, folder, stopped):
     """Keep the nodes running until `stopped` is set, and return the exit code."""
-    while not all(node.is_ready.is_set() for node in nodes):
-        if stopped.wait(LOOK_S):
+    while not all(node.find_log(READY) for node in nodes):
+        if stopped.wait(POLL_S):
             return 0
-        if any(node.has_ended() for node in nodes):
+        if any(node.has_exited() for node in nodes):
             return 1
     show(nodes, folder)
-    while not stopped.wait(LOOK_S):
+    while not stopped.wait(POLL_S):
         for node in nodes:
-            if node.has_ended() and not stopped.wait(AWAY_S):
+            if node.has_exited() and not stopped.wait(AWAY_S):
                 node.wait()
                 node.start()
     return 0
@@ -125,9 +90,9 @@ def main():
             return serve(nodes, folder, stopped)
         finally:
             for node in nodes:
-                node.process.terminate()
+                node.send_signal(signal.SIGTERM)
             for node in nodes:
-                node.wait()
+                node.close()
             zookeeper.stop()
 
 

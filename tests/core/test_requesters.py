@@ -12,7 +12,7 @@ from amqbroker.testing import broker, cluster
 from amqbroker.transfer.leases import Leases
 from tests.support.admin.api import Api
 from tests.support.auth.provider import API_ONLY, EVERYTHING, Issuer
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 QUEUE = "queues/%2F/q"
 GET = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_false", "wait_s": 300}

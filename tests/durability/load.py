@@ -15,17 +15,18 @@ from random import Random
 
 from pamqp import commands, frame
 
-from .client import (
+from tests.support.client import (
     CHANNEL,
     Client,
+    ClientError,
     Confirm,
     Delivery,
     Event,
-    Lost,
     ack_frame,
     nack_frame,
-    publish_frames,
+    publish,
 )
+
 from .ledger import NUMBERS_PER_PUBLISHER, make_body, read_body
 
 # The route name that stands for the fanout exchange. All other route names are queues.
@@ -44,18 +45,18 @@ class Loader(threading.Thread):
 
     def run(self) -> None:
         """Generate load until the broker dies, then process the events that are still buffered."""
-        with suppress(Lost):
+        with suppress(ClientError):
             client = Client(self._port)
             try:
-                with suppress(Lost):
+                with suppress(ClientError):
                     self.work(client)
                 while True:
                     self.handle_events(client.receive())
             finally:
-                client.close()
+                client.drop()
 
     def work(self, client: Client) -> None:
-        """Generate load until Lost is raised."""
+        """Generate load until ClientError is raised."""
         raise NotImplementedError
 
     def handle_events(self, events: list[Event]) -> None:
@@ -109,7 +110,7 @@ class Publisher(Loader):
         elif kind > 0.998:
             size = LARGE_BODY_BYTES
         exchange, key = (FANOUT, "") if route == FANOUT else ("", route)
-        return publish_frames(exchange, key, persistent, make_body(number, size))
+        return publish(exchange, key, make_body(number, size), persistent=persistent)
 
     def handle_events(self, events: list[Event]) -> None:
         """Record confirms."""

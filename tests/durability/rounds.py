@@ -15,9 +15,10 @@ from pamqp import commands
 
 from amqbroker.cli.client import ControlClient
 from tests.support.balance import describe_unbalanced
-from tests.support.process import WAIT_S, BrokerProcess
+from tests.support.client import Client, ClientError, Delivery, ack_frame, publish
+from tests.support.polling import WAIT_S
+from tests.support.process import BrokerProcess, ForkedBroker
 
-from .client import Client, Delivery, Lost, ack_frame, publish_frames
 from .ledger import NUMBERS_PER_PUBLISHER, Found, QueueLedger, read_body
 from .load import FANOUT, Committer, Consumer, Definer, Loader, Publisher, delete, name_of
 
@@ -66,7 +67,7 @@ class Report(NamedTuple):
 class Rounds:
     """A test run, with the state that carries over between rounds.
 
-    Its methods raise Lost if the broker fails during a check.
+    Its methods raise ClientError if the broker fails during a check.
     """
 
     def __init__(self, directory: Path, seed: int) -> None:
@@ -86,7 +87,7 @@ class Rounds:
             client.call(commands.Queue.Declare(queue=queue, durable=True), commands.Queue.DeclareOk)
         for queue in ROUTES[FANOUT]:
             client.call(commands.Queue.Bind(queue=queue, exchange=FANOUT), commands.Queue.BindOk)
-        client.close()
+        client.drop()
 
     def run(self, rounds: int) -> Iterator[Report]:
         """Run the given number of rounds, yielding a report for each."""
@@ -109,7 +110,7 @@ class Rounds:
         return []
 
     def _start(self) -> BrokerProcess:
-        broker = BrokerProcess(
+        broker = ForkedBroker(
             self._directory,
             log={"level": "info"},
             store={"journal_file_size_bytes": self._random.choice(JOURNAL_FILE_BYTES)},
@@ -117,7 +118,7 @@ class Rounds:
         )
         if broker.failed:
             broker.end()
-            raise Lost("the broker does not start:\n" + "\n".join(broker.lines))
+            raise ClientError("the broker does not start:\n" + "\n".join(broker.lines))
         return broker
 
     def _round(self, number: int) -> Report:
@@ -125,10 +126,10 @@ class Rounds:
         loaders = self._loaders(port)
         ending = "stopped" if random.random() < CLEAN_STOP_CHANCE else "killed"
         load_s = random.uniform(*LOAD_S)
-        with suppress(Lost):
+        with suppress(ClientError):
             client = Client(port)
             client.call(commands.Queue.Declare(queue=TRANSIENT_QUEUE), commands.Queue.DeclareOk)
-            client.close()
+            client.drop()
         for loader in loaders:
             loader.start()
         self._keep_under_load(load_s)
@@ -175,7 +176,7 @@ class Rounds:
         return describe_unbalanced(rows)
 
     def _kill_during_startup(self) -> None:
-        broker = BrokerProcess(self._directory, wait=False, **self._settings())
+        broker = ForkedBroker(self._directory, wait=False, **self._settings())
         time.sleep(self._random.uniform(*START_KILL_S))
         broker.end()
 
@@ -225,7 +226,7 @@ class Rounds:
             except ValueError as error:
                 problems.append(f"{queue}: {error}")
             finally:
-                client.close()
+                client.drop()
         return total
 
     def _check_definitions(self, loaders: list[Loader], problems: list[str]) -> None:
@@ -236,18 +237,18 @@ class Rounds:
         for number in sorted(definer.existing):
             name = name_of(number)
             try:
-                client.send(publish_frames(name, "", False, b""))
+                client.send(publish(name, "", b"", persistent=False))
                 ok = client.call(
                     commands.Queue.Declare(queue=name, passive=True), commands.Queue.DeclareOk
                 )
                 if ok.message_count != 1:
                     problems.append(f"queue {name} is not bound any more")
                 client.call(commands.Queue.Purge(queue=name), commands.Queue.PurgeOk)
-            except Lost as error:
+            except ClientError as error:
                 problems.append(f"definition {name}: {error}")
-                client.close()
+                client.drop()
                 client = Client(port)
-        client.close()
+        client.drop()
         gone = sorted(definer.deleted)
         for number in self._random.sample(gone, min(len(gone), 3)):
             if exists(port, commands.Queue.Declare(queue=name_of(number), passive=True)):
@@ -264,7 +265,7 @@ class Rounds:
         for number in sorted(existing)[10:]:
             delete(client, number)
             existing.discard(number)
-        client.close()
+        client.drop()
 
 
 def read_queue(client: Client, queue: str) -> tuple[list[Found], int]:
@@ -294,8 +295,8 @@ def exists(port: int, passive: commands.Queue.Declare | commands.Exchange.Declar
             client.call(passive, commands.Queue.DeclareOk)
         else:
             client.call(passive, commands.Exchange.DeclareOk)
-    except Lost:
+    except ClientError:
         return False
     finally:
-        client.close()
+        client.drop()
     return True

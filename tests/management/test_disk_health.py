@@ -13,7 +13,7 @@ from amqbroker.cluster.membership.slow_disks import SLOW
 from amqbroker.management.disk_health import DiskHealth
 from tests.support.admin.api import Api
 from tests.support.admin.metrics import assert_firing, needs_promtool, scrape
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 from tests.support.verification import FOUND_S, VerifiedNode
 
 pytestmark = needs_promtool

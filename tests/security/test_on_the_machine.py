@@ -18,7 +18,7 @@ from pamqp.commands import Connection
 from amqbroker.store.disk import SOCKET_NAME
 from tests.support.peer import PROTOCOL_HEADER, Peer
 from tests.support.process import BrokerProcess, broker_process
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 ROOT = Path(__file__).parents[2]
 NOBODY = 65_534

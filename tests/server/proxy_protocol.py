@@ -7,7 +7,7 @@ import struct
 from ipaddress import ip_address
 
 from tests.support.peer import Peer
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 BALANCER = "127.0.0.2"
 LISTENERS = [{"address": "127.0.0.1:0", "proxy_protocol": [BALANCER, "2001:db8::/32"]}]

@@ -18,8 +18,9 @@ from pamqp import commands, frame
 
 from tests.support import wire
 from tests.support.peer import PROTOCOL_HEADER, Channel, Peer
-from tests.support.process import BrokerProcess, broker_process, wait_until
-from tests.support.transports import SocketTransport
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
+from tests.support.sockets import SocketTransport
 
 HANDSHAKE_TIMEOUT_S = 1
 MIB = 1024 * 1024

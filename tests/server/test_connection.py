@@ -18,8 +18,9 @@ from tests.server.empty_files import read_nothing
 from tests.support import wire
 from tests.support.node import MemoryNode
 from tests.support.peer import PROTOCOL_HEADER
-from tests.support.process import BrokerProcess, broker_process, wait_until
-from tests.support.transports import SocketTransport
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
+from tests.support.sockets import SocketTransport
 
 
 @pytest.fixture(scope="module")

@@ -22,8 +22,9 @@ from amqbroker.errors import DiskError
 from amqbroker.queues.memory import LARGE_TAIL_BYTES_MAX
 from amqbroker.testing import Broker, broker
 from tests.support.peer import Channel, Peer
-from tests.support.process import BrokerProcess, broker_process, wait_until
-from tests.support.transports import SocketTransport
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
+from tests.support.sockets import SocketTransport
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 BODY_BYTES = 10_000

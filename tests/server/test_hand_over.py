@@ -13,7 +13,8 @@ from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import AMQPError
 
 from tests.support.peer import Channel
-from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
 
 COUNT = 60
 ID = "x-deduplication-header"

@@ -24,7 +24,7 @@ from tests.support.auth.certificates import Authority
 from tests.support.auth.provider import API_ONLY
 from tests.support.auth.service import http_service, usual_response
 from tests.support.peer import Peer
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 MANUAL = Path(__file__).parents[2] / "docs" / "SECURITY.md"
 

@@ -11,7 +11,8 @@ from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
 from tests.support.admin.control import ask
 from tests.support.messages import PERSISTENT
-from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
 from tests.support.store.keys import blocks_of, flipped, make_key
 
 ONE, TWO = make_key(1), make_key(2)

@@ -17,7 +17,7 @@ from amqbroker.server import linger as server_closing
 from tests.support import wire
 from tests.support.auth.certificates import LOOPS, Authority, Running, running
 from tests.support.peer import PROTOCOL_HEADER, Peer
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 # More bytes than the socket buffers of both sides can hold.
 OVERFLOW_BYTES = 10_000_000

@@ -15,7 +15,7 @@ from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.runner import Runner
 from tests.support.peer import Peer
 from tests.support.process import broker_process
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 
 def has_ipv6() -> bool:

@@ -10,7 +10,7 @@ from amqbroker.cli.client import ControlClient, try_ping
 from amqbroker.store.mark import MARK_NEW_NAME
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 FILE_BYTES_MAX = 2 * 1024 * 1024
 

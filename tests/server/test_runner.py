@@ -30,7 +30,7 @@ from tests.server.empty_files import read_nothing
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 

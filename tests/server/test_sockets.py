@@ -20,7 +20,7 @@ from amqbroker.testing import Broker, broker
 from tests.support import wire
 from tests.support.peer import Peer
 from tests.support.process import broker_process
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 

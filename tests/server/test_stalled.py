@@ -11,8 +11,9 @@ from pamqp.heartbeat import Heartbeat
 
 from amqbroker.cli.client import ControlClient
 from tests.support.peer import Channel
-from tests.support.process import BrokerProcess, broker_process, wait_until
-from tests.support.transports import SocketTransport
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
+from tests.support.sockets import SocketTransport
 
 # In total, more bytes than the socket buffers of both sides can hold.
 BODIES = [bytes(1_000_000)] * 20

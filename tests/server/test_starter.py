@@ -9,7 +9,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from tests.support.process import broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import broker_process
 
 
 def process_state(pid: int, data_dir: Path) -> dict[str, object]:
@@ -62,7 +63,7 @@ def test_a_forked_broker_has_the_same_process_state_as_a_normal_one(tmp_path: Pa
 
 
 def test_the_fork_server_exits_with_its_test_process() -> None:
-    code = "from tests.support.fork_server import starter; starter(); print(flush=True); input()"
+    code = "from tests.support.fork_server import fork_server as f; f(); print(flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as process:

@@ -35,7 +35,7 @@ IMPORTED = (
 )
 
 
-class Starter:
+class ForkServer:
     """The test process's handle to its fork server."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ class Starter:
             return self._connection.recv()
 
 
-starter = cache(Starter)
+fork_server = cache(ForkServer)
 
 
 def main(connection: Connection) -> None:

@@ -6,7 +6,6 @@ password checks, journal writes and closing connections.
 
 from __future__ import annotations
 
-import socket
 from random import Random
 from typing import NamedTuple
 
@@ -24,47 +23,8 @@ from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAMES, journal_name,
 from amqbroker.store.recovery import Recovered, recover_from_bytes
 from tests.support.balance import check_balance_after_turn
 from tests.support.peer import Transport
+from tests.support.sockets import SocketTransport
 from tests.support.store.keys import DiskKeys
-
-
-class SocketTransport:
-    """A transport over a blocking TCP socket."""
-
-    exact = False
-
-    def __init__(self, host: str, port: int) -> None:
-        self.closed = False
-        self._socket = socket.create_connection((host, port), timeout=5.0)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-    def send(self, data: bytes) -> None:
-        """Send bytes, unless the broker has closed the connection."""
-        try:
-            self._socket.settimeout(5.0)
-            self._socket.sendall(data)
-        except OSError:
-            self.closed = True
-
-    def receive(self, timeout_s: float) -> bytes:
-        """Return the available bytes, or b"" on timeout or end of stream."""
-        if self.closed and self._socket.fileno() < 0:
-            return b""
-        try:
-            self._socket.settimeout(max(timeout_s, 0.001))
-            data = self._socket.recv(1 << 16)
-        except TimeoutError:
-            return b""
-        except OSError:
-            data = b""
-        if not data:
-            self.closed = True
-        return data
-
-    def close(self) -> None:
-        """Close the socket."""
-        self.closed = True
-        self._socket.close()
-
 
 # The wall-clock time at which the simulated clock reads 0: 2023-11-14 22:13:20 UTC.
 WALL_AT_ZERO = 1_700_000_000.0

@@ -5,7 +5,7 @@ import pytest
 
 from amqbroker.testing import Broker, broker, cluster
 from tests.support.peer import Peer
-from tests.support.transports import SocketTransport
+from tests.support.sockets import SocketTransport
 
 
 @pytest.fixture(scope="module", params=[broker, cluster])

@@ -94,12 +94,12 @@ class Cluster(Machines):
     @contextmanager
     def suspended(self, node: str) -> Iterator[None]:
         """Keep a node from changing its files, if it is running."""
-        self.brokers[node].signal(signal.SIGSTOP)
+        self.brokers[node].send_signal(signal.SIGSTOP)
         try:
-            wait_for(self.brokers[node].is_still, f"{node} is suspended")
+            wait_for(self.brokers[node].is_suspended, f"{node} is suspended")
             yield
         finally:
-            self.brokers[node].signal(signal.SIGCONT)
+            self.brokers[node].send_signal(signal.SIGCONT)
 
     def shut_down(self, last: str) -> None:
         """Stop the nodes one by one, so that `last` is the only member left in the register."""
@@ -114,7 +114,7 @@ class Cluster(Machines):
     def cut_power(self) -> None:
         """End all nodes before any of them can notice the end of another."""
         for broker in self.brokers.values():
-            broker.signal(signal.SIGSTOP)
+            broker.send_signal(signal.SIGSTOP)
         for broker in self.brokers.values():
             broker.kill()
 

@@ -22,7 +22,8 @@ from interop.failures.disks.workload import (
     STREAM,
     Workload,
 )
-from interop.failures.machines import FailedError, wait_for
+from interop.failures.machines import wait_for
+from tests.support.polling import FailedError
 
 USER: Final = "former"
 # Each round adds about 20 KiB. The two long queues exceed the memory limit, and are paged out.

@@ -19,12 +19,13 @@ from pathlib import Path
 from typing import Final
 
 from interop.failures.clients import PikaPublisher
-from interop.failures.machines import FailedError, wait_for
+from interop.failures.machines import wait_for
 from interop.failures.network import Network, enter_own_namespaces
 from interop.failures.record import SHOWN, Key, Record
 from interop.failures.sites.faults import Faults
 from interop.failures.sites.routes import ENTRY, SITES, Route, Site, create_routes
 from tests.support.cluster.zookeeper import is_installed
+from tests.support.polling import FailedError
 
 PUBLISHERS_PER_NODE: Final = 2
 # The time for which clients publish before the first fault and after the last one.

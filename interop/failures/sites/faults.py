@@ -43,9 +43,9 @@ def _kill(site: Site, chosen: random.Random) -> Iterator[str]:
 @contextmanager
 def _freeze(site: Site, chosen: random.Random) -> Iterator[str]:
     node = chosen.choice(list(site.brokers))
-    site.brokers[node].signal(signal.SIGSTOP)
+    site.brokers[node].send_signal(signal.SIGSTOP)
     yield f"{site}.{node}"
-    site.brokers[node].signal(signal.SIGCONT)
+    site.brokers[node].send_signal(signal.SIGCONT)
     site.wait_whole()
 
 

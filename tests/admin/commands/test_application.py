@@ -11,8 +11,9 @@ import pytest
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient, try_ping
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
-from tests.support.process import START_S, BrokerProcess, broker_process, wait_until
+from tests.support.process import START_S, BrokerProcess, broker_process
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 

@@ -8,8 +8,9 @@ from click.testing import CliRunner
 
 from amqbroker import cli, testing
 from tests.admin.health_requests import GUEST, get
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
-from tests.support.process import broker_process, wait_until
+from tests.support.process import broker_process
 
 OK = (200, {"status": "ok"})
 

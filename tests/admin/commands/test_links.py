@@ -7,7 +7,7 @@ import pika
 from amqbroker.testing import cluster
 from tests.support.admin.ctl import invoke
 from tests.support.links.parameters import SHOVEL
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 def test_a_link_keeps_its_row_when_its_node_is_down():

@@ -11,7 +11,8 @@ from pamqp.commands import Basic
 
 from tests.support.admin.control import ask, error_of, rows
 from tests.support.peer import Channel
-from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
 
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 SOURCE = {"vhost": "/", "name": "dead"}

@@ -24,7 +24,8 @@ from amqbroker.store.backup import Backup
 from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
 from amqbroker.store.inspect import inspect_directory
 from amqbroker.testing import broker
-from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
 
 PAGE = Path(__file__).parents[3] / "docs" / "internals" / "formats" / "control.md"
 LISTENERS: list[Result] = [{"host": "127.0.0.1", "port": 5672, "protocol": "amqp"}]

@@ -19,7 +19,8 @@ from amqbroker.config.display import redacted_settings
 from amqbroker.redaction import HIDDEN, SECRET_FIELDS
 from tests.support.admin.control import ask, error_of, rows
 from tests.support.auth.certificates import Authority, serial_of
-from tests.support.process import BrokerProcess, broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess, broker_process
 
 Settings = dict[str, object]
 

@@ -3,7 +3,7 @@
 import json
 
 from tests.support.admin.ctl import invoke
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 def test_a_federation_link_is_listed_restarted_and_paused(linked):

@@ -12,7 +12,7 @@ import pytest
 from amqbroker.cli.migration import directions, links, mover, queue_progress, run
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture(autouse=True)

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from amqbroker import cli, testing
 from tests.support.admin.api import Api
 from tests.support.admin.metrics import scrape
-from tests.support.process import wait_until
+from tests.support.polling import wait_until
 from tests.support.store.keys import make_key
 
 LISTENERS = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}

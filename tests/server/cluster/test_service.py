@@ -22,8 +22,9 @@ from tests.support.admin.rabbitmqctl import invoke
 from tests.support.cluster.processes import SECRET, Processes
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 from tests.support.messages import PERSISTENT
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
-from tests.support.process import broker_process, wait_until
+from tests.support.process import broker_process
 
 RANDOM = random.Random(1).randbytes(100_000)
 

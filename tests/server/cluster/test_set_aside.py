@@ -17,7 +17,8 @@ from amqbroker.store.inspect import inspect_directory
 from tests.support.cluster.processes import SECRET
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
-from tests.support.process import broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import broker_process
 from tests.support.queues.streams import declare, publish
 
 REASON = "this node has confirmed messages that the cluster lacks"

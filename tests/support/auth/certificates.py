@@ -21,7 +21,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from amqbroker.testing import broker
-from tests.support.process import broker_process, wait_until
+from tests.support.polling import wait_until
+from tests.support.process import broker_process
 
 LOOPS = ["asyncio", "uvloop"]
 PAST = datetime(2021, 3, 4, 5, 6, 7, tzinfo=UTC)

@@ -4,7 +4,7 @@ import re
 from itertools import count
 
 from tests.support.ports import free_port
-from tests.support.process import BrokerProcess
+from tests.support.process import ForkedBroker
 
 SECRET = "known to all of the nodes"
 IS_CONTROLLER = "this node is the controller"
@@ -40,7 +40,7 @@ class Processes:
         }
         place = self.folder / (folder or name)
         api = {"listeners": list(management), "metrics_listeners": []}
-        node = BrokerProcess(
+        node = ForkedBroker(
             place, wait=False, cluster=cluster | settings, management=api, **(sections or {})
         )
         if name in self.nodes:
