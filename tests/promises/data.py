@@ -116,7 +116,7 @@ def unpack(release: str, folder: Path) -> Path:
 
 
 def lost(was: object, now: object, path: str = "") -> Iterator[str]:
-    """What is gone or different; there may be more than there was in a table."""
+    """Yield the values that are missing or changed. A table may have gained keys."""
     if isinstance(was, dict) and isinstance(now, dict):
         for key, value in was.items():
             yield from lost(value, now.get(key, "nothing"), f"{path}/{key}")

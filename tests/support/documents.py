@@ -11,13 +11,13 @@ ROOT = Path(__file__).parents[2]
 
 
 def blocks(document: Path, language: str) -> list[str]:
-    """The blocks of code in a language; without one, of lines for a shell."""
+    """Return a document's code blocks in this language. "" selects blocks without a language."""
     found = re.findall(r"^```(\w*)\n(.*?)^```$", document.read_text(), re.MULTILINE | re.DOTALL)
     return [code for name, code in found if name == language]
 
 
 def commands(document: Path) -> Iterator[list[str]]:
-    """The words of every line that is a command of ours."""
+    """Yield the words of each `amqbroker` command line in a document."""
     for block in blocks(document, ""):
         for line in block.splitlines():
             if line.startswith("amqbroker "):

@@ -9,13 +9,13 @@ from tests.support.process import BrokerProcess
 
 
 def ask(process: BrokerProcess, command: str, **arguments: object) -> Response:
-    """The result of a command."""
+    """Run a command, and return the response."""
     with ControlClient(process.data_dir, 60) as client:
         return client.ask(command, arguments)
 
 
 def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list[object]]:
-    """The rows of a list."""
+    """Run a listing command, and return its rows."""
     found: list[list[object]] = []
     with ControlClient(process.data_dir, 15) as client:
         answer = client.ask(command, arguments, found.extend)
@@ -24,7 +24,7 @@ def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list
 
 
 def error_of(answer: Response) -> tuple[object, object]:
-    """Code and text."""
+    """Return the code and the text of an error response."""
     error = answer["error"]
     assert isinstance(error, dict)
     return error["code"], error["text"]

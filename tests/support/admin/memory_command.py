@@ -7,7 +7,7 @@ from tests.sim.administrators import commands_of
 
 
 class Command:
-    """A command of the control socket, turn by turn."""
+    """A control command that advances together with the node's turns."""
 
     def __init__(self, cluster, node, command, **arguments):
         known = commands_of(cluster.nodes[node])[1]
@@ -24,7 +24,7 @@ class Command:
             self.error = error.text
 
     def end(self, seconds=20.0):
-        """What it says within this time; None for nothing."""
+        """Return the command's result, or None if it does not finish in time."""
         for _ in range(int(seconds / 0.5)):
             if self.result is not None or self.error:
                 break

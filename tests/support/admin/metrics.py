@@ -23,9 +23,9 @@ def scrape(url):
 
 
 def assert_firing(folder, samples, *alerts, earlier=None):
-    """These alerts fire, and no others, if the samples stay as they are for 20 minutes.
+    """Assert that exactly these alerts fire after 20 minutes of these samples.
 
-    With `earlier`, the first ten minutes have those samples instead.
+    If `earlier` is given, it holds the samples of the first ten minutes.
     """
     first = earlier or samples
     series = [

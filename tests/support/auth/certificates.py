@@ -183,7 +183,7 @@ def running(loop: str, directory: Path, **settings: object) -> Iterator[Running]
 
 
 def serial_of(port: int, authority: Authority) -> object:
-    """The serial number of the certificate that a new connection gets."""
+    """Return the serial number of the certificate that the broker presents."""
     raw = socket.create_connection(("127.0.0.1", port), timeout=30)
     with authority.client().wrap_socket(raw, server_hostname="localhost") as client:
         certificate = client.getpeercert()

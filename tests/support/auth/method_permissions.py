@@ -19,7 +19,7 @@ PERMISSIONS = (CONFIGURE, WRITE, READ)
 
 
 class Need(NamedTuple):
-    """A permission, and on what."""
+    """A permission on a named queue or exchange."""
 
     permission: str
     kind: str
@@ -27,7 +27,7 @@ class Need(NamedTuple):
 
 
 class Case(NamedTuple):
-    """A method, what it needs, and what it is answered with: nothing for a publish."""
+    """A method, the permissions that it needs, and its reply. A publish has no reply."""
 
     method: Callable[[], base.Frame]
     needs: tuple[Need, ...]
@@ -138,7 +138,7 @@ CASES = {
 
 
 class Attempt:
-    """`ann`, and a virtual host that she would like to change."""
+    """A virtual host, and the user `ann`, who tries to change it."""
 
     def __init__(self) -> None:
         self.node = MemoryNode()
@@ -158,12 +158,12 @@ class Attempt:
         return core(self.node.node)
 
     def allow(self, patterns: dict[str, str]) -> Channel:
-        """A channel of ann with these permissions."""
+        """Give `ann` these permissions, and return a channel of hers."""
         users.set_permissions(self.broker, "/", "ann", *(patterns[each] for each in PERMISSIONS))
         return self.node.connect("ann").open_channel()
 
     def state(self) -> object:
-        """All that a method could change."""
+        """Return all state that a method could change."""
         vhost = self.node.vhost()
         return (
             {
@@ -178,7 +178,7 @@ class Attempt:
 
 
 def send(ch: Channel, method: base.Frame) -> None:
-    """A method, with a content if it has one."""
+    """Send a method, with content if it needs any."""
     if isinstance(method, Basic.Publish):
         ch.publish(b"m", exchange=method.exchange, key=method.routing_key)
     else:

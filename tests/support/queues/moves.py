@@ -8,13 +8,13 @@ from tests.support.node import MemoryNode
 
 
 def begin(node: MemoryNode, source: str, target: str = "", **where: object) -> Move:
-    """A move that has not taken anything."""
+    """Create a move, without taking any messages yet."""
     queue = node.queue(target) if target else None
     return Move(node.broker, node.vhost(), node.queue(source), queue, Selection(where))
 
 
 def carry_out(node: MemoryNode, move: Move, count: int = 100) -> int:
-    """Take so many messages, and let go of those that have arrived; how many did not."""
+    """Move up to `count` messages, and return the number that did not arrive."""
     move.send_batch(count, 1000)
     node.run()
     assert move.is_batch_resolved()

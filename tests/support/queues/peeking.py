@@ -7,7 +7,7 @@ from tests.support.node import MemoryNode
 
 
 def look(node: MemoryNode, count: int = 100, queue: str = "q") -> Peek:
-    """A whole look."""
+    """Run a peek to completion."""
     peek = Peek(node.queue(queue), count)
     while (piece := peek.next_piece()) is not None:
         peek.piece_read(node._disk.read_at(piece.name, piece.offset, piece.length))
