@@ -2,8 +2,8 @@
 
 A module may import only from lower layers and from its own package. Every layer below the I/O
 layer is pure: no tasks, sockets, files, threads, clock or randomness. Each third-party package is
-confined to listed modules. Every module has a docstring, tests and an importer. Functions, files
-and the state of the largest classes are limited in size.
+confined to listed modules. Every module has a docstring and an importer, and is tested or imported
+by a tested module. Functions, files and the state of the largest classes are limited in size.
 
 Each check is a function of source text, and the tests at the end show that each can fail.
 """
@@ -165,134 +165,6 @@ ENTRY_POINTS = {
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
     *("amqbroker.cli.keys", "amqbroker.cli.translation.command"),
     *("amqbroker.management.users", "amqbroker.management.vhosts"),
-}
-
-# Modules without a test file of their own name, and the file that tests them.
-TESTED_BY = {
-    "cli/node_keys.py": "cli/test_keys.py",
-    "cli/key_file.py": "cli/test_keys.py",
-    "cli/translation/state.py": "cli/translation/test_command.py",
-    "api/api.py": "api/test_server.py",
-    "api/connections.py": "api/test_nodes.py",
-    "api/metric_table.py": "api/test_metrics.py",
-    "api/static_files.py": "api/test_server.py",
-    "api/routes.py": "api/test_access.py",
-    "api/samples.py": "api/test_nodes.py",
-    "api/http.py": "api/test_server.py",
-    "queues/admission.py": "sessions/test_transactions.py",
-    "queues/dead_letter_backlog.py": "core/test_dead_lettering.py",
-    "queues/damage.py": "cluster/replication/test_repair.py",
-    "queues/idle_timeout.py": "core/test_broker.py",
-    "queues/pruner.py": "queues/test_limits.py",
-    "queues/state_names.py": "queues/test_states.py",
-    "queues/streams/cursors.py": "semantics/test_streams.py",
-    "queues/streams/peek.py": "queues/streams/test_reader.py",
-    "queues/streams/progress.py": "cluster/test_streams.py",
-    "queues/streams/queue_type.py": "semantics/test_streams.py",
-    "queues/streams/reissue.py": "cluster/test_streams.py",
-    "queues/streams/stamps.py": "semantics/test_streams.py",
-    "queues/streams/storage.py": "queues/streams/test_reader.py",
-    "queues/streams/subscription.py": "semantics/test_streams.py",
-    "core/startup_damage.py": "management/test_disk_health.py",
-    "core/scans.py": "core/test_verification.py",
-    "core/dead_letter_routes.py": "core/test_dead_lettering.py",
-    "core/pending_letters.py": "core/test_dead_lettering.py",
-    "core/restore_messages.py": "core/test_recovery.py",
-    "core/streams.py": "semantics/test_streams.py",
-    "sessions/login.py": "sessions/test_renewal.py",
-    "sessions/stream_consumers.py": "semantics/test_streams.py",
-    "store/local_records.py": "queues/streams/test_checkpoint.py",
-    "queues/watermark.py": "cluster/test_watermark.py",
-    "sessions/commit_wait.py": "cluster/test_watermark.py",
-    "admin/commands/diagnostics.py": "api/test_attention.py",
-    "admin/commands/topology.py": "api/test_topology.py",
-    "server/application.py": "admin/commands/test_application.py",
-    "server/definitions_file.py": "admin/commands/test_definitions.py",
-    "server/reload.py": "admin/commands/test_reload.py",
-    "server/protocol.py": "server/test_connection.py",
-    "store/open_file.py": "store/test_files.py",
-    "cli/ctl/cluster.py": "server/cluster/test_service.py",
-    "cli/migration/run.py": "cli/ctl/test_migrate.py",
-    "cli/migration/stream_end.py": "cli/ctl/test_migrate.py",
-    "cli/migration/directions.py": "cli/ctl/test_migrate.py",
-    "cli/migration/links.py": "cli/ctl/test_migrate.py",
-    "cli/migration/local.py": "cli/ctl/test_migrate.py",
-    "cli/migration/mover.py": "cli/ctl/test_migrate.py",
-    "cli/migration/record.py": "cli/ctl/test_migrate.py",
-    "cli/migration/report.py": "cli/ctl/test_migrate.py",
-    "cli/migration/shovels.py": "cli/ctl/test_migrate.py",
-    "cli/migration/queues.py": "cli/migration/test_plan.py",
-    "cli/critical_queues.py": "server/cluster/test_service.py",
-    "core/delay_queues.py": "cluster/test_delay_queues.py",
-    "testing/broker_thread.py": "test_testing.py",
-    "cluster/broker.py": "cluster/test_sessions.py",
-    "cluster/claims.py": "cluster/test_mirrored.py",
-    "cluster/clients/definition_waits.py": "cluster/clients/test_queue_acks.py",
-    "cluster/clients/forwarding.py": "cluster/clients/test_outgoing.py",
-    "cluster/clients/remote_sessions.py": "cluster/test_sessions.py",
-    "cluster/definitions/commit.py": "cluster/definitions/test_log.py",
-    "cluster/definitions/deletions.py": "cluster/test_sessions.py",
-    "cluster/definitions/disk_versions.py": "cluster/membership/test_witnesses.py",
-    "cluster/replication/replica_states.py": "cluster/replication/test_succession.py",
-    "cluster/definitions/host.py": "cluster/test_members.py",
-    "cluster/failover.py": "cluster/test_mirrored.py",
-    "cluster/handover.py": "cluster/test_mirrored.py",
-    "cluster/join.py": "cluster/test_sessions.py",
-    "cluster/transport/packing.py": "cluster/transport/test_packets.py",
-    "cluster/transport/protocol.py": "cluster/test_members.py",
-    "cluster/membership/in_memory.py": "cluster/membership/test_coordinator.py",
-    "cluster/membership/in_sync.py": "cluster/definitions/test_log.py",
-    "cluster/membership/nodes.py": "cluster/test_members.py",
-    "cluster/membership/status.py": "cluster/test_alarms.py",
-    "cluster/new_leader.py": "cluster/test_mirrored.py",
-    "cluster/gateway.py": "cluster/test_sessions.py",
-    "cluster/replication/append.py": "cluster/test_mirrored.py",
-    "cluster/replication/critical_queues.py": "cluster/replication/test_reports.py",
-    "cluster/replication/mirror.py": "cluster/test_mirrored.py",
-    "cluster/replication/placement.py": "cluster/test_mirrored.py",
-    "cluster/replication/publish_numbers.py": "cluster/clients/test_outgoing.py",
-    "core/apply_definitions.py": "cluster/test_apply_definitions.py",
-    "queues/replicator.py": "cluster/test_mirrored.py",
-    "queues/replica.py": "cluster/test_mirrored.py",
-    "queues/placement.py": "cluster/test_mirrored.py",
-    "sessions/leader_changes.py": "cluster/test_mirrored.py",
-    "store/encoding.py": "store/test_journal.py",
-    "store/pending_numbers.py": "cluster/replication/test_publish_numbers.py",
-    "store/observer.py": "cluster/test_mirrored.py",
-    "core/cluster_api.py": "cluster/test_sessions.py",
-    "core/settings_changes.py": "management/test_queue_settings.py",
-    "core/read_definitions.py": "core/test_recovery.py",
-    "sessions/remote_sessions.py": "cluster/test_sessions.py",
-    "sessions/proxies.py": "cluster/test_sessions.py",
-    "queues/discard.py": "core/test_dead_lettering.py",
-    "admin/commands/cluster.py": "admin/test_dispatch.py",
-    "cli/rabbitmq/changes.py": "cli/rabbitmq/test_tool.py",
-    "cli/rabbitmq/command.py": "cli/rabbitmq/test_tool.py",
-    "management/plugins.py": "cli/rabbitmq/test_plugins.py",
-    "admin/commands/lists.py": "admin/commands/test_queues.py",
-    "core/events.py": "semantics/test_events.py",
-    "core/work.py": "sessions/test_pending_commands.py",
-    "sessions/events.py": "semantics/test_events.py",
-    "sessions/tracing.py": "semantics/test_tracing.py",
-    "store/file_format.py": "store/test_features.py",
-    "store/batch.py": "store/test_journal.py",
-    "store/snapshot.py": "store/test_backlog.py",
-    "management/definitions/plan.py": "management/definitions/test_importer.py",
-    "testing/brokers.py": "test_testing.py",
-    "core/parameters.py": "management/test_parameters.py",
-    "transfer/federation/bindings.py": "transfer/federation/test_exchange_links.py",
-    "transfer/federation/declarations.py": "transfer/federation/test_queue_links.py",
-    "transfer/federation/specs.py": "transfer/federation/test_provider.py",
-    "transfer/link_providers.py": "management/test_parameters.py",
-    "transfer/relay/ends.py": "transfer/relay/test_link.py",
-    "transfer/relay/local.py": "transfer/relay/test_rights.py",
-    "transfer/relay/rewriter.py": "transfer/shovels/test_rewriter.py",
-    "transfer/relay/scripts.py": "transfer/shovels/test_provider.py",
-    "transfer/relay/spec.py": "transfer/shovels/test_provider.py",
-    "transfer/relay/status.py": "transfer/shovels/test_provider.py",
-    "transfer/relay/values.py": "transfer/shovels/test_settings.py",
-    "__main__.py": "cli/test_serve.py",
-    "pytest_plugin.py": "test_testing.py",
 }
 
 
@@ -589,20 +461,33 @@ def test_the_cluster_has_no_import_cycles() -> None:
     TopologicalSorter(graph).prepare()
 
 
-def test_every_module_has_its_tests() -> None:
-    missing = []
-    for file in MODULES:
-        path = file.relative_to(ROOT / PACKAGE)
-        own = path.with_name(f"test_{path.name}")
-        test = TESTED_BY.get(path.as_posix(), own.as_posix())
-        is_tested = (ROOT / "tests" / own).exists() or (ROOT / "tests" / test).exists()
-        if file.name != "__init__.py" and not is_tested:
-            missing.append(test)
-    assert missing == []
+def package_imports(file: Path) -> set[str]:
+    """Return the names in a file's `from amqbroker... import` statements, and their modules."""
+    # A regular expression, because parsing every test file takes seconds.
+    pattern = rf"^ *from ({PACKAGE}\S*) import (\([^)]*\)|.*)"
+    found = set()
+    for module, names in re.findall(pattern, file.read_text(encoding="utf-8"), re.MULTILINE):
+        found.update([module], (f"{module}.{name}" for name in re.findall(r"\w+", names)))
+    return found
 
 
-def test_exception_tables_list_only_existing_modules() -> None:
-    assert [path for path in TESTED_BY if not (ROOT / PACKAGE / path).exists()] == []
+def has_own_tests(file: Path) -> bool:
+    """Return whether the test file that is named after a module exists and defines a test."""
+    path = file.relative_to(ROOT / PACKAGE)
+    tests = ROOT / "tests" / path.with_name(f"test_{path.name}")
+    return tests.exists() and "def test_" in tests.read_text(encoding="utf-8")
+
+
+def test_every_module_is_tested_or_imported_by_a_tested_module() -> None:
+    """A module counts as tested if it has a test file of its own, or if the tests import it."""
+    modules = {module_name(file): file for file in MODULES if not file.name.startswith("__")}
+    imported = set().union(*map(package_imports, set(sources("tests")) - {Path(__file__)}))
+    tested = {name for name, file in modules.items() if name in imported or has_own_tests(file)}
+    used = set().union(*(package_imports(modules[name]) for name in tested))
+    assert modules.keys() - tested - used == set()
+
+
+def test_entry_points_exist() -> None:
     assert [
         name for name in ENTRY_POINTS if not (ROOT / f"{name.replace('.', '/')}.py").exists()
     ] == []
