@@ -18,6 +18,7 @@ from interop.beside import brokers
 from interop.beside.installed import SYSTEM
 from interop.management import beside, browser, flower, pictures, scenarios, tool
 from interop.management.api import Api
+from tests.support.ports import free_port
 
 
 def use_tool(command: str, port: int, directory: Path) -> list[str]:
@@ -45,7 +46,7 @@ def use_page(command: str, port: int) -> None:
 
 def compare(command: str, port: int) -> list[str]:
     """Compare the responses of both brokers and return the unlisted differences."""
-    their_port = broker.free_port()
+    their_port = free_port()
     with (
         broker.started(command) as ours,
         brokers.rabbitmq(furnished=False, http_port=their_port, installed=SYSTEM) as theirs,
@@ -73,7 +74,7 @@ def main() -> int:
     problems: list[str] = []
     with TemporaryDirectory(prefix="management-") as name:
         directory = Path(name)
-        port = broker.free_port()
+        port = free_port()
         settings = directory / "amqbroker.yaml"
         listeners = {"listeners": [f"127.0.0.1:{port}"], "metrics_listeners": []}
         settings.write_text(json.dumps({"management": listeners}))
