@@ -20,10 +20,11 @@ from pathlib import Path
 from load import run_workloads
 
 ROOT = Path(__file__).resolve().parents[1]
-# For tests.support, and for amqbroker itself if it is not installed.
-sys.path.append(str(ROOT))
-
+# `tests` must come from this repository, but an installed amqbroker takes precedence over its own.
+sys.path.insert(0, str(ROOT))
 from tests.support.process import BrokerProcess  # noqa: E402 (needs the path above)
+
+sys.path.append(sys.path.pop(0))
 
 AMQLOAD_SOURCE = ROOT / "benchmarks" / "load" / "amqload.c"
 
