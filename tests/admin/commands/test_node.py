@@ -104,7 +104,7 @@ def test_status_of_an_idle_node(node: ControlledNode, tmp_path: Path) -> None:
 def test_status_says_how_to_end_an_alarm(node: ControlledNode) -> None:
     assert node.ask("status")["alarm_advice"] == ""
     node.node.limit_memory(10**6, 10**9)
-    node.node.memory_measured(10**7, node.broker.now)
+    node.node.memory_measured(10**7, node.node.broker.now)
     assert str(node.ask("status")["alarm_advice"]).startswith("To end this, consume messages")
 
 
