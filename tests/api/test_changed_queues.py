@@ -50,7 +50,8 @@ def test_only_who_may_configure_a_queue_may_change_it(api):
         assert user.ask("PUT", f"queues/%2F/guarded/{what}", body)[0] == 401
         assert user.ask("PUT", f"queues/%2F/mine/{what}", body)[0] == 404
     status, refusal = api.ask("PUT", "queues/%2F/guarded/arguments", {"x-max-priority": 3})
-    assert (status, refusal["reason"][:14]) == (400, "x-max-priority")
+    assert status == 400
+    assert refusal["reason"].startswith("cannot change x-max-priority ")
 
 
 def test_a_publish_by_http_above_the_limit_is_refused(api):
