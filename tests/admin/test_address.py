@@ -8,12 +8,12 @@ from pathlib import Path
 from amqbroker.admin.address import socket_address
 
 
-def test_a_short_path_is_the_address(tmp_path: Path) -> None:
+def test_a_short_socket_path_is_used_directly(tmp_path: Path) -> None:
     with socket_address(Path("/srv/a")) as address:
         assert address == "/srv/a/control.sock"
 
 
-def test_a_long_path_has_a_short_address(tmp_path: Path) -> None:
+def test_a_long_socket_path_is_shortened_to_fit_the_address_limit(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
     with socket.socket(socket.AF_UNIX) as listening, socket_address(folder) as address:

@@ -27,7 +27,7 @@ def test_version_0_2_refuses_a_move_whose_options_it_would_ignore(more):
     assert split("move_messages", **QUEUE, **target, **more) == [QUEUE, plain | more | target, {}]
 
 
-def test_each_release_is_asked_for_the_columns_that_it_has():
+def test_each_release_is_asked_only_for_the_columns_that_it_knows():
     columns = ["name", "messages_delayed", "messages_blocked", "oldest_delayed_s"]
     assert split("list_queues", columns=columns) == [
         {"columns": ["name"], "vhost": "", "name": None},
@@ -36,11 +36,11 @@ def test_each_release_is_asked_for_the_columns_that_it_has():
     ]
 
 
-def test_version_0_3_does_not_see_a_later_argument():
+def test_version_0_3_is_not_sent_newer_arguments():
     assert split("peek", **QUEUE)[1:] == [{}, {"state": "", "offset": None}]
 
 
-def test_every_release_that_a_declaration_names_has_its_place_in_the_packet():
+def test_every_since_annotation_names_a_known_release():
     for command in (COMMANDS[name] for name in COMMANDS.names()):
         columns = command.listing.columns.values() if command.listing else ()
         named = {spec.since.release for spec in command.parameters.values()}

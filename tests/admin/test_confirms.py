@@ -30,7 +30,7 @@ def ctl_publish(cluster, node, key, body=b"m"):
     )
 
 
-def test_what_an_administrator_published_to_a_node_that_dies(cluster):
+def test_ctl_publish_is_not_confirmed_if_the_leader_dies(cluster):
     cluster.late = {("a", "b")}
     command = ctl_publish(cluster, "a", "out", b"1")
     cluster.run()
@@ -43,7 +43,7 @@ def test_what_an_administrator_published_to_a_node_that_dies(cluster):
     assert left == []
 
 
-def test_messages_are_moved_to_a_node_that_dies(cluster):
+def test_a_move_keeps_its_messages_if_the_destination_node_dies(cluster):
     ch = confirming(cluster)
     bodies = [b"%d" % number for number in range(5)]
     for body in bodies:
@@ -63,7 +63,7 @@ def test_messages_are_moved_to_a_node_that_dies(cluster):
     assert left == (bodies, [])
 
 
-def test_messages_are_moved_to_a_node_that_stands_still_for_a_while(cluster):
+def test_a_move_completes_after_the_destination_node_stalls(cluster):
     ch = confirming(cluster)
     publish(ch, "in", b"1")
     ch.expect_confirms(1)
@@ -75,7 +75,7 @@ def test_messages_are_moved_to_a_node_that_stands_still_for_a_while(cluster):
     assert (ch.get_bodies("in"), ch.get_bodies("out")) == ([], [b"1"])
 
 
-def test_messages_stay_if_the_queue_that_they_are_moved_to_is_deleted(cluster):
+def test_a_move_stops_when_the_destination_queue_is_deleted(cluster):
     ch = confirming(cluster)
     for _ in range(150):
         publish(ch, "in")
@@ -103,7 +103,7 @@ def test_dead_letters_return_to_queues_of_other_nodes(cluster):
     assert ch.get_bodies("quorum") == [b"quorum 0", b"quorum 1", b"quorum 2"]
 
 
-def test_an_administrators_publish_to_a_full_queue_of_another_node(cluster):
+def test_ctl_publish_to_a_full_remote_queue_is_refused(cluster):
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch = channel(cluster, "b")
     ch.declare_queue("full", durable=True, arguments=arguments)
@@ -112,7 +112,7 @@ def test_an_administrators_publish_to_a_full_queue_of_another_node(cluster):
     assert ch.get_bodies("full") == [b"1"]
 
 
-def test_a_queue_that_got_another_leader_is_said_to_have_one(cluster):
+def test_a_session_get_reports_that_the_leader_has_moved(cluster):
     node = broker(cluster, "c")
     session = Session(node, find_vhost(node, "/"))
     with pytest.raises(ManagementError, match="queue 'in' has moved to another node"):

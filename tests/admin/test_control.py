@@ -36,23 +36,23 @@ async def typed(
 
 
 async def refuse() -> Result:
-    """Never works."""
+    """Always fail with a `ManagementError`."""
     raise ManagementError("refused", "not now")
 
 
 async def fail() -> Result:
-    """Has a bug."""
+    """Raise an unexpected exception."""
     return {"what": 1 / 0}
 
 
 async def sleep() -> Result:
-    """Ends when the broker does."""
+    """Block until cancelled."""
     await anyio.sleep_forever()
     return {}
 
 
 async def count(upto: int, width: int = 0, broken: bool = False) -> Rows:
-    """Lists numbers, the last of them too late."""
+    """Return numbered rows. With `broken`, fail after the last one."""
 
     def rows() -> Iterator[list[object]]:
         for number in range(upto):
@@ -71,7 +71,7 @@ def make_commands() -> Commands:
 
 
 def with_server(folder: Path, talk: Callable[[], Awaitable[T]]) -> T:
-    """Run this beside a server, and close the server."""
+    """Run `talk` while a control server is listening."""
 
     async def run() -> T:
         server = ControlServer(folder, make_commands())
@@ -85,7 +85,7 @@ def with_server(folder: Path, talk: Callable[[], Awaitable[T]]) -> T:
 
 
 def answers(folder: Path, *pieces: bytes) -> list[dict[str, object]]:
-    """All that a connection gets which sends these pieces, and then no more."""
+    """Send the pieces on one connection, and return all responses."""
 
     async def talk() -> list[dict[str, object]]:
         with socket_address(folder) as address:
@@ -103,12 +103,12 @@ def answers(folder: Path, *pieces: bytes) -> list[dict[str, object]]:
 
 
 def line(command: object, **fields: object) -> bytes:
-    """A request."""
+    """Encode a request."""
     return json.dumps({"version": 1, "command": command, **fields}).encode() + b"\n"
 
 
 def error_of(answer: dict[str, object]) -> tuple[object, object]:
-    """Code and text."""
+    """Return the code and text of an error response."""
     error = answer["error"]
     assert isinstance(error, dict)
     return error["code"], error["text"]
@@ -141,7 +141,7 @@ def test_requests_are_answered_in_order(tmp_path: Path) -> None:
         (line("echo", arguments=[]), "bad-request", "'arguments'"),
     ],
 )
-def test_what_is_no_request_ends_the_connection(
+def test_a_malformed_request_closes_the_connection(
     tmp_path: Path, request_line: bytes, code: str, text: str
 ) -> None:
     got = answers(tmp_path, request_line + line("refuse"))
@@ -151,16 +151,14 @@ def test_what_is_no_request_ends_the_connection(
         read_request(request_line)
 
 
-def test_a_request_that_does_not_end_is_too_long(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_oversized_request_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "REQUEST_BYTES_MAX", 5000)
     (answer,) = answers(tmp_path, b"x" * 6000)
     assert error_of(answer) == ("bad-request", "a request must not exceed 5000 bytes")
     assert answers(tmp_path, b'{"version": 1') == []
 
 
-def test_arguments_have_kinds_and_defaults(tmp_path: Path) -> None:
+def test_typed_arguments_are_passed_and_defaults_are_filled_in(tmp_path: Path) -> None:
     given = {"names": ["a"], "table": {"b": 1}, "value": None}
     first, second = answers(tmp_path, line("typed", arguments=given) + line("typed"))
     assert first["result"] == {"got": given}
@@ -176,14 +174,14 @@ def test_arguments_have_kinds_and_defaults(tmp_path: Path) -> None:
         ("count", {"upto": 1, "broken": 1}, "count takes true or false as 'broken'"),
     ],
 )
-def test_an_argument_of_another_kind(
+def test_an_argument_of_the_wrong_type_is_refused(
     tmp_path: Path, command: str, arguments: dict[str, object], text: str
 ) -> None:
     (answer,) = answers(tmp_path, line(command, arguments=arguments))
     assert error_of(answer) == ("bad-argument", text)
 
 
-def test_rows_come_ahead_of_the_answer_in_pieces(tmp_path: Path) -> None:
+def test_rows_are_streamed_in_chunks_before_the_result(tmp_path: Path) -> None:
     *pieces, last = answers(tmp_path, line("count", id=5, arguments={"upto": 60_000, "width": 9}))
     assert last["result"] == {"columns": ["number", "text"], "rows": 60_000}
     assert len(pieces) > 1
@@ -192,7 +190,7 @@ def test_rows_come_ahead_of_the_answer_in_pieces(tmp_path: Path) -> None:
     assert rows == [[number, "x" * 9] for number in range(60_000)]
 
 
-def test_others_have_their_turn_while_rows_are_made(tmp_path: Path) -> None:
+def test_streaming_rows_does_not_block_the_event_loop(tmp_path: Path) -> None:
     async def talk() -> int:
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET_NAME)
         writer.write(line("count", arguments={"upto": 60_000}))
@@ -209,7 +207,7 @@ def test_others_have_their_turn_while_rows_are_made(tmp_path: Path) -> None:
     assert with_server(tmp_path, talk) > 10
 
 
-def test_an_empty_list_and_one_that_breaks_off(tmp_path: Path) -> None:
+def test_empty_and_failing_listings_keep_the_connection_usable(tmp_path: Path) -> None:
     first, *pieces, last, again = answers(
         tmp_path,
         line("count", arguments={"upto": 0})
@@ -228,7 +226,7 @@ def test_a_large_request_is_read(tmp_path: Path) -> None:
     assert answer["result"] == {"got": {"text": text}}
 
 
-def test_a_bug_in_a_command_is_logged_and_costs_the_connection(
+def test_an_internal_error_is_logged_and_closes_the_connection(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert answers(tmp_path, line("fail") + line("refuse")) == []
@@ -250,7 +248,7 @@ def test_a_bug_in_a_command_is_logged_and_costs_the_connection(
         (line("refuse", arguments={"a": 1}), "bad-argument", "refuse takes no argument 'a'"),
     ],
 )
-def test_wrong_commands_are_answered_and_the_connection_goes_on(
+def test_an_invalid_command_gets_an_error_and_keeps_the_connection(
     tmp_path: Path, request_line: bytes, code: str, text: str
 ) -> None:
     first, second = answers(tmp_path, request_line + line("refuse"))
@@ -259,12 +257,12 @@ def test_wrong_commands_are_answered_and_the_connection_goes_on(
 
 
 @given(st.binary(max_size=60) | st.text(max_size=30).map(str.encode))
-def test_any_line_is_a_request_or_an_error(data: bytes) -> None:
+def test_arbitrary_lines_raise_only_management_errors(data: bytes) -> None:
     with suppress(ManagementError):
         assert isinstance(read_request(data + b"\n").command, str)
 
 
-def test_the_socket_is_the_users_alone_and_goes_with_the_server(tmp_path: Path) -> None:
+def test_the_socket_is_owner_only_and_is_removed_on_close(tmp_path: Path) -> None:
     async def look() -> int:
         return (tmp_path / SOCKET_NAME).stat().st_mode
 
@@ -280,14 +278,14 @@ def test_the_socket_of_a_killed_broker_is_replaced(tmp_path: Path) -> None:
     assert len(answers(tmp_path, line("refuse"))) == 1
 
 
-def test_a_folder_with_a_long_path_has_one_too(tmp_path: Path) -> None:
+def test_the_socket_works_in_a_directory_with_a_long_path(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
     assert len(answers(folder, line("refuse"))) == 1
     assert list(folder.iterdir()) == []
 
 
-def test_without_a_place_for_it_the_broker_goes_on(
+def test_a_failure_to_create_the_socket_is_logged_and_not_fatal(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def nothing() -> None:
@@ -300,7 +298,7 @@ def test_without_a_place_for_it_the_broker_goes_on(
     ]
 
 
-def test_a_server_that_closes_cancels_commands_and_hangs_up(tmp_path: Path) -> None:
+def test_closing_the_server_cancels_commands_and_disconnects_clients(tmp_path: Path) -> None:
     async def run() -> bytes:
         server = ControlServer(tmp_path, make_commands())
         await server.open()
@@ -320,7 +318,7 @@ def test_a_server_that_closes_cancels_commands_and_hangs_up(tmp_path: Path) -> N
     assert anyio.run(run) == b""
 
 
-def test_there_is_a_limit_to_clients(tmp_path: Path) -> None:
+def test_clients_beyond_the_limit_are_refused(tmp_path: Path) -> None:
     async def talk() -> bytes:
         pairs = [
             await asyncio.open_unix_connection(tmp_path / SOCKET_NAME) for _ in range(CLIENTS_MAX)

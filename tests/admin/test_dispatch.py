@@ -23,7 +23,7 @@ from amqbroker.management.listing import CONSUMERS
 
 
 class OtherNodes:
-    """Two nodes that hand each other what they call, a turn later."""
+    """A fake cluster that delivers control messages to its peer in the next turn."""
 
     def __init__(self, home):
         self.node_id = home
@@ -73,7 +73,7 @@ class Call:
 
 
 class Runner:
-    """Turns end by themselves."""
+    """A fake runner that flushes every dispatcher after each turn."""
 
     def __init__(self):
         self.loop = asyncio.get_running_loop()
@@ -88,7 +88,7 @@ class Runner:
 
 
 def slow_rows(count, made):
-    """Rows that each take a quarter of a slice. They say that they were made."""
+    """Yield rows that each take a quarter of a time slice, and record them in `made`."""
     for number in range(count):
         end = time.monotonic() + SLICE_S / 4
         while time.monotonic() < end:
@@ -98,8 +98,10 @@ def slow_rows(count, made):
 
 
 async def ask(others, runner, name, *further):
-    """What a node gets that asks for a command: each answer as a document, and whether more follow.
-    With no further number it asks as one that takes whole answers only."""
+    """Send a command as another node would, and return each response and its `more` flag.
+
+    Without `further`, the caller acts as a node that cannot receive partial responses.
+    """
     answers = []
     others.send_control = lambda _node, kind, body: answers.append((kind, Unpacker(body)))
     packer = Packer()
@@ -184,7 +186,7 @@ async def error_of_add_user(name):
     return caught.value
 
 
-def test_what_changes_definitions_goes_to_the_controller():
+def test_definition_changes_are_forwarded_to_the_controller():
     async def test():
         commands, done, _, _ = pair()
         assert await commands.run("add_user", {"name": "ann"}) == {}
@@ -213,7 +215,7 @@ def test_an_older_node_marks_a_retryable_error_by_its_text(error, retryable, mon
     assert asyncio.run(error_of_add_user("bad")).retryable == retryable
 
 
-def test_what_each_node_has_is_put_together():
+def test_results_from_all_nodes_are_merged():
     async def test():
         commands, _, _, _ = pair()
         rows = await commands.run("list_connections", {})
@@ -224,7 +226,7 @@ def test_what_each_node_has_is_put_together():
     asyncio.run(test())
 
 
-def test_what_is_about_one_node_goes_to_the_one_that_is_named():
+def test_a_node_command_runs_on_the_named_node():
     async def test():
         commands, done, _, _ = pair()
         for name, there in (("node-b", "b"), ("node-a", "a"), ("rabbit@localhost", "a")):
@@ -237,7 +239,7 @@ def test_what_is_about_one_node_goes_to_the_one_that_is_named():
     asyncio.run(test())
 
 
-def test_who_asked_a_node_that_goes_away_hears_so():
+def test_a_disconnected_node_causes_a_retryable_error():
     async def test():
         commands, _, others, runner = pair()
         others.other.send_control = lambda *_: True
@@ -257,7 +259,7 @@ def test_who_asked_a_node_that_goes_away_hears_so():
     asyncio.run(test())
 
 
-def test_a_long_list_for_another_node_lets_the_loop_go_on():
+def test_a_long_remote_listing_does_not_block_the_event_loop():
     async def test():
         commands, done, _, _ = pair()
         asked = [asyncio.ensure_future(commands.run("list_consumers", {})) for _ in range(3)]
@@ -265,7 +267,7 @@ def test_a_long_list_for_another_node_lets_the_loop_go_on():
         while not all(each.done() for each in asked):
             await asyncio.sleep(0)
             most, before = max(most, len(done) - before), len(done)
-        # However many ask, each round of the loop makes one slice.
+        # Each loop iteration runs one slice, regardless of the number of requests.
         assert most <= 4
         for each in asked:
             assert [row[0] for row in each.result().rows] == [*range(9), *range(40)]
@@ -273,7 +275,7 @@ def test_a_long_list_for_another_node_lets_the_loop_go_on():
     asyncio.run(test())
 
 
-def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them():
+def test_a_remote_listing_pauses_while_the_connection_is_congested():
     async def test():
         commands, done, others, _ = pair()
         others.other.bytes_under_way = IN_FLIGHT_BYTES_MAX + 1
@@ -287,7 +289,7 @@ def test_no_rows_are_made_while_much_is_on_the_way_to_the_node_that_wants_them()
     asyncio.run(test())
 
 
-def test_a_list_that_fails_half_way_ends_with_the_error():
+def test_a_listing_that_fails_midway_ends_with_the_error():
     async def test():
         _, _, others, runner = pair()
         *parts, last = await ask(others, runner, "list_channels", ACCEPTS_PARTS)
@@ -300,7 +302,7 @@ def test_a_list_that_fails_half_way_ends_with_the_error():
     asyncio.run(test())
 
 
-def test_a_node_that_takes_whole_answers_only_gets_one():
+def test_a_node_without_partial_responses_gets_a_single_response():
     async def test():
         _, _, others, runner = pair()
         ((answer, more),) = await ask(others, runner, "list_consumers")
@@ -311,7 +313,7 @@ def test_a_node_that_takes_whole_answers_only_gets_one():
     asyncio.run(test())
 
 
-def test_a_node_that_starts_again_numbers_its_questions_anew():
+def test_request_ids_differ_after_a_node_restarts():
     async def add_user(name: str):
         return {}
 
@@ -333,7 +335,7 @@ def test_a_node_that_starts_again_numbers_its_questions_anew():
     asyncio.run(test())
 
 
-def test_a_queue_is_declared_on_the_node_that_was_asked_or_on_the_one_that_is_named():
+def test_a_queue_is_declared_on_the_named_node_or_else_the_local_one():
     async def test():
         commands, done, others, _ = pair()
         await commands.run("declare_queue", {"name": "q"})
@@ -350,7 +352,7 @@ def test_a_queue_is_declared_on_the_node_that_was_asked_or_on_the_one_that_is_na
     asyncio.run(test())
 
 
-def test_an_earlier_version_is_not_asked_for_what_it_refuses():
+def test_an_older_node_is_not_sent_arguments_that_it_would_refuse():
     async def test():
         commands, _, others, _ = pair()
         calls = []
@@ -364,7 +366,7 @@ def test_an_earlier_version_is_not_asked_for_what_it_refuses():
     asyncio.run(test())
 
 
-def test_consumers_of_an_earlier_version_are_listed_without_the_columns_that_it_refuses():
+def test_columns_that_an_older_node_lacks_are_listed_as_none():
     async def test():
         _, _, others, runner = pair()
         found, columns = Commands(), ["name", "idle_reason", "messages"]
@@ -424,7 +426,7 @@ def test_a_0_4_node_receives_a_later_argument_only_if_it_is_essential():
 
 
 @pytest.mark.parametrize(("limit", "closed"), [(1, 1), (2, 2), (3, 3), (5, 4)])
-def test_a_limit_counts_across_the_cluster(limit, closed):
+def test_the_limit_of_close_all_connections_is_cluster_wide(limit, closed):
     async def test():
         return await pair()[0].run("close_all_connections", {"limit": limit})
 

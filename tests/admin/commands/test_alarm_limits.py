@@ -33,7 +33,7 @@ def result(client: ControlClient, command: str, **arguments: object) -> dict[str
         ("set_disk_free_limit", "disk", "free_limit", "1000000GiB", "1000b", "low on disk"),
     ],
 )
-def test_a_limit_counts_at_once(
+def test_a_new_alarm_limit_applies_immediately(
     client: ControlClient, command: str, section: str, key: str, tight: str, loose: str, reason: str
 ) -> None:
     for limit, alarm in ((tight, reason), (loose, "")):
@@ -44,7 +44,7 @@ def test_a_limit_counts_at_once(
     assert settings[key] in (1.0, 1000)
 
 
-def test_what_is_no_limit_changes_nothing(client: ControlClient) -> None:
+def test_an_invalid_alarm_limit_is_refused(client: ControlClient) -> None:
     before = result(client, "status")["disk_free_limit_bytes"]
     error = client.ask("set_disk_free_limit", {"limit": "much"})["error"]
     assert isinstance(error, dict)

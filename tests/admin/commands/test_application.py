@@ -43,7 +43,7 @@ def start_app(process: BrokerProcess) -> None:
     wait_until(lambda: runs(process) is True, "the broker serves again", START_S)
 
 
-def test_it_is_a_whole_restart_but_for_the_process(tmp_path: Path) -> None:
+def test_stop_app_and_start_app_restart_the_broker_in_the_same_process(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     with broker_process(tmp_path / "data", listeners=[address]) as process:
         peer = process.connect()
@@ -65,7 +65,7 @@ def test_it_is_a_whole_restart_but_for_the_process(tmp_path: Path) -> None:
         assert not channel.queue_exists("passing")
 
 
-def test_a_stopped_broker_knows_few_commands(tmp_path: Path) -> None:
+def test_a_stopped_broker_refuses_queue_commands_and_keeps_its_lock(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         stop_app(process)
         error = ask(process, "list_queues")["error"]
@@ -84,14 +84,14 @@ def test_a_stopped_broker_knows_few_commands(tmp_path: Path) -> None:
         assert process.wait() == 0
 
 
-def test_signals_end_a_stopped_broker(tmp_path: Path) -> None:
+def test_a_stopped_broker_exits_cleanly_on_a_signal(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         stop_app(process)
         process.send_signal(signal.SIGHUP)
         assert process.stop() == 0
 
 
-def test_a_start_that_fails_can_be_tried_again(tmp_path: Path) -> None:
+def test_a_failed_start_app_can_be_retried(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     with broker_process(tmp_path / "data", listeners=[address]) as process:
         stop_app(process)
@@ -105,7 +105,7 @@ def test_a_start_that_fails_can_be_tried_again(tmp_path: Path) -> None:
         process.connect()
 
 
-def test_the_configuration_is_read_again(tmp_path: Path) -> None:
+def test_start_app_rereads_the_configuration(tmp_path: Path) -> None:
     file = tmp_path / "amqbroker.yaml"
     write(file, heartbeat_s=7)
     arguments = ("--config", str(file))

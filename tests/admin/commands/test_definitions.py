@@ -37,14 +37,14 @@ DOCUMENT: dict[str, object] = {
 
 
 def exported(process: BrokerProcess) -> dict[str, list[object]]:
-    """The lists of an export."""
+    """Return the exported definitions by section."""
     found: dict[str, list[object]] = {}
     for section, item in rows(process, "export_definitions"):
         found.setdefault(str(section), []).append(item)
     return found
 
 
-def test_what_was_imported_outlives_a_crash_and_can_be_exported(tmp_path: Path) -> None:
+def test_imported_definitions_survive_a_crash_and_are_exported(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         answer = ask(process, "import_definitions", definitions=DOCUMENT)
         note = "queues[0]: argument x-what of queue 'q' in vhost 'v' is stored but has no effect"
@@ -65,7 +65,7 @@ def test_what_was_imported_outlives_a_crash_and_can_be_exported(tmp_path: Path) 
         assert ANN | {"limits": {}} in found["users"]
 
 
-def test_a_document_with_mistakes_changes_nothing(tmp_path: Path) -> None:
+def test_an_invalid_document_imports_nothing(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         queues = [
             {"name": f"q{number}", "vhost": "/", "arguments": {"x-max-length": -1}}
@@ -81,7 +81,7 @@ def test_a_document_with_mistakes_changes_nothing(tmp_path: Path) -> None:
         assert rows(process, "list_queues", vhost="/") == []
 
 
-def test_a_strict_import_loses_nothing(tmp_path: Path) -> None:
+def test_a_strict_import_is_refused_if_retention_would_differ(tmp_path: Path) -> None:
     value = {"pattern": ".*", "definition": {"dead-letter-exchange": "d", "max-length": 9}}
     policy = {"vhost": "/", "component": "operator_policy", "name": "limits", "value": value}
     document = {"queues": [{"name": "once", "vhost": "/"}], "parameters": [policy]}
@@ -99,7 +99,7 @@ def test_a_strict_import_loses_nothing(tmp_path: Path) -> None:
         process.expect_log(f"WARNING .* definitions: {re.escape(loss)}")
 
 
-def test_every_start_imports_the_file_that_the_configuration_names(tmp_path: Path) -> None:
+def test_the_configured_definitions_file_is_imported_at_every_start(tmp_path: Path) -> None:
     file = tmp_path / "definitions.json"
     file.write_text(json.dumps(DOCUMENT))
     for _ in range(2):
@@ -114,7 +114,7 @@ def test_every_start_imports_the_file_that_the_configuration_names(tmp_path: Pat
 
 
 def test_configured_definitions_replace_the_default_user(tmp_path: Path) -> None:
-    """Neither `guest` nor `/` is made beside them."""
+    """Neither the user `guest` nor the virtual host `/` is created."""
     file, data = tmp_path / "definitions.json", tmp_path / "data"
     file.write_text('{"queues": [{"name": "q", "vhost": "/"}]}')
     with broker_process(data, definitions={"file": str(file)}) as process:
@@ -131,14 +131,14 @@ def test_configured_definitions_replace_the_default_user(tmp_path: Path) -> None
         process.expect_log("WARNING .* no users exist")
 
 
-def test_a_start_that_failed_does_not_count_as_the_first(tmp_path: Path) -> None:
+def test_the_default_user_is_created_after_a_failed_first_start(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data", definitions={"file": "/nowhere"}) as process:
         assert process.wait() == 2
     with broker_process(tmp_path / "data") as process:
         process.connect()
 
 
-def test_clients_are_served_while_much_is_imported(tmp_path: Path) -> None:
+def test_clients_are_served_during_a_large_import(tmp_path: Path) -> None:
     queues = [{"name": f"q{number}", "vhost": "/"} for number in range(20_000)]
     with broker_process(tmp_path / "data") as process:
         ch = process.channel()
@@ -169,7 +169,9 @@ def test_clients_are_served_while_much_is_imported(tmp_path: Path) -> None:
     ("text", "what"),
     [(None, "cannot be read: No such file"), ("{", "invalid JSON: "), ("[]", "object")],
 )
-def test_a_file_that_is_no_definitions(tmp_path: Path, text: str | None, what: str) -> None:
+def test_an_unreadable_or_invalid_definitions_file_is_refused(
+    tmp_path: Path, text: str | None, what: str
+) -> None:
     file = tmp_path / "file"
     if text is not None:
         file.write_text(text)
@@ -177,7 +179,7 @@ def test_a_file_that_is_no_definitions(tmp_path: Path, text: str | None, what: s
         import_file(core(MemoryNode().node), str(file))
 
 
-def test_what_is_read_is_what_was_written(tmp_path: Path) -> None:
+def test_utf_16_definitions_are_read_and_long_reports_are_truncated(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text('{"é": 1}', encoding="utf-16")
     assert read_definitions(str(file)) == {"é": 1}

@@ -33,7 +33,7 @@ def management(ports):
     return {"listeners": [f"127.0.0.1:{ports[0]}"], "metrics_listeners": [f"127.0.0.1:{ports[1]}"]}
 
 
-def test_a_node_that_takes_no_clients_is_live_but_not_ready(ports, management):
+def test_a_drained_or_suspended_node_is_live_but_not_ready(ports, management):
     with testing.broker(management=management) as running:
         folder = running.config.data_dir
         for command, undo, reason in (

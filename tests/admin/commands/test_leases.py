@@ -26,12 +26,12 @@ def process(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def lease(process: BrokerProcess, **more: object) -> list[list[object]]:
-    """Messages, each with its token at its end."""
+    """Lease messages and return their rows. The last column is the token."""
     return rows(process, "lease_messages", **QUEUE, **{"return_after_s": 60, **more})
 
 
 def settle(process: BrokerProcess, outcome: str, *tokens: object) -> object:
-    """How many were settled, and which were not out."""
+    """Settle messages, and return the number settled and the unknown tokens."""
     return ask(process, "settle_messages", **QUEUE, tokens=list(tokens), outcome=outcome)["result"]
 
 
@@ -49,7 +49,7 @@ def test_messages_are_settled_by_their_tokens(process: BrokerProcess) -> None:
     assert rows(process, "list_queues", columns=["messages"]) == [[1]]
 
 
-def test_a_token_holds_for_its_queue_only(process: BrokerProcess) -> None:
+def test_a_token_is_valid_only_for_its_queue(process: BrokerProcess) -> None:
     process.channel().declare_queue("other")
     publish(process, "q", b"1")
     ((*_, token),) = lease(process)
@@ -61,7 +61,7 @@ def test_a_token_holds_for_its_queue_only(process: BrokerProcess) -> None:
     assert settle(process, "ack", token) == {"settled": 1, "unknown": []}
 
 
-def test_messages_on_disk_come_to_who_does_not_wait(process: BrokerProcess) -> None:
+def test_a_lease_without_a_wait_returns_paged_out_messages(process: BrokerProcess) -> None:
     ch = process.channel()
     ch.confirm()
     for number in range(3000):
@@ -87,14 +87,14 @@ def test_messages_on_disk_come_to_who_does_not_wait(process: BrokerProcess) -> N
         ),
     ],
 )
-def test_what_cannot_be_is_said(
+def test_invalid_lease_arguments_are_refused(
     process: BrokerProcess, wrong: dict[str, object], text: str
 ) -> None:
     answer = ask(process, "lease_messages", **QUEUE, **{"return_after_s": 60, **wrong})
     assert error_of(answer) == ("bad-argument", text)
 
 
-def test_outcomes_and_queues_that_are_not_there(process: BrokerProcess) -> None:
+def test_invalid_settlements_and_unknown_queues_are_refused(process: BrokerProcess) -> None:
     answer = ask(process, "settle_messages", **QUEUE, tokens=["a"], outcome="eat")
     assert error_of(answer) == ("bad-argument", "outcome must be one of ack, requeue, reject")
     answer = ask(process, "settle_messages", **QUEUE, tokens=[], outcome="ack")
@@ -103,7 +103,7 @@ def test_outcomes_and_queues_that_are_not_there(process: BrokerProcess) -> None:
     assert error_of(answer) == ("not-found", "there is no queue 'none' in vhost '/'")
 
 
-def test_any_node_of_a_cluster_lends_and_settles() -> None:
+def test_any_cluster_node_can_lease_and_settle_messages() -> None:
     with cluster(nodes=2) as nodes:
         folders = [Path(str(settings["data_dir"])) for settings in nodes._settings]
 
@@ -121,7 +121,7 @@ def test_any_node_of_a_cluster_lends_and_settles() -> None:
             ((*_, token),) = run(node, "lease_messages", return_after_s=60, wait_s=9)
             settled = run(1 - node, "settle_messages", tokens=[token], outcome="ack")
             assert settled == [[{"settled": 1, "unknown": []}]]
-            # Whoever waits for a queue of another node can be sent away.
+            # A lease that waits on another node's queue can be cancelled.
             with ThreadPoolExecutor() as pool:
                 name = f"wait {node}"
                 waits = pool.submit(

@@ -1,4 +1,4 @@
-"""Where messages went, as the API, the findings and the metrics report it."""
+"""Message ledgers in the HTTP API, the findings and the metrics."""
 
 from urllib.request import urlopen
 
@@ -49,7 +49,7 @@ def test_an_exchange_counts_unroutable_messages(api):
     assert (listed["amq.topic"], listed["amq.direct"]) == (3, 0)
 
 
-def test_drops_that_nobody_configured_need_attention(api):
+def test_unintended_drops_are_reported_as_findings(api):
     found = api.get("attention")["findings"]
     rows = {(each["kind"], each["name"], each["count"], each["reason"]) for each in found}
     assert ("unroutable", "amq.topic", 3, "order.paid") in rows

@@ -15,7 +15,7 @@ from tests.support.auth.certificates import LOOPS, Authority, Running, running
 
 @pytest.fixture(params=LOOPS)
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]:
-    """One that has its data in the folder `data`."""
+    """A running broker whose data directory is `data`."""
     settings = {} if request.param == "uvloop" else {"data_dir": str(tmp_path / "data")}
     tls = Authority(tmp_path).tls()
     with running(request.param, tmp_path, tls=tls, **settings) as started:
@@ -24,7 +24,7 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]:
 
 @pytest.fixture
 def control(broker: Running, tmp_path: Path) -> Iterator[ControlClient]:
-    """Its control socket."""
+    """A client of the broker's control socket."""
     with ControlClient(tmp_path / "data", 10) as client:
         yield client
 
@@ -41,7 +41,9 @@ def connected(broker: Running) -> pika.BlockingConnection:
     return pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", broker.port))
 
 
-def test_nobody_stays_while_a_broker_is_drained(broker: Running, control: ControlClient) -> None:
+def test_drain_closes_connections_and_listeners_until_revive(
+    broker: Running, control: ControlClient
+) -> None:
     ports = (broker.port, broker.tls_port)
     client = connected(broker)
     listening = control.ask("status", {})["result"]["listeners"]
@@ -60,7 +62,7 @@ def test_nobody_stays_while_a_broker_is_drained(broker: Running, control: Contro
     connected(broker).close()
 
 
-def test_a_port_that_was_taken_meanwhile_is_named(broker: Running, control: ControlClient) -> None:
+def test_revive_reports_a_port_that_is_in_use(broker: Running, control: ControlClient) -> None:
     control.ask("drain", {})
     with socket.create_server(("127.0.0.1", broker.port)):
         error = control.ask("revive", {})["error"]
@@ -71,7 +73,7 @@ def test_a_port_that_was_taken_meanwhile_is_named(broker: Running, control: Cont
     assert is_open(broker.port)
 
 
-def test_listeners_are_suspended_alone(broker: Running, control: ControlClient) -> None:
+def test_suspend_listeners_keeps_open_connections(broker: Running, control: ControlClient) -> None:
     with connected(broker) as client:
         for _ in range(2):
             assert control.ask("suspend_listeners", {})["result"] == {}

@@ -27,7 +27,7 @@ def process(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def fill_with_dead(ch: Channel, count: int, size: int = 1) -> list[bytes]:
-    """Messages that died in `work`."""
+    """Dead-letter `count` messages from `work` to `dead`, and return their bodies."""
     bodies = [b"%d" % number + b"." * size for number in range(count)]
     ch.declare_queue("work", durable=True, arguments=DEAD)
     ch.declare_queue("dead", durable=True)
@@ -42,7 +42,7 @@ def ready(ch: Channel, queue: str) -> int:
 
 
 def take_all(ch: Channel, queue: str) -> list[bytes]:
-    """The messages of a queue, which are then gone."""
+    """Consume all messages of a queue, and return their bodies."""
     count = ready(ch, queue)
     ch.consume(queue, queue, no_ack=True)
     return [ch.expect_delivery(tag=queue).body for _ in range(count)]
@@ -56,7 +56,7 @@ def states(process: BrokerProcess) -> list[object]:
     return [(row[1], row[3]) for row in rows(process, "list_moves")]
 
 
-def test_dead_letters_return_also_from_disk(process: BrokerProcess) -> None:
+def test_paged_out_dead_letters_move_back_to_their_original_queue(process: BrokerProcess) -> None:
     ch = process.channel()
     bodies = fill_with_dead(ch, 3000, 1000)
     assert move(process, count=10) == {"messages": 10, "skipped": 0, "dropped": 0, "warning": ""}
@@ -65,7 +65,7 @@ def test_dead_letters_return_also_from_disk(process: BrokerProcess) -> None:
     assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, ""]]
 
 
-def test_a_move_in_the_background_keeps_its_rate_and_is_cancelled(process: BrokerProcess) -> None:
+def test_a_background_move_is_rate_limited_and_can_be_cancelled(process: BrokerProcess) -> None:
     ch = process.channel()
     fill_with_dead(ch, 100)
     assert move(process, rate=20, wait=False)["messages"] == 0
@@ -82,7 +82,7 @@ def test_a_move_in_the_background_keeps_its_rate_and_is_cancelled(process: Broke
     assert ready(ch, "dead") == 100 - moved  # type: ignore[operator]
 
 
-def test_a_move_waits_for_room(process: BrokerProcess) -> None:
+def test_a_background_move_waits_while_the_destination_is_full(process: BrokerProcess) -> None:
     ch = process.channel()
     fill_with_dead(ch, 3)
     ch.declare_queue("full", arguments=FULL)
@@ -111,7 +111,7 @@ def test_a_move_waits_for_room(process: BrokerProcess) -> None:
         ({"user": "nobody"}, "no-such-user", "nobody"),
     ],
 )
-def test_moves_that_cannot_be(
+def test_an_invalid_move_is_refused(
     process: BrokerProcess, arguments: dict[str, object], code: str, why: str
 ) -> None:
     process.channel().declare_queue("dead")
@@ -121,7 +121,7 @@ def test_moves_that_cannot_be(
     assert why in str(refusal[1])
 
 
-def test_a_broker_that_is_killed_has_each_message_in_one_of_the_queues(tmp_path: Path) -> None:
+def test_a_crash_during_a_move_loses_no_message(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         bodies = fill_with_dead(process.channel(), 5_000)
         move(process, wait=False)
@@ -136,7 +136,7 @@ def test_a_broker_that_is_killed_has_each_message_in_one_of_the_queues(tmp_path:
         assert len(left) + len(back) <= 5_100
 
 
-def test_a_stop_does_not_wait_for_a_slow_move(process: BrokerProcess) -> None:
+def test_shutdown_does_not_wait_for_a_slow_move(process: BrokerProcess) -> None:
     fill_with_dead(process.channel(), 10)
     move(process, rate=1, wait=False)
     process.drop_clients()

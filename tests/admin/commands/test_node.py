@@ -33,7 +33,7 @@ PERSISTENT = amqp.Basic.Properties(delivery_mode=2)
 
 
 class ControlledNode:
-    """A node without connections, and its commands."""
+    """A node without client connections, and its control commands."""
 
     def __init__(self, path: Path) -> None:
         self.folder: DataDirectory = open_data_directory(path)
@@ -44,13 +44,13 @@ class ControlledNode:
         )
 
     async def run(self, name: str, **arguments: object) -> Result:
-        """Carry out a command."""
+        """Run a command."""
         result = await self.admin.commands.run(name, arguments)
         assert isinstance(result, dict)
         return result
 
     def ask(self, name: str, **arguments: object) -> Result:
-        """Carry out a command, from outside."""
+        """Run a command from synchronous code."""
 
         async def run() -> Result:
             return await self.run(name, **arguments)
@@ -65,7 +65,7 @@ def node(tmp_path: Path) -> Iterator[ControlledNode]:
     made.folder.close()
 
 
-def test_ping_says_who_answers(node: ControlledNode) -> None:
+def test_ping_reports_the_product_version_and_commands(node: ControlledNode) -> None:
     assert node.ask("ping")["running"] is False
     node.node.start_serving(0)
     assert node.ask("ping") == {
@@ -78,7 +78,7 @@ def test_ping_says_who_answers(node: ControlledNode) -> None:
     }
 
 
-def test_the_page_has_every_command(tmp_path: Path) -> None:
+def test_the_protocol_page_documents_every_command(tmp_path: Path) -> None:
     with broker(data_dir=str(tmp_path / "data")), ControlClient(tmp_path / "data") as client:
         answer = client.ask("ping", {})["result"]
     assert isinstance(answer, dict)
@@ -89,7 +89,7 @@ def test_the_page_has_every_command(tmp_path: Path) -> None:
     assert sorted(found) == sorted(of_a_process.union(answer["commands"]))
 
 
-def test_status_of_an_idle_node(node: ControlledNode, tmp_path: Path) -> None:
+def test_status_reports_zero_counts_on_an_idle_node(node: ControlledNode, tmp_path: Path) -> None:
     answer = node.ask("status")
     assert answer["version"] == __version__
     assert answer["pid"] == os.getpid()
@@ -108,18 +108,18 @@ def test_status_says_how_to_end_an_alarm(node: ControlledNode) -> None:
     assert str(node.ask("status")["alarm_advice"]).startswith("To end this, consume messages")
 
 
-def test_a_stop_is_begun(node: ControlledNode) -> None:
+def test_the_shutdown_command_requests_a_stop(node: ControlledNode) -> None:
     assert (node.ask("shutdown"), node.stopped) == ({}, [True])
 
 
 def error_of(node: ControlledNode, name: str, **arguments: object) -> tuple[str, str]:
-    """The error that must be the answer."""
+    """Run a command that must fail, and return the error's code and text."""
     with pytest.raises(ManagementError) as caught:
         node.ask(name, **arguments)
     return caught.value.code, caught.value.text
 
 
-def test_a_broken_journal_is_not_backed_up(node: ControlledNode, tmp_path: Path) -> None:
+def test_a_backup_is_refused_after_a_journal_failure(node: ControlledNode, tmp_path: Path) -> None:
     node.node.journal_failed("cannot sync it")
     code, text = error_of(node, "backup", destination=str(tmp_path / "copy"))
     assert code == "refused"
@@ -127,7 +127,7 @@ def test_a_broken_journal_is_not_backed_up(node: ControlledNode, tmp_path: Path)
     assert not (tmp_path / "copy").exists()
 
 
-def test_a_backup_that_cannot_be_written_says_why(node: ControlledNode, tmp_path: Path) -> None:
+def test_a_backup_reports_an_unwritable_destination(node: ControlledNode, tmp_path: Path) -> None:
     code, text = error_of(node, "backup", destination=str(tmp_path / "a" / "b"))
     assert code == "failed"
     assert text == f"cannot create {tmp_path}/a/b.partial: No such file or directory"
@@ -166,18 +166,18 @@ def test_a_backup_can_be_cancelled(
     assert os.listdir(tmp_path) == ["data"]
 
 
-# A broker that serves.
+# Commands on a broker process.
 
 
 def ask(process: BrokerProcess, command: str, **arguments: str) -> Result:
-    """The result of a command."""
+    """Run a command, and return its result."""
     with ControlClient(process.data_dir, 15) as client:
         result = client.ask(command, arguments)["result"]
     assert isinstance(result, dict)
     return result
 
 
-def test_status_counts_what_a_broker_has(tmp_path: Path) -> None:
+def test_status_counts_connections_queues_messages_and_memory(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         ch = process.channel()
         ch.declare_queue("a")
@@ -201,7 +201,7 @@ def test_status_counts_what_a_broker_has(tmp_path: Path) -> None:
 
 
 class Load:
-    """Publishes numbered messages, and keeps a second queue busy so that journal files go."""
+    """Publishes numbered messages, and churns a second queue so that journal files are deleted."""
 
     def __init__(self, process: BrokerProcess) -> None:
         self.confirmed = 0
@@ -229,21 +229,21 @@ class Load:
             self.confirmed = published
 
     def end(self) -> int:
-        """How many were published, all of them confirmed."""
+        """Stop publishing, and return the number of confirmed messages."""
         self._stop.set()
         self._thread.join(15)
         return self.confirmed
 
 
 def numbers(path: Path) -> list[int]:
-    """What a broker on this folder has, in its order. The folder is sound before."""
+    """Check that a data directory is intact, and return its message numbers in order."""
     report = inspect_directory(RealDisk(path))
     assert [str(problem) for problem in report.problems] == []
     with broker_process(path) as process:
         return [int(body[:8]) for body in process.channel().get_bodies("kept")]
 
 
-def test_a_backup_under_load_has_all_that_was_confirmed_before(tmp_path: Path) -> None:
+def test_a_backup_under_load_contains_every_earlier_confirmed_message(tmp_path: Path) -> None:
     settings = {
         "store": {"journal_file_size_bytes": 65_536},
         "memory": {"queue_bytes_max": 1_048_576},
@@ -260,7 +260,7 @@ def test_a_backup_under_load_has_all_that_was_confirmed_before(tmp_path: Path) -
             assert result["destination"] == str(copy)
             backups.append((copy, before, load.confirmed))
         published = load.end()
-        # It still confirms, delivers, and gives disk back.
+        # The broker still confirms, delivers and reclaims disk space.
         names = os.listdir(process.data_dir)
         assert sum(name.startswith("journal-") for name in names) < 12
         assert process.stop() == 0
@@ -273,7 +273,7 @@ def test_a_backup_under_load_has_all_that_was_confirmed_before(tmp_path: Path) -
     assert numbers(tmp_path / "data") == list(range(published))
 
 
-def test_a_broker_that_stops_ends_a_backup_and_leaves_nothing_of_it(
+def test_shutdown_aborts_a_backup_and_removes_its_partial_copy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def copy_for_ever(backup: Backup) -> bool:

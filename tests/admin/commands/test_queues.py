@@ -19,7 +19,7 @@ def process(tmp_path: Path) -> Iterator[BrokerProcess]:
         yield made
 
 
-def test_what_clients_made_is_listed(process: BrokerProcess) -> None:
+def test_list_commands_show_the_objects_that_clients_created(process: BrokerProcess) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
     ch.bind("q", "amq.topic", "a.*")
@@ -35,7 +35,7 @@ def test_what_clients_made_is_listed(process: BrokerProcess) -> None:
     assert str(text).startswith("queues have no column 'size'")
 
 
-def test_a_queue_that_was_deleted_stays_deleted(process: BrokerProcess, tmp_path: Path) -> None:
+def test_delete_queue_survives_a_crash(process: BrokerProcess, tmp_path: Path) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
@@ -49,7 +49,7 @@ def test_a_queue_that_was_deleted_stays_deleted(process: BrokerProcess, tmp_path
         assert rows(again, "list_queues") == []
 
 
-def test_a_connection_is_told_why_it_ends(process: BrokerProcess) -> None:
+def test_close_connection_sends_the_reason_to_the_client(process: BrokerProcess) -> None:
     peer = process.connect()
     ((pid,),) = rows(process, "list_connections", columns=["pid"])
     ask(process, "close_connection", connection=pid, reason="moving node")
@@ -60,7 +60,7 @@ def test_a_connection_is_told_why_it_ends(process: BrokerProcess) -> None:
     assert other.expect(amqp.Connection.Close).reply_code == 320
 
 
-def test_a_confirmed_publish_outlives_a_crash(process: BrokerProcess, tmp_path: Path) -> None:
+def test_a_confirmed_publish_survives_a_crash(process: BrokerProcess, tmp_path: Path) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
     properties = {"delivery_mode": 2, "headers": {"n": 1}}
@@ -74,7 +74,7 @@ def test_a_confirmed_publish_outlives_a_crash(process: BrokerProcess, tmp_path: 
     assert message.body == b"kept\xff"
 
 
-def test_publishes_that_go_nowhere(process: BrokerProcess) -> None:
+def test_publish_reports_unroutable_and_invalid_messages(process: BrokerProcess) -> None:
     assert publish(process, "nothing", b"m")["result"] == {"routed": False, "confirmed": False}
     assert error_of(publish(process, "q", b"m", properties={"color": "red"})) == (
         "bad-argument",
@@ -84,7 +84,7 @@ def test_publishes_that_go_nowhere(process: BrokerProcess) -> None:
     assert error_of(ask(process, "publish", **arguments))[0] == "bad-argument"
 
 
-def test_get_and_peek_reach_what_is_on_disk(process: BrokerProcess) -> None:
+def test_get_and_peek_read_paged_out_messages(process: BrokerProcess) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
     bodies = [f"{number:06d}".encode() + b"x" * 2000 for number in range(3000)]
@@ -113,7 +113,7 @@ def test_get_and_peek_reach_what_is_on_disk(process: BrokerProcess) -> None:
     )
 
 
-def test_a_long_list_keeps_nobody_waiting(process: BrokerProcess) -> None:
+def test_list_queues_returns_thousands_of_rows(process: BrokerProcess) -> None:
     ch = process.channel()
     for number in range(3000):
         ch.send(amqp.Queue.Declare(queue=f"q{number}", nowait=True))

@@ -27,18 +27,18 @@ Settings = dict[str, object]
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
-    """Who issues certificates."""
+    """A certificate authority."""
     return Authority(tmp_path)
 
 
 def write(file: Path, **settings: object) -> None:
-    """A configuration file."""
+    """Write a configuration file."""
     file.write_text(json.dumps({"listeners": ["127.0.0.1:0"]} | settings))
 
 
 @contextmanager
 def started(tmp_path: Path, **settings: object) -> Iterator[tuple[BrokerProcess, Path]]:
-    """A broker with a configuration file."""
+    """Start a broker process, and yield it with the path of its configuration file."""
     file = tmp_path / "amqbroker.yaml"
     write(file, **settings)
     with broker_process(tmp_path / "data", arguments=("--config", str(file))) as process:
@@ -46,19 +46,19 @@ def started(tmp_path: Path, **settings: object) -> Iterator[tuple[BrokerProcess,
 
 
 def reload(process: BrokerProcess) -> object:
-    """The result of the command."""
+    """Run `reload`, and return its result."""
     answer = ask(process, "reload")
     assert "result" in answer, answer
     return answer["result"]
 
 
 def is_quiet(process: BrokerProcess) -> bool:
-    """Whether only warnings are logged."""
+    """Return whether the log level is `warning`."""
     environment = ask(process, "environment")["result"]
     return environment["log"]["level"] == "warning"  # type: ignore[index, no-any-return]
 
 
-def test_limits_hold_for_connections_that_come(tmp_path: Path) -> None:
+def test_reloaded_limits_apply_to_new_connections(tmp_path: Path) -> None:
     with started(tmp_path, limits={"heartbeat_s": 7}) as (process, file):
         write(file, limits={"heartbeat_s": 9, "frame_max": 8192}, memory={"high_watermark": 0.5})
         assert reload(process) == {
@@ -77,7 +77,7 @@ def test_limits_hold_for_connections_that_come(tmp_path: Path) -> None:
         process.expect_log("configuration reloaded: nothing has changed")
 
 
-def test_users_and_virtual_hosts_come_and_go(tmp_path: Path) -> None:
+def test_reload_adds_and_removes_users_and_virtual_hosts(tmp_path: Path) -> None:
     everything = {"configure": ".*", "write": ".*", "read": ".*"}
     ann = {"name": "ann", "password": "a", "permissions": {"/": everything}}
     with started(tmp_path, users=[ann], vhosts=[{"name": "/"}]) as (process, file):
@@ -92,12 +92,12 @@ def test_users_and_virtual_hosts_come_and_go(tmp_path: Path) -> None:
         assert rows(process, "list_users") == [["bob", []]]
 
 
-def test_what_needs_a_restart_is_named(tmp_path: Path) -> None:
+def test_reload_reports_the_settings_that_need_a_restart(tmp_path: Path) -> None:
     with started(tmp_path) as (process, file):
         settings: Settings = {"store": {"settle_delay_ms": 9}, "data_dir": "/elsewhere"}
         write(file, listeners=["127.0.0.1:1"], **settings)
         restart = ["listeners", "store.settle_delay_ms"]
-        # The environment names the folder, and wins.
+        # The environment variable overrides the file's `data_dir`.
         assert reload(process) == {"changed": [], "needs_restart": restart}
         process.expect_log(f"WARNING .* changed settings that need a restart: {', '.join(restart)}")
         environment = ask(process, "environment")["result"]
@@ -105,7 +105,7 @@ def test_what_needs_a_restart_is_named(tmp_path: Path) -> None:
         process.channel()
 
 
-def test_a_broken_file_changes_nothing_and_says_why(tmp_path: Path) -> None:
+def test_reload_rejects_an_invalid_file_and_keeps_the_old_settings(tmp_path: Path) -> None:
     with started(tmp_path) as (process, file):
         write(file, limits={"heartbeat_s": "x"}, log={"level": "debug"})
         code, text = error_of(ask(process, "reload"))
@@ -122,7 +122,7 @@ def test_a_broken_file_changes_nothing_and_says_why(tmp_path: Path) -> None:
         assert environment["log"]["level"] == "info"  # type: ignore[index]
 
 
-def test_the_log_changes_at_once(tmp_path: Path) -> None:
+def test_the_log_level_and_format_change_without_a_restart(tmp_path: Path) -> None:
     with started(tmp_path) as (process, file):
         write(file, log={"format": "json", "level": "warning"})
         process.send_signal(signal.SIGHUP)
@@ -140,7 +140,9 @@ def test_the_log_changes_at_once(tmp_path: Path) -> None:
         )
 
 
-def test_certificates_of_other_settings(authority: Authority, tmp_path: Path) -> None:
+def test_reload_switches_to_newly_configured_certificates(
+    authority: Authority, tmp_path: Path
+) -> None:
     certificate, key = authority.issue("broker")
     listeners: Settings = {"tls_listeners": ["127.0.0.1:0"]}
     with started(tmp_path, tls={"certificate": certificate, "key": key}, **listeners) as (
@@ -178,7 +180,7 @@ def test_a_configuration_from_a_pipe_is_read_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("timeout_ms", [0, 60_000])
-def test_a_consumer_timeout_holds_for_consumers_that_are_there(
+def test_the_consumer_timeout_can_be_reloaded_with_active_consumers(
     tmp_path: Path, timeout_ms: int
 ) -> None:
     with started(tmp_path, limits={"consumer_timeout_ms": 100_000}) as (process, file):
@@ -194,7 +196,7 @@ def test_a_consumer_timeout_holds_for_consumers_that_are_there(
 
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
-# Another value for every setting.
+# A non-default value for every setting.
 OTHERS: Settings = {
     "listeners": ["127.0.0.3:0"],
     "tls_listeners": ["127.0.0.3:0"],
@@ -310,7 +312,7 @@ OTHERS: Settings = {
     "management.tls_listeners": ["127.0.0.3:0"],
     "management.metrics_listeners": ["127.0.0.3:0"],
 }
-# The certificates' files are tried above.
+# Settings that name certificate files, which are tested above.
 FILES = (
     *("tls.certificate", "tls.key", "tls.ca_certificates", "tls.client_certificates"),
     *("cluster.tls.certificate", "cluster.tls.key", "cluster.tls.ca_certificates"),
@@ -322,7 +324,7 @@ FILES = (
 
 
 def tree(settings: Settings) -> dict[str, object]:
-    """Settings by their paths, as the file has them."""
+    """Convert settings keyed by dotted paths to nested mappings."""
     made: dict[str, object] = {}
     for path, value in settings.items():
         *sections, key = path.split(".")
@@ -336,16 +338,16 @@ def tree(settings: Settings) -> dict[str, object]:
 
 
 def at(settings: object, path: str) -> object:
-    """A setting by its path."""
+    """Return the setting at a dotted path."""
     for name in path.split("."):
         assert isinstance(settings, dict)
         settings = settings[name]
     return settings
 
 
-def test_every_setting_holds_or_is_named_and_what_is_shown_is_what_holds(tmp_path: Path) -> None:
+def test_every_setting_is_reloaded_or_reported_as_needing_a_restart(tmp_path: Path) -> None:
     assert set(OTHERS) == {".".join(path) for path in environment_variables().values()}
-    # The environment names the data folder of a broker process, and wins.
+    # An environment variable overrides the `data_dir` of a broker process.
     given = {key: OTHERS[key] for key in OTHERS if key != "data_dir" and key not in FILES}
     # The broker has no TLS listener, so that no file is read.
     del given["tls_listeners"], given["management.tls_listeners"]
@@ -375,7 +377,7 @@ def test_every_setting_holds_or_is_named_and_what_is_shown_is_what_holds(tmp_pat
 
 
 def check_effects(process: BrokerProcess) -> None:
-    """What clients see of other settings."""
+    """Assert that clients observe the reloaded settings."""
     peer = process.raw()
     peer.greet()
     properties = peer.server_properties
@@ -404,8 +406,8 @@ def check_effects(process: BrokerProcess) -> None:
     others[2].expect_connection_close(530)
 
 
-def test_guest_is_warned_of_when_a_reload_lets_it_in(tmp_path: Path) -> None:
-    # An address of this host, written so that only the system knows it.
+def test_a_reload_that_allows_remote_guest_logins_logs_a_warning(tmp_path: Path) -> None:
+    # A loopback address in a form that only the system's resolver recognizes.
     opened: Settings = {"listeners": ["127.1:0"]}
     with started(tmp_path, **opened) as (process, file):
         process.expect_log("WARNING .* user 'guest' .* may log in from this host only")

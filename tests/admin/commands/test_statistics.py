@@ -15,7 +15,7 @@ MOMENTS = 12
 
 
 class Clock:
-    """The time of day. Its timers are a millisecond early."""
+    """A fake wall clock whose sleeps end a millisecond early."""
 
     def __init__(self):
         self.now = START_S
@@ -32,13 +32,13 @@ class Clock:
 
 
 class Runner:
-    """All that the statistics know of a runner."""
+    """The part of a runner that `Statistics` uses."""
 
     def __init__(self, node):
         self.node = node
 
 
-def test_no_moment_comes_twice(monkeypatch):
+def test_early_timers_do_not_sample_an_interval_twice(monkeypatch):
     node, clock, moments = MemoryNode(), Clock(), []
     broker = node.broker
     broker.turn.wall_clock.source = clock.time

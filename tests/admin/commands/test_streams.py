@@ -6,7 +6,7 @@ from amqbroker.testing import cluster
 from tests.support.admin.ctl import invoke
 
 
-def test_a_stream_is_operated_through_a_node_that_does_not_lead_it():
+def test_stream_commands_work_on_a_node_that_is_not_the_leader():
     with cluster() as nodes:
         other = nodes._nodes[0]
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[2])) as connection:
