@@ -27,7 +27,7 @@ POLICY = {"pattern": "^$", "definition": {"max-length": 1}}
         ("administrator", [200, 200, 201, 200, 200, 201]),
     ],
 )
-def test_each_tag(api, user, expected):
+def test_each_user_tag_allows_only_its_requests(api, user, expected):
     found = statuses(
         api.as_user(user),
         ("GET", "overview", None),
@@ -40,7 +40,7 @@ def test_each_tag(api, user, expected):
     assert found == expected
 
 
-def test_whoever_does_not_watch_sees_what_is_their_business(api):
+def test_a_management_user_sees_only_their_own_vhosts_and_connections(api):
     api.put("queues/%2F/open", {})
     with api.connect():
         own = api.as_user("management")
@@ -51,7 +51,7 @@ def test_whoever_does_not_watch_sees_what_is_their_business(api):
         assert len(api.get("vhosts")) == 2
 
 
-def test_permissions_hold_as_for_clients(api):
+def test_amqp_permissions_apply_to_http_requests(api):
     api.put("users/reader", {"password": "reader", "tags": "management"})
     api.put("permissions/%2F/reader", {"configure": "^$", "write": "^$", "read": "^read"})
     api.put("queues/%2F/readable", {})
@@ -71,7 +71,7 @@ def test_permissions_hold_as_for_clients(api):
     assert found == [200, 401, 401, 401, 401, 401, 401]
 
 
-def test_totals_are_those_of_the_users_virtual_hosts(api):
+def test_overview_totals_cover_only_the_users_virtual_hosts(api):
     api.put("permissions/closed/guest", EVERYTHING)
     api.put("queues/closed/theirs", {})
     api.put("queues/%2F/ours", {})
@@ -97,7 +97,7 @@ def test_totals_are_those_of_the_users_virtual_hosts(api):
     assert not any(api.as_user("nobody").get("overview")["object_totals"].values())
 
 
-def test_whoever_watches_sees_no_contents_without_a_permission(api):
+def test_a_monitoring_user_needs_a_permission_to_list_queues(api):
     api.put("permissions/closed/guest", EVERYTHING)
     api.put("queues/closed/theirs", {})
     watcher = api.as_user("monitoring")
@@ -109,13 +109,13 @@ def test_whoever_watches_sees_no_contents_without_a_permission(api):
     assert watcher.ask("GET", "queues/closed/theirs")[0] == 401
 
 
-def test_new_tags_leave_the_password(api):
+def test_setting_tags_keeps_the_password(api):
     api.put("users/lasting", {"password": "lasting", "tags": ""})
     api.put("users/lasting", {"tags": "management"})
     assert api.as_user("lasting").get("whoami")["tags"] == ["management"]
 
 
-def test_the_realm_is_rabbitmqs(api):
+def test_the_basic_auth_realm_matches_rabbitmq(api):
     challenge = api.open("GET", "/api/overview", Authorization="").headers["WWW-Authenticate"]
     assert challenge == 'Basic realm="RabbitMQ Management"'
 

@@ -1,7 +1,7 @@
-"""Virtual hosts, users, permissions, policies, parameters, limits."""
+"""The endpoints for virtual hosts, users, permissions, policies, parameters and limits."""
 
 
-def test_whoever_makes_a_virtual_host_may_use_it(api):
+def test_the_creator_of_a_virtual_host_gets_permissions_on_it(api):
     assert api.put("vhosts/new", {"description": "d", "tags": "a,b"}) == 201
     assert api.put("vhosts/new", {"tracing": True}) == 204
     found = api.get("vhosts/new")
@@ -16,7 +16,7 @@ def test_whoever_makes_a_virtual_host_may_use_it(api):
     assert api.ask("GET", "vhosts/new")[0] == 404
 
 
-def test_users(api):
+def test_users_are_created_updated_and_deleted(api):
     assert api.ask("PUT", "users/bob", {})[1]["reason"] == "tags_not_present"
     assert api.put("users/bob", {"password": "bob", "tags": "monitoring, other"}) == 201
     assert api.as_user("bob").get("whoami") == {"name": "bob", "tags": ["monitoring", "other"]}
@@ -30,7 +30,7 @@ def test_users(api):
     assert api.ask("GET", "users/bob")[0] == 404
 
 
-def test_policies_and_parameters(api):
+def test_policies_and_parameters_are_validated_and_stored(api):
     policy = {"pattern": "^q", "definition": {"max-length": 5}, "apply-to": "queues", "priority": 2}
     assert api.put("policies/%2F/p", policy) == 201
     assert api.put("policies/%2F/p", policy) == 204
@@ -45,7 +45,7 @@ def test_policies_and_parameters(api):
     assert api.get("global-parameters/g") == {"name": "g", "value": [1]}
 
 
-def test_definitions_go_out_and_in(api):
+def test_exported_definitions_can_be_imported(api):
     api.put("vhosts/moved", {})
     api.put("queues/moved/q", {"durable": True})
     whole, part = api.get("definitions"), api.get("definitions/moved")
@@ -58,7 +58,7 @@ def test_definitions_go_out_and_in(api):
     assert "queues[0].name" in refusal["reason"]
 
 
-def test_a_limit_on_the_keys_of_one_exchange_can_go(api):
+def test_the_topic_permission_of_one_exchange_can_be_deleted(api):
     for exchange in ("amq.topic", "amq.direct"):
         asked = {"exchange": exchange, "write": ".*", "read": ".*"}
         api.put("topic-permissions/%2F/guest", asked)

@@ -1,7 +1,7 @@
 """`GET /api/attention` lists the queues that need an operator's attention."""
 
 
-def test_queues_without_a_consumer_are_named_to_those_who_may_see_them(api):
+def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     api.put("queues/%2F/forgotten", {})
     with api.connect() as connection:
         connection.channel().basic_publish("", "forgotten", b"m")

@@ -118,7 +118,9 @@ def test_the_table_has_every_request_that_changes_a_virtual_host():
 
 
 @pytest.mark.parametrize(("method", "path", "body", "status"), CHANGES, ids=range(len(CHANGES)))
-def test_every_check_precedes_the_first_change(running, service, user, method, path, body, status):
+def test_all_permission_checks_precede_the_first_change(
+    running, service, user, method, path, body, status
+):
     thread = running._require_thread()
     core = thread.runner.node.broker
 
@@ -147,7 +149,7 @@ def test_listings_contain_only_the_allowed_virtual_hosts(service, user):
     assert {fields.get("ip") for _, _, fields in service.requests[-2:]} == {"127.0.0.1"}
 
 
-def test_every_listing_waits_for_its_checks(api, service):
+def test_no_listing_fails_while_authorization_is_pending(api, service):
     values = {"{vhost}": "v", "{name}": "q"}
     for route in ROUTES:
         if "GET" in route.handlers and route.tag == "management":
@@ -164,7 +166,7 @@ def test_publishing_needs_the_topic_permission(api, user):
 
 
 @pytest.mark.parametrize("failing", ["vhost", "resource"])
-def test_a_failure_of_the_service_is_503(api, service, user, failing):
+def test_an_authorization_service_failure_gets_503(api, service, user, failing):
     service.respond = lambda kind, fields: (500, "") if kind == failing else "allow management"
     assert user.ask("PUT", "queues/v/new", {})[0] == 503
     assert user.ask("DELETE", "queues/v/q")[0] == 503
@@ -174,7 +176,7 @@ def test_a_failure_of_the_service_is_503(api, service, user, failing):
 @pytest.mark.parametrize(
     ("response", "status", "moved"), [("allow", 200, 1), ("deny", 200, 0), ((500, ""), 503, 0)]
 )
-def test_a_move_checks_the_queue_to_which_it_returns_a_dead_letter(
+def test_moving_a_dead_letter_back_needs_permission_on_its_original_queue(
     api, service, user, response, status, moved
 ):
     api.ask("POST", "queues/v/q/get", {**GET, "ackmode": "reject_requeue_false"})

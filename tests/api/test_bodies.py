@@ -13,20 +13,20 @@ from amqbroker.api import bodies
 from amqbroker.api.bodies import BODY_BYTES_MAX
 
 
-def packed(data, window=16 + zlib.MAX_WBITS):
-    """A gzip stream; with another window a stream of another kind."""
+def compressed(data, window=16 + zlib.MAX_WBITS):
+    """Compress data as gzip, or in the format that `window` selects."""
     packer = zlib.compressobj(wbits=window)
     return packer.compress(data) + packer.flush()
 
 
 @cache
 def bomb(mebibytes):
-    """A short stream with so many zeros."""
+    """Return a small gzip stream that expands to this many MiB of zeros."""
     packer = zlib.compressobj(9, wbits=16 + zlib.MAX_WBITS)
     return b"".join(packer.compress(bytes(1 << 20)) for _ in range(mebibytes)) + packer.flush()
 
 
-def test_a_body_of_a_gibibyte_is_refused_at_once(api):
+def test_an_oversized_body_gets_413_before_it_is_fully_read(api):
     with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
         head = f"PUT /api/queues/%2F/big HTTP/1.1\r\nHost: x\r\nAuthorization: {api.login}\r\n"
         sock.sendall(f"{head}Content-Length: {1 << 30}\r\n\r\n".encode())
@@ -39,7 +39,7 @@ def test_a_body_of_a_gibibyte_is_refused_at_once(api):
         assert b" 413 " in sock.recv(1000)
 
 
-def test_a_login_that_does_not_come(api, monkeypatch):
+def test_an_incomplete_login_body_times_out_with_408(api, monkeypatch):
     monkeypatch.setattr(bodies, "LOGIN_TIMEOUT_S", 0.1)
     with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
         sock.sendall(b"POST /api/login HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nuser")
@@ -49,10 +49,10 @@ def test_a_login_that_does_not_come(api, monkeypatch):
 @pytest.mark.parametrize(
     ("packing", "window"), [("gzip", 16 + zlib.MAX_WBITS), ("Deflate", zlib.MAX_WBITS)]
 )
-def test_a_packed_body_is_unpacked(api, packing, window):
-    # More than is unpacked at a time.
+def test_a_compressed_body_is_decompressed(api, packing, window):
+    # Larger than one decompression step.
     arguments = {f"x-{number}": "long " * 100 for number in range(1000)}
-    body = packed(json.dumps({"arguments": arguments}).encode(), window)
+    body = compressed(json.dumps({"arguments": arguments}).encode(), window)
     name = f"queues/%2F/packed-{packing}"
     assert api.ask("PUT", name, body, Content_Encoding=packing) == (201, None)
     assert api.get(name)["arguments"] == arguments
@@ -67,12 +67,12 @@ def test_oversized_decompressed_body_is_rejected(api):
     ("body", "packing", "status"),
     [
         (b"{}", "gzip", 400),
-        (packed(b"{}")[:-1], "gzip", 400),
-        (packed(b"{}") + b"more", "gzip", 400),
+        (compressed(b"{}")[:-1], "gzip", 400),
+        (compressed(b"{}") + b"more", "gzip", 400),
         (b"{}", "br", 415),
     ],
 )
-def test_a_body_that_cannot_be_unpacked(api, body, packing, status):
+def test_an_invalid_or_unsupported_compression_is_refused(api, body, packing, status):
     found, answer = api.ask("PUT", "queues/%2F/bad", body, Content_Encoding=packing)
     assert (found, "reason" in answer) == (status, True)
 

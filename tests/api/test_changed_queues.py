@@ -27,7 +27,7 @@ def test_a_paused_queue_is_still_paused_after_kill_9(api):
     assert found["arguments"] == {"x-max-length": 3, "x-queue-type": "quorum"}
     with api.connect() as connection:
         channel = connection.channel()
-        # As the application has always done.
+        # Redeclare with the original arguments.
         channel.queue_declare("in-use", durable=True)
         bodies = []
         channel.basic_consume("in-use", lambda *got: bodies.append(got[3]), auto_ack=True)
@@ -41,7 +41,7 @@ def test_a_paused_queue_is_still_paused_after_kill_9(api):
         assert bodies == [b"2"]
 
 
-def test_only_who_may_configure_a_queue_may_change_it(api):
+def test_pausing_or_changing_a_queue_needs_the_configure_permission(api):
     api.put("queues/%2F/guarded", {"durable": True})
     permissions = {"configure": "^mine", "write": ".*", "read": ".*"}
     api.put(f"permissions/{path('/', 'management')}", permissions)
@@ -54,7 +54,7 @@ def test_only_who_may_configure_a_queue_may_change_it(api):
     assert refusal["reason"].startswith("cannot change x-max-priority ")
 
 
-def test_a_publish_by_http_above_the_limit_is_refused(api):
+def test_an_http_publish_above_the_rate_limit_gets_429(api):
     api.put("queues/%2F/limited", {})
     api.put(f"user-limits/{path('other', 'max-publish-rate')}", {"value": 0})
     api.put(f"vhost-limits/{path('/', 'max-publish-byte-rate')}", {"value": 1})

@@ -25,6 +25,6 @@ ITEM = {
         ("types.name", {"types": [{"name": "x"}, {}]}),
     ],
 )
-def test_parts_of_an_item(columns, expected):
+def test_columns_select_top_level_and_nested_fields(columns, expected):
     request = Request("GET", User("ann", None, (), {}), {}, {"columns": columns})
     assert select_columns(ITEM, request) == expected

@@ -42,7 +42,7 @@ PANELS = [
 
 @pytest.fixture
 def served(api, metrics_url):
-    """The labels of each sample that Prometheus gets, by its name."""
+    """The label names of every served metric, keyed by metric name."""
     api.put("queues/%2F/shown", {})
     found = {}
     for path in PATHS:
@@ -55,7 +55,7 @@ def served(api, metrics_url):
 
 
 def names_in(query):
-    """The metrics of a query, and the labels that it chooses, groups or joins by."""
+    """Return the metrics in a query, and the labels that it filters, groups or joins by."""
     metrics = set(re.findall(r"\brabbitmq_\w+(?=[\s\[{)])", query))
     chosen = {
         label
@@ -70,14 +70,14 @@ def names_in(query):
     return metrics, chosen | grouped
 
 
-def test_what_the_test_finds_in_a_query():
+def test_names_in_extracts_the_metrics_and_labels_of_a_query():
     query = 'sum by (vhost, queue) (rate(rabbitmq_a[5m]) and on(instance) rabbitmq_b{name="$x"})'
     found = names_in(query)
     assert found == ({"rabbitmq_a", "rabbitmq_b"}, {"vhost", "queue", "instance", "name"})
 
 
 @pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
-def test_metrics_and_labels_are_served(panel, served):
+def test_every_metric_and_label_of_a_panel_is_served(panel, served):
     for target in panel["targets"]:
         metrics, labels = names_in(target["expr"])
         assert metrics, target
@@ -87,13 +87,13 @@ def test_metrics_and_labels_are_served(panel, served):
         assert labels | shown <= known
 
 
-def test_the_clusters_to_choose_from_are_served(served):
+def test_the_label_of_the_cluster_selector_is_served(served):
     text = DASHBOARD.read_text(encoding="utf-8")
     ((metric, label),) = re.findall(r"label_values\((\w+), (\w+)\)", text)
     assert label in served[metric]
 
 
-def test_the_overview_of_rabbitmq_finds_its_metrics(served):
+def test_every_metric_of_rabbitmqs_overview_dashboard_is_served(served):
     assert {f"rabbitmq_{name}" for name in OVERVIEW.split()} <= set(served)
     chosen = {"rabbitmq_cluster", "rabbitmq_node", "rabbitmq_endpoint"}
     assert chosen <= served["rabbitmq_identity_info"]

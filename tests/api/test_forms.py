@@ -13,7 +13,7 @@ FORM = (
 )
 
 
-def test_the_file_comes_out_as_it_is():
+def test_an_uploaded_file_is_extracted_unchanged():
     assert extract_file(FORM, KIND) == b'{"vhosts":\r\n\r\n[]}'
 
 
@@ -32,7 +32,7 @@ def test_a_form_without_a_file_is_refused(body, kind):
         extract_file(body, kind)
 
 
-def test_definitions_may_come_in_a_form(api):
+def test_definitions_can_be_uploaded_as_a_multipart_form(api):
     form = FORM.replace(b"[]", b'[{"name": "from-a-form"}]')
     assert api.ask("POST", "definitions", form, Content_Type=KIND) == (204, None)
     assert api.get("vhosts/from-a-form")["name"] == "from-a-form"

@@ -62,7 +62,7 @@ def test_a_shovel_is_paused_resumed_restarted_and_deleted(api):
         assert api.ask(method, f"shovels/{path}")[0] == 404
 
 
-def test_a_failed_link_has_a_reason_a_finding_and_no_password(api, metrics_url):
+def test_a_failed_link_is_reported_without_its_password(api, metrics_url):
     api.put("exchanges/%2F/x", {"type": "fanout"})
     api.put("parameters/federation-upstream/%2F/up", {"value": {"uri": refused_uri(api)}})
     api.put("policies/%2F/p", {"pattern": "^x$", "definition": {"federation-upstream": "up"}})
@@ -100,6 +100,6 @@ def test_a_monitoring_user_cannot_read_a_shovels_password(api):
         ("DELETE", "shovels/vhost/%2F/s/restart", "policymaker"),
     ],
 )
-def test_access_depends_on_tags(api, method, path, users):
+def test_link_endpoints_require_the_right_user_tag(api, method, path, users):
     tags = ("management", "monitoring", "policymaker")
     assert [tag for tag in tags if api.as_user(tag).ask(method, path)[0] != 401] == users.split()

@@ -15,7 +15,7 @@ from tests.support.auth.provider import API_ONLY
 from tests.support.process import broker_process
 
 
-def test_a_port_that_is_taken_is_a_warning(tmp_path):
+def test_an_http_port_in_use_causes_only_a_warning(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         places = {"listeners": [address], "metrics_listeners": [address]}
@@ -30,7 +30,7 @@ def test_a_port_that_is_taken_is_a_warning(tmp_path):
             assert process.stop() == 0
 
 
-def test_a_start_imports_nothing_of_http():
+def test_startup_does_not_import_the_http_libraries():
     code = (
         "import sys, amqbroker.server.startup; "
         "print([name for name in sys.modules if name in ('aiohttp', 'prometheus_client')])"

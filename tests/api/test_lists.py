@@ -30,7 +30,7 @@ def names(found):
     return [item["name"] for item in found]
 
 
-def test_an_order_by_numbers_texts_and_what_is_inside():
+def test_lists_sort_by_numbers_strings_and_nested_fields():
     assert names(ask()) == ["A", "ab", "b"]
     assert names(ask(sort_reverse="true")) == ["b", "ab", "A"]
     assert names(ask(sort="count")) == ["ab", "b", "A"]
@@ -38,14 +38,14 @@ def test_an_order_by_numbers_texts_and_what_is_inside():
     assert names(ask(sort="name")) == ["A", "ab", "b"]
 
 
-def test_the_usual_order_is_that_of_virtual_hosts_and_names():
+def test_the_default_order_is_by_virtual_host_and_name():
     items = [{"name": name, "vhost": vhost, "count": 1} for name in "ba" for vhost in "yx"]
     for query in ({}, {"sort": "count"}):
         found = [(item["vhost"], item["name"]) for item in ask(items, **query)]
         assert found == [("x", "a"), ("x", "b"), ("y", "a"), ("y", "b")]
 
 
-def test_clients_are_found_by_the_names_that_they_gave_themselves():
+def test_the_name_filter_matches_connection_names_and_consumer_tags():
     items = [{"name": "10.0.0.7:1", "user_provided_name": "billing"}, {"name": "10.0.0.7:2"}]
     assert len(ask(items, page="1", name="bill")["items"]) == 1
     assert len(ask(items, page="1", name="10.0")["items"]) == 2
@@ -61,13 +61,13 @@ def test_a_column_that_an_item_lacks_is_left_out():
     assert found == [{"name": "a", "arguments": {"x": None}}, {"name": "b"}]
 
 
-def test_columns():
+def test_columns_select_the_fields_of_list_items():
     found = ask(columns="name,inner.rate")
     assert found[0] == {"name": "A"}
     assert found[2] == {"name": "b", "inner": {"rate": 1.5}}
 
 
-def test_pages_of_what_has_a_part_of_a_name():
+def test_a_filtered_page_reports_its_counts():
     page = ask(page="1", page_size="1", name="a", sort="name")
     assert names(page.pop("items")) == ["A"]
     assert page == {
@@ -81,7 +81,7 @@ def test_pages_of_what_has_a_part_of_a_name():
     assert names(ask(page="1", name="^a", use_regex="true")["items"]) == ["A", "ab"]
 
 
-def test_a_page_behind_the_last_one_is_empty():
+def test_a_page_after_the_last_one_is_empty():
     page = ask(page="2")
     assert (page["items"], page["page_count"], page["total_count"]) == ([], 1, 3)
 
@@ -95,19 +95,19 @@ def test_a_page_behind_the_last_one_is_empty():
         {"page": "1", "name": "(", "use_regex": "true"},
     ],
 )
-def test_bad_questions(query):
+def test_invalid_list_parameters_get_400(query):
     with pytest.raises(ApiError) as error:
         ask(**query)
     assert error.value.status == 400
 
 
-def test_a_very_slow_expression_finds_nothing_soon():
+def test_a_backtracking_name_pattern_matches_nothing():
     found = ask([{"name": "a" * 250}], page="1", name="(a+)+$!", use_regex="true")
     assert found["items"] == []
 
 
 @pytest.mark.parametrize("reverse", ["true", "false"])
-def test_long_lists_are_sorted_as_short_ones(reverse):
+def test_chunked_sorting_matches_a_plain_sort(reverse):
     items = [{"name": str(n), "count": n * 7919 % 100} for n in range(3 * SORT_CHUNK_SIZE + 1)]
     wanted = sorted(
         items, key=lambda item: (item["count"], item["name"]), reverse=reverse == "true"
@@ -118,7 +118,7 @@ def test_long_lists_are_sorted_as_short_ones(reverse):
         assert found["items"] == wanted[(page - 1) * 10 : page * 10]
 
 
-def test_all_pages_at_once_are_searched_and_sorted_like_one():
+def test_page_all_is_filtered_and_sorted_like_a_single_page():
     assert ask(page="all", name="B", sort="count", columns="name") == [
         {"name": "ab"},
         {"name": "b"},

@@ -21,7 +21,7 @@ def take(api, queue, ackmode, count=9, **more):
     return found
 
 
-def test_a_message_in_and_out(api, queue):
+def test_a_published_message_can_be_fetched(api, queue):
     assert publish(api) == (200, {"routed": True})
     assert publish(api, routing_key="nowhere") == (200, {"routed": False})
     octets = b64encode(b"\xff").decode()
@@ -41,7 +41,7 @@ def test_a_message_in_and_out(api, queue):
 
 
 @pytest.mark.parametrize("more", [{}, {"wait_s": 9}])
-def test_looks_do_not_count_as_deliveries(api, more):
+def test_a_get_with_requeue_does_not_count_as_a_delivery(api, more):
     api.put("queues/%2F/precious", {"durable": True, "arguments": {"x-delivery-limit": 1}})
     publish(api, routing_key="precious")
     for _ in range(4):
@@ -50,7 +50,7 @@ def test_looks_do_not_count_as_deliveries(api, more):
     assert len(take(api, "queues/%2F/precious", "ack_requeue_false")) == 1
 
 
-def test_an_exclusive_queue_is_its_connections(api):
+def test_an_exclusive_queue_cannot_be_purged_deleted_or_read(api):
     with api.connect() as connection:
         channel = connection.channel()
         channel.queue_declare("mine", exclusive=True)
@@ -67,7 +67,7 @@ def test_an_exclusive_queue_is_its_connections(api):
         assert channel.basic_get("mine", auto_ack=True)[2] == b"hello"
 
 
-def test_rejected_messages_are_dead_letters(api, queue):
+def test_rejected_messages_are_dead_lettered(api, queue):
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     api.put("queues/%2F/source", {"arguments": dead})
     publish(api, routing_key="source")
@@ -75,7 +75,7 @@ def test_rejected_messages_are_dead_letters(api, queue):
     assert len(take(api, queue, "ack_requeue_false")) == 1
 
 
-def test_all_messages_move_in_their_order(api, queue):
+def test_a_move_transfers_all_messages_in_order(api, queue):
     api.put("queues/%2F/other", {"durable": True})
     for number in range(250):
         publish(api, payload=str(number))
@@ -90,7 +90,7 @@ def test_all_messages_move_in_their_order(api, queue):
     assert api.ask("POST", f"{queue}/move", {})[0] == 400
 
 
-def test_a_message_returns_only_where_the_user_may_write(api, queue):
+def test_a_move_skips_messages_whose_queue_the_user_may_not_write(api, queue):
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
     for name in ("work", "secret"):
         api.put(f"queues/%2F/{name}", {"arguments": dead})
@@ -111,7 +111,7 @@ def test_a_message_returns_only_where_the_user_may_write(api, queue):
     assert [each["payload"] for each in take(api, queue, "ack_requeue_false")] == ["secret"]
 
 
-def test_a_full_queue_takes_what_it_can(api, queue):
+def test_a_move_stops_when_the_destination_is_full(api, queue):
     api.put("queues/%2F/full", {"arguments": {"x-max-length": 2, "x-overflow": "reject-publish"}})
     for _ in range(5):
         publish(api)
@@ -134,5 +134,5 @@ def test_a_full_queue_takes_what_it_can(api, queue):
         {"properties": {"user_id": "somebody"}},
     ],
 )
-def test_messages_that_cannot_be(api, queue, wrong):
+def test_an_invalid_publish_gets_400(api, queue, wrong):
     assert publish(api, **wrong)[0] == 400

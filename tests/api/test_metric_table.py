@@ -9,7 +9,7 @@ from tests.support.admin.metrics import RULES, assert_firing, needs_promtool, sc
 from tests.support.polling import wait_until
 
 
-def test_each_metric_of_a_rule_is_served(metrics_url):
+def test_every_metric_in_the_alert_rules_is_served(metrics_url):
     assert set(re.findall(r"rabbitmq_\w+(?:\{.*?\})?", RULES.read_text())) <= set(
         scrape(metrics_url)
     )
@@ -26,7 +26,7 @@ def test_a_failed_link_raises_an_alert(api, metrics_url, tmp_path):
 
 
 @needs_promtool
-def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_path):
+def test_an_unconsumed_queue_raises_an_alert_beside_a_consumed_one(api, metrics_url, tmp_path):
     with api.connect() as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -42,7 +42,7 @@ def test_a_forgotten_queue_is_found_beside_a_served_one(api, metrics_url, tmp_pa
 
 
 @needs_promtool
-def test_drops_that_nobody_configured_raise_alerts_until_they_stop(tmp_path):
+def test_unintended_drops_raise_alerts_until_they_stop(tmp_path):
     with testing.broker(management={"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}) as node:
         url = f"http://127.0.0.1:{node._require_thread().wait().http_listeners[0]['port']}"
         earlier = scrape(url)
@@ -66,7 +66,7 @@ def test_dead_letters_that_wait_long_raise_an_alert(tmp_path):
 
 
 @needs_promtool
-def test_a_missing_replica_and_a_missing_zookeeper(tmp_path):
+def test_a_missing_replica_and_an_unreachable_zookeeper_raise_alerts(tmp_path):
     management = {"listeners": [], "metrics_listeners": ["127.0.0.1:0"]}
     with testing.cluster(nodes=2, management=management) as nodes:
         url = f"http://127.0.0.1:{nodes._nodes[0].wait().http_listeners[0]['port']}"

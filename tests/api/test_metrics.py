@@ -10,7 +10,7 @@ from tests.support.polling import wait_until
 
 @pytest.fixture
 def read(metrics_url):
-    """The samples at a path, by name and labels."""
+    """A function that returns the samples at a path, keyed by name and labels."""
 
     def read(path):
         with urllib.request.urlopen(metrics_url + path, timeout=5) as answer:
@@ -25,7 +25,7 @@ def read(metrics_url):
     return read
 
 
-def test_sums_by_object_and_by_family(read, api):
+def test_metrics_are_served_aggregated_per_object_and_by_family(read, api):
     with api.connect() as connection:
         channel = connection.channel()
         for number in range(150):
@@ -77,13 +77,13 @@ def test_routed_messages_are_counted_for_each_queue(read, api):
         ("channel_queue_metrics", "rabbitmq_detailed_channel_get_total"),
     ],
 )
-def test_more_families(read, api, family, sample):
+def test_each_detailed_family_serves_its_metrics(read, api, family, sample):
     with api.connect() as connection:
         connection.channel()
         found = {name for name, *_ in read(f"/metrics/detailed?family={family}")}
     assert {sample, "rabbitmq_identity_info"} <= found
 
 
-def test_elsewhere_there_is_nothing(read):
+def test_an_unknown_metrics_path_gets_404(read):
     with pytest.raises(urllib.error.HTTPError, match="404"):
         read("/nowhere")

@@ -86,7 +86,7 @@ REQUESTS = {
 
 
 def problems(found, wanted, place=""):
-    """Where a document is not as it is read."""
+    """Return the fields of a document that are missing or have the wrong type."""
     if isinstance(wanted, dict):
         if not isinstance(found, dict):
             return [f"{place} is {found!r}"]
@@ -116,8 +116,7 @@ def used(running):
         yield connection
 
 
-def test_telegraf_takes_an_overview_without_these_for_an_error(api):
-    """Also that of a broker that nobody has used yet, as this one."""
+def test_the_overview_of_an_unused_broker_has_telegrafs_required_fields(api):
     found = api.get("overview")
     names = ("queue_totals", "object_totals", "message_stats")
     assert [type(found[name]) for name in names] == [dict] * 3
@@ -125,7 +124,7 @@ def test_telegraf_takes_an_overview_without_these_for_an_error(api):
 
 
 @pytest.mark.parametrize("name", REQUESTS)
-def test_what_they_read_is_there(api, used, name):
+def test_responses_have_the_fields_and_types_that_monitoring_tools_read(api, used, name):
     path, wanted = REQUESTS[name]
     accept = "application/bert, application/json;q=0.1" if name.startswith("exporter") else "*/*"
     node = api.get("overview")["node"]

@@ -14,7 +14,7 @@ from tests.support.auth.certificates import Authority
 from tests.support.node import MemoryNode
 
 
-def test_an_overview_of_everything(api):
+def test_the_overview_and_node_endpoints_report_totals_and_rates(api):
     with api.connect() as connection:
         connection.channel().queue_declare("seen", exclusive=True)
         found = api.get(
@@ -30,7 +30,7 @@ def test_an_overview_of_everything(api):
     assert api.get(f"nodes/{node['name']}/memory")["memory"]["queues"] == 0
 
 
-def test_more_than_an_hour_is_known_by_minutes(api):
+def test_history_beyond_an_hour_has_one_sample_per_minute(api):
     found = api.get("overview?lengths_age=86400&lengths_incr=600&msg_rates_age=28800")
     samples = found["queue_totals"]["messages_ready_details"]["samples"]
     assert len(samples) == 145
@@ -38,7 +38,7 @@ def test_more_than_an_hour_is_known_by_minutes(api):
     assert len(found["message_stats"]["deliver_get_details"]["samples"]) == 481
 
 
-def test_checks_of_health(api):
+def test_health_checks_pass_except_for_missing_listeners(api):
     for check in ("alarms", "local-alarms", "virtual-hosts", f"port-listener/{api.port}"):
         assert api.get(f"health/checks/{check}")["status"] == "ok"
     for protocol in ("AMQP0-9-1", "amqp", "management"):
@@ -50,12 +50,12 @@ def test_checks_of_health(api):
     assert api.get("aliveness-test/%2F") == {"status": "ok"}
 
 
-def test_a_node_has_room_for_processes(api):
+def test_erlang_process_usage_is_reported_as_low(api):
     (node,) = api.get("nodes")
     assert node["proc_used"] / node["proc_total"] < 0.01
 
 
-def test_alarms_of_a_node_have_its_name(tmp_path):
+def test_a_failed_alarm_check_names_the_node_and_resource(tmp_path):
     places = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with broker(management=places, disk={"free_limit": "1000TiB"}) as running:
         api = Api(running)
@@ -65,7 +65,7 @@ def test_alarms_of_a_node_have_its_name(tmp_path):
             assert (status, failure["status"], failure["alarms"]) == (503, "failed", [alarm])
 
 
-def test_a_cluster_has_the_name_that_it_was_given(api, metrics_url):
+def test_a_new_cluster_name_appears_in_the_overview_and_metrics(api, metrics_url):
     assert api.get("cluster-name") == {"name": "amqbroker"}
     api.put("cluster-name", {"name": "east"})
     assert api.get("cluster-name") == {"name": api.get("overview")["cluster_name"]}
@@ -74,7 +74,7 @@ def test_a_cluster_has_the_name_that_it_was_given(api, metrics_url):
         assert 'rabbitmq_cluster="east"' in answer.read().decode()
 
 
-def test_a_cluster_is_called_by_its_own_name_or_as_its_clients_are_told():
+def test_the_cluster_name_in_server_properties_takes_precedence():
     node = MemoryNode()
     for told, expected in (("amqbroker", "west"), ("shop", "shop")):
         settings = {"cluster": {"name": "west"}, "server_properties": {"cluster_name": told}}
@@ -82,7 +82,7 @@ def test_a_cluster_is_called_by_its_own_name_or_as_its_clients_are_told():
         assert cluster_name(node.broker) == expected
 
 
-def test_a_connection_is_listed_at_once_and_told_why_it_ends(api):
+def test_a_connection_is_listed_and_can_be_closed_with_a_reason(api):
     connection = api.connect()
     connection.channel()
     (found,) = api.get("connections")
@@ -97,11 +97,11 @@ def test_a_connection_is_listed_at_once_and_told_why_it_ends(api):
     assert api.ask("GET", place)[0] == 404
 
 
-def test_whoever_is_not_there_has_no_connections_to_close(api):
+def test_closing_the_connections_of_an_unknown_user_succeeds(api):
     assert api.ask("DELETE", "connections/username/nobody") == (204, None)
 
 
-def test_certificates_hold_for_some_time(api, tmp_path):
+def test_the_certificate_expiration_check_reports_expired_certificates(api, tmp_path):
     authority = Authority(tmp_path)
     places = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     path = "health/checks/certificate-expiration/1/months"

@@ -7,7 +7,7 @@ from amqbroker.api.pacing import SLICE_S, Pacer
 
 
 def slow(count):
-    """Numbers that each take a quarter of a slice."""
+    """Yield numbers that each take a quarter of a time slice."""
     for number in range(count):
         end = time.monotonic() + SLICE_S / 4
         while time.monotonic() < end:
@@ -15,7 +15,7 @@ def slow(count):
         yield number
 
 
-def test_the_loop_has_a_round_between_two_slices_however_many_work():
+def test_the_event_loop_runs_between_the_slices_of_concurrent_jobs():
     async def run():
         pace = Pacer()
         rounds = 0
@@ -27,11 +27,11 @@ def test_the_loop_has_a_round_between_two_slices_however_many_work():
 
     rounds, found = asyncio.run(run())
     assert found == [list(range(20))] * 5
-    # A slice of one of them each.
+    # Each loop iteration runs one slice of one job.
     assert rounds >= 5 * 20 / 4 - 5
 
 
-def test_a_mistake_in_the_work_is_the_callers_and_stops_nobody_else():
+def test_an_exception_in_one_job_does_not_affect_the_others():
     async def run():
         pace = Pacer()
         works = [pace.collect(1 // number for number in (1, 0)), pace.collect(slow(9))]

@@ -7,8 +7,7 @@ from tests.support.admin.api import path
 
 @pytest.fixture(scope="module")
 def many(running):
-    """Queues of two types in a virtual host of their own, with as many messages as their numbers
-    say."""
+    """Create queues `q0` to `q5` in the virtual host `many`. Queue `qN` has N messages."""
     from tests.support.admin.api import Api
 
     api = Api(running)
@@ -26,7 +25,7 @@ def many(running):
 
 
 def names(api, query):
-    """The names on a page, and the numbers that go with it."""
+    """Return the queue names on a page, and its item, filtered and total counts."""
     page = api.get(f"queues/many?{query}")
     counts = page["item_count"], page["filtered_count"], page["total_count"]
     return [item["name"] for item in page["items"]], counts
@@ -39,17 +38,17 @@ def names(api, query):
         ("page=2&page_size=4&sort=messages_ready&sort_reverse=true", ["q1", "q0"], (2, 6, 6)),
         ("page=1&name=Q[12]&use_regex=true", ["q1", "q2"], (2, 2, 6)),
         ("page=1&type=quorum&sort=messages", ["q1", "q3", "q5"], (3, 3, 3)),
-        # This order needs all figures of all queues.
+        # This sort key needs the statistics of every queue.
         ("page=1&type=quorum&sort=message_stats.publish", ["q1", "q3", "q5"], (3, 3, 3)),
         ("page=1&state=down", [], (0, 0, 0)),
         ("page=9", [], (0, 6, 6)),
     ],
 )
-def test_pages(many, query, found, counts):
+def test_queue_pages_are_filtered_and_sorted(many, query, found, counts):
     assert names(many, query) == (found, counts)
 
 
-def test_a_queue_on_a_page_is_as_in_the_whole_list(many):
+def test_a_paginated_queue_has_the_same_fields_as_in_the_full_list(many):
     whole = many.get("queues/many")
     assert many.get("queues/many?page=1")["items"] == whole
     assert many.get("queues/many?page=1&disable_stats=true&columns=name")["items"][0] == {
@@ -60,7 +59,7 @@ def test_a_queue_on_a_page_is_as_in_the_whole_list(many):
     assert many.get("queues/detailed")[-1]["name"] == "q5"
 
 
-def test_a_queue_from_beginning_to_end(api):
+def test_a_queue_is_declared_inspected_and_deleted(api):
     place = "queues/%2F/life"
     assert api.put(place, {"durable": True, "arguments": {"x-max-length": 9}}) == 201
     assert api.put(place, {"durable": True, "arguments": {"x-max-length": 9}}) == 204
@@ -84,7 +83,7 @@ def test_a_queue_from_beginning_to_end(api):
     assert api.ask("GET", place)[0] == 404
 
 
-def test_unacknowledged_messages_with_their_consumers(api):
+def test_unacknowledged_messages_are_listed_with_their_consumers(api):
     place = f"queues/{path('/', 'held')}"
     api.put(place, {})
     with api.connect() as connection:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.admin.api import path
 
 
-def test_a_wrong_password_is_refused_and_the_browser_asks_for_one(api):
+def test_a_wrong_password_gets_401_with_a_challenge_except_for_ajax(api):
     answer = api.open("GET", "/api/whoami", Authorization="Basic bm86bm8=")
     assert answer.status == 401
     assert answer.headers["WWW-Authenticate"].startswith("Basic")
@@ -19,7 +19,7 @@ def test_a_wrong_password_is_refused_and_the_browser_asks_for_one(api):
 
 
 @pytest.mark.parametrize("header", ["", "Basic", "Basic ###", "Bearer abc", "Basic YWJj"])
-def test_what_is_no_login_is_refused(api, header):
+def test_a_malformed_authorization_header_gets_401(api, header):
     assert api.ask("GET", "whoami", Authorization=header)[0] == 401
 
 
@@ -36,19 +36,19 @@ def test_what_is_no_login_is_refused(api, header):
         (b"username=guest&password=" + b"x" * 5000, 413),
     ],
 )
-def test_a_form_asks_whether_a_password_is_right(api, form, status):
+def test_the_login_form_validates_credentials(api, form, status):
     answer = api.open("POST", "/api/login", form, Authorization="")
     assert answer.status == status
     assert (json.loads(answer.text) == "ok") is (status == 200)
     assert "WWW-Authenticate" not in answer.headers
 
 
-def test_pages_of_other_sites_may_not_use_what_a_browser_remembers(api):
+def test_cross_site_requests_get_403(api):
     assert api.ask("DELETE", "queues/%2F/q", Sec_Fetch_Site="cross-site")[0] == 403
     assert api.ask("GET", "whoami", Sec_Fetch_Site="same-origin")[0] == 200
 
 
-def test_unknown_paths_and_methods(api):
+def test_unknown_paths_get_404_and_unsupported_methods_get_405(api):
     assert api.ask("GET", "nowhere") == (404, {"error": "Object Not Found", "reason": "Not Found"})
     answer = api.open("POST", "/api/overview")
     assert (answer.status, answer.headers["Allow"]) == (405, "HEAD, GET, OPTIONS")
@@ -57,7 +57,7 @@ def test_unknown_paths_and_methods(api):
     assert (head.status, head.text) == (200, b"")
 
 
-def test_what_a_proxy_has_in_front_does_not_matter(api):
+def test_any_reverse_proxy_path_prefix_is_accepted(api):
     assert api.open("GET", "/rabbit/api/whoami").status == 200
     assert api.open("GET", "/rabbit/").headers["Content-Type"].startswith("text/html")
     assert api.open("GET", "/rabbit/app.js").headers["Content-Type"].startswith("text/javascript")
@@ -65,7 +65,7 @@ def test_what_a_proxy_has_in_front_does_not_matter(api):
     assert api.open("GET", "/rabbit/none.js").status == 404
 
 
-def test_a_body_that_is_no_json_object(api):
+def test_a_body_that_is_not_a_json_object_gets_400(api):
     for body in (b"{", b"[]", b"[" * 100_000):
         status, answer = api.ask("PUT", "queues/%2F/bad", body)
         assert (status, answer["error"]) == (400, "not_json")
@@ -79,7 +79,7 @@ def test_names_may_have_any_characters(api):
         assert api.ask("DELETE", place) == (204, None)
 
 
-def test_a_long_list_comes_whole(api):
+def test_a_long_list_is_returned_completely(api):
     with api.connect() as connection:
         channel = connection.channel()
         for number in range(300):
@@ -96,7 +96,7 @@ def test_a_long_list_comes_whole(api):
         (b"GET /metrics/per-object HTTP/1.1\r\nHost: x\r\n\r\n", False),
     ],
 )
-def test_mistakes_of_clients_leave_no_traceback(api, metrics_url, caplog, octets, is_read):
+def test_malformed_or_aborted_requests_log_no_traceback(api, metrics_url, caplog, octets, is_read):
     queues = [{"name": f"q{number}", "vhost": "/"} for number in range(300)]
     api.ask("POST", "definitions", {"queues": queues})
     port = int(metrics_url.rpartition(":")[2])

@@ -1,4 +1,4 @@
-"""What the web UI learns about single sign-on before anybody has logged in."""
+"""The single sign-on settings that the web UI reads before login."""
 
 import json
 
@@ -12,7 +12,7 @@ def settings_and_policy(api):
     return json.loads(response.text), api.open("GET", "/").headers["Content-Security-Policy"]
 
 
-def test_without_a_provider_the_ui_connects_nowhere_else(api):
+def test_without_oauth_the_content_security_policy_has_no_connect_src(api):
     settings, policy = settings_and_policy(api)
     assert settings == {}
     assert "connect-src" not in policy

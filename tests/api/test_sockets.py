@@ -9,12 +9,12 @@ from tests.support.process import broker_process
 
 
 def connected(api, stack):
-    """A socket that the end of the test closes."""
+    """Open a socket that is closed with `stack`."""
     return stack.enter_context(socket.create_connection(("127.0.0.1", api.port), timeout=5))
 
 
-def whole(sock):
-    """All that comes until the broker closes the connection."""
+def read_to_end(sock):
+    """Read until the broker closes the connection."""
     return b"".join(iter(lambda: sock.recv(65536), b""))
 
 
@@ -23,13 +23,13 @@ def test_idle_connections_do_not_block_new_ones(api):
         silent = [connected(api, stack) for _ in range(CONNECTIONS_MAX)]
         for _ in range(3):
             assert api.get("whoami")["name"] == "guest"
-        # They made room, the oldest first.
+        # The oldest idle connection was closed first.
         assert silent[0].recv(1) == b""
         with api.connect() as connection:
             assert connection.channel().queue_declare("welcome", exclusive=True)
 
 
-def test_with_a_request_on_each_connection_the_next_one_is_told_so(api):
+def test_a_new_client_gets_503_while_every_connection_is_busy(api):
     head = f"PUT /api/queues/%2F/q HTTP/1.1\r\nHost: x\r\nAuthorization: {api.login}\r\n"
     with ExitStack() as stack:
         busy = [connected(api, stack) for _ in range(CONNECTIONS_MAX)]
@@ -40,21 +40,21 @@ def test_with_a_request_on_each_connection_the_next_one_is_told_so(api):
             assert b" 100 " in sock.recv(100)
         late = connected(api, stack)
         late.sendall(f"{head}Content-Length: {1 << 20}\r\n\r\n".encode() + bytes(1 << 20))
-        assert whole(late).startswith(b"HTTP/1.1 503 ")
+        assert read_to_end(late).startswith(b"HTTP/1.1 503 ")
         busy[0].sendall(b"}")
         assert b" 201 " in busy[0].recv(1000)
-        # That one has no request any more.
+        # That connection is idle now, so it can be replaced.
         assert api.get("whoami")["name"] == "guest"
 
 
-def test_amqp_on_a_port_for_http_is_a_line_in_the_log(tmp_path):
+def test_an_amqp_client_on_the_http_port_causes_a_warning(tmp_path):
     with broker_process(tmp_path, management={"listeners": ["127.0.0.1:0"]}) as process:
         page = process.expect_log("web UI and HTTP API on ")
         port = int(re.search(r"127\.0\.0\.1:(\d+)", page)[1])
         for _ in range(2):
             with socket.create_connection(("127.0.0.1", port), timeout=15) as client:
                 client.sendall(b"AMQP\x00\x00\x09\x01")
-                whole(client)
+                read_to_end(client)
         process.expect_log(
             f"WARNING .* an AMQP client at 127.0.0.1 connected to the HTTP port {port}: "
         )

@@ -44,7 +44,7 @@ def test_a_stream_is_exported_and_imported(api, channel):
     assert (stream["first_offset"], stream["last_offset"]) == (None, None)
 
 
-def test_all_messages_are_ready_no_matter_who_has_read_them(api, channel):
+def test_consuming_a_stream_does_not_reduce_its_ready_count(api, channel):
     consume(channel, "billing")
     stream = api.get(LOG)
     wanted = {
@@ -83,9 +83,7 @@ def test_a_queue_has_no_offsets(api):
         ("PUT", f"offsets/{'n' * 256}", {"offset": 0}, "more than 255"),
     ],
 )
-def test_a_request_that_does_not_suit_a_stream_is_refused(
-    api, channel, method, action, body, reason
-):
+def test_an_unsupported_stream_request_gets_400(api, channel, method, action, body, reason):
     text = refusal(api, method, f"{LOG}/{action}".replace("/?", "?"), body)
     assert text.startswith("400 ")
     assert reason in text
@@ -115,7 +113,7 @@ def test_offsets_are_set_listed_and_deleted(api, channel):
     ]
 
 
-def test_a_name_in_use_has_one_active_consumer_and_cannot_be_changed(api, channel):
+def test_a_consumer_name_in_use_has_one_active_consumer_and_a_locked_offset(api, channel):
     first, second = consume(channel, "billing"), consume(channel, "billing")
     states = {
         each["consumer_tag"]: (each["active"], each["idle_reason"])
@@ -138,7 +136,7 @@ def test_changing_an_offset_needs_the_configure_permission(api, channel):
         assert reader.ask(method, f"{LOG}/offsets/billing", {"offset": 0})[0] == 401
 
 
-def test_retained_messages_are_no_backlog(api, channel, metrics_url):
+def test_retained_stream_messages_are_not_reported_as_a_backlog(api, channel, metrics_url):
     api.running.pass_time(7200)
     assert api.get("attention")["findings"] == []
     assert {

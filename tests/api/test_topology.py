@@ -1,11 +1,11 @@
-"""Exchanges, bindings and consumers."""
+"""The endpoints for exchanges and bindings."""
 
 from urllib.parse import unquote, urljoin
 
 from tests.support.admin.api import path
 
 
-def test_exchanges_and_bindings(api):
+def test_exchanges_and_bindings_are_created_listed_and_deleted(api):
     api.put("exchanges/%2F/x", {"type": "topic", "durable": True})
     api.put("queues/%2F/bound", {})
     between = "bindings/%2F/e/x/q/bound"
@@ -30,5 +30,5 @@ def test_exchanges_and_bindings(api):
     assert api.ask("POST", "bindings/%2F/e/none/q/bound", {})[0] == 404
 
 
-def test_the_default_exchange_has_a_name_in_paths(api):
+def test_the_default_exchange_is_addressed_as_amq_default(api):
     assert api.get("exchanges/%2F/amq.default")["name"] == ""

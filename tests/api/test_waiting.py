@@ -21,7 +21,7 @@ def queue(api):
 
 
 class Waiting:
-    """A request that is not answered yet."""
+    """A pending long-poll request."""
 
     def __init__(self, api, path, asked):
         self.connection = http.client.HTTPConnection("127.0.0.1", api.port, timeout=10)
@@ -29,12 +29,12 @@ class Waiting:
         self.connection.request("POST", f"/api/{path}/get", json.dumps(asked), headers)
 
     def answer(self):
-        """The status and the document."""
+        """Wait for the response, and return its status and JSON body."""
         with closing(self.connection), self.connection.getresponse() as response:
             return response.status, json.loads(response.read())
 
 
-def test_a_worker_waits_and_acknowledges(api, queue):
+def test_a_long_poll_returns_a_message_that_is_acked_by_token(api, queue):
     waiting = Waiting(api, queue, {**MANUAL, "wait_s": 9})
     wait_for_queue(api, queue, consumers=1)
     publish(api)
@@ -61,7 +61,7 @@ def test_unsettled_messages_return_to_their_queue(api, queue):
     assert api.get(queue)["messages_ready"] == 1
 
 
-def test_who_waits_in_vain_gets_an_empty_list(api, queue):
+def test_a_long_poll_that_times_out_returns_an_empty_list(api, queue):
     assert api.ask("POST", f"{queue}/get", {**MANUAL, "wait_s": 1}) == (200, [])
     assert api.ask("POST", f"{queue}/get", MANUAL) == (200, [])
     asked = {**ASKED, "ackmode": "ack_requeue_false", "wait_s": 1}
@@ -71,7 +71,7 @@ def test_who_waits_in_vain_gets_an_empty_list(api, queue):
 @pytest.mark.parametrize(
     ("ack_mode", "left"), [("ack_requeue_false", 0), ("reject_requeue_true", 1)]
 )
-def test_other_ack_modes_wait_too(api, queue, ack_mode, left):
+def test_long_polling_works_with_automatic_ack_modes(api, queue, ack_mode, left):
     waiting = Waiting(api, queue, {**ASKED, "ackmode": ack_mode, "wait_s": 9})
     wait_for_queue(api, queue, consumers=1)
     publish(api)
@@ -80,7 +80,7 @@ def test_other_ack_modes_wait_too(api, queue, ack_mode, left):
     wait_for_queue(api, queue, messages=left, messages_ready=left)
 
 
-def test_who_looks_waits_too(api, queue):
+def test_a_peek_can_long_poll(api, queue):
     waiting = Waiting(api, queue, {**ASKED, "ackmode": "ack_requeue_true", "wait_s": 9})
     publish(api)
     status, (message,) = waiting.answer()
@@ -90,7 +90,7 @@ def test_who_looks_waits_too(api, queue):
     assert (status, refusal["reason"]) == (400, "wait_s must be a number from 0 to 300, not 301")
 
 
-def test_a_client_that_left_takes_nothing(api, queue):
+def test_a_disconnected_long_poll_consumes_no_message(api, queue):
     waiting = Waiting(api, queue, {**ASKED, "ackmode": "ack_requeue_false", "wait_s": 60})
     wait_for_queue(api, queue, consumers=1)
     waiting.connection.close()
@@ -99,7 +99,7 @@ def test_a_client_that_left_takes_nothing(api, queue):
     assert api.get(queue)["messages_ready"] == 1
 
 
-def test_many_may_wait_while_others_work(api, queue):
+def test_long_polls_are_limited_and_do_not_block_publishers(api, queue):
     waiting = [
         Waiting(api, queue, {**MANUAL, "count": 1, "wait_s": 60}) for _ in range(LONG_POLLS_MAX)
     ]
@@ -129,12 +129,12 @@ def test_many_may_wait_while_others_work(api, queue):
         ({"ackmode": "ack_requeue_true"}, "return_after_s requires ackmode manual"),
     ],
 )
-def test_what_cannot_be_is_said(api, queue, wrong, reason):
+def test_invalid_get_parameters_get_400(api, queue, wrong, reason):
     status, refusal = api.ask("POST", f"{queue}/get", {**MANUAL, **wrong})
     assert (status, refusal["reason"][: len(reason)]) == (400, reason)
 
 
-def test_what_is_missing_is_said(api, queue):
+def test_missing_parameters_and_unknown_queues_are_reported(api, queue):
     status, refusal = api.ask("POST", f"{queue}/get", {**ASKED, "ackmode": "manual"})
     assert (status, refusal["reason"]) == (400, "key_missing: return_after_s")
     status, refusal = api.ask("POST", f"{queue}/settle", {"tokens": ["a"]})
@@ -144,7 +144,7 @@ def test_what_is_missing_is_said(api, queue):
     assert api.ask("POST", "queues/%2F/none/get", {**MANUAL, "wait_s": 60})[0] == 404
 
 
-def test_only_readers_of_a_queue_get_its_messages(api, queue):
+def test_get_and_settle_need_the_read_permission(api, queue):
     api.put("users/writer", {"password": "writer", "tags": "management"})
     rights = {"configure": "", "write": ".*", "read": ""}
     api.put("permissions/%2F/writer", rights)
