@@ -39,7 +39,7 @@ def test_an_external_user_cannot_take_an_internal_name(authenticators):
     assert authenticators.cached_user(Credentials("bob", b"token:ann")) is None
 
 
-def test_a_namesake_created_during_the_check_is_not_logged_in(authenticators, store):
+def test_a_login_fails_if_an_internal_user_takes_the_name_during_the_check(authenticators, store):
     credentials = Credentials("bob", b"bob")
     check = authenticators.create_check(credentials)
     check.user = authenticators.cached_user(credentials)
@@ -47,7 +47,7 @@ def test_a_namesake_created_during_the_check_is_not_logged_in(authenticators, st
     assert authenticators.complete(credentials, check) is None
 
 
-def test_a_qualified_name_never_resolves_to_a_namesake(authenticators, store):
+def test_a_qualified_name_never_resolves_to_an_internal_user(authenticators, store):
     bob = authenticators.cached_user(Credentials("bob", b"bob"))
     copy = authenticators.find_user(bob.qualified_name())
     assert (copy.source, copy.name, copy.tags) == ("directory", "bob", ("administrator",))
@@ -63,7 +63,7 @@ def test_a_qualified_name_never_resolves_to_a_namesake(authenticators, store):
 
 
 @pytest.mark.parametrize("description", ["", "bob", "1", '["bob"]', '["bob", 1, ""]', "[" * 9999])
-def test_a_malformed_qualified_name_finds_nobody(authenticators, description):
+def test_a_malformed_qualified_name_finds_no_user(authenticators, description):
     assert authenticators.find_user("directory\0" + description) is None
 
 

@@ -42,7 +42,7 @@ CERTIFICATE: dict[str, object] = {
         ("uri", "spiffe://example.org/ann"),
     ],
 )
-def test_the_name_of_each_kind(kind: str, name: str) -> None:
+def test_each_kind_of_name_is_extracted_from_a_certificate(kind: str, name: str) -> None:
     assert certificate_name(CERTIFICATE, kind) == name
     assert certificate_name({}, kind) == ""
     assert certificate_name({"subject": (), "subjectAltName": ()}, kind) == ""
@@ -62,7 +62,7 @@ def der_of(since: datetime, until: datetime) -> bytes:
         (datetime(2020, 2, 29, tzinfo=UTC), datetime(2050, 1, 1, tzinfo=UTC)),
     ],
 )
-def test_dates(since: datetime, until: datetime) -> None:
+def test_validity_dates_are_parsed_from_der(since: datetime, until: datetime) -> None:
     assert validity_of(der_of(since, until)) == (since, until)
 
 
@@ -70,13 +70,13 @@ WHOLE = der_of(datetime(2020, 1, 1, tzinfo=UTC), datetime(2030, 1, 1, tzinfo=UTC
 
 
 @given(st.binary(max_size=100) | st.integers(0, 200).map(lambda size: WHOLE[:size]))
-def test_what_is_no_certificate_is_a_value_error(octets: bytes) -> None:
+def test_an_invalid_certificate_raises_value_error(octets: bytes) -> None:
     with pytest.raises(ValueError, match="certificate"):
         validity_of(octets)
 
 
 def certificate_of(*parts: list[NameAttribute]) -> bytes:
-    """A certificate for a name of these parts, the most general first."""
+    """Return a certificate whose subject has these RDNs, the most general first."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([RelativeDistinguishedName(part) for part in parts])
     dates = datetime(2020, 1, 1, tzinfo=UTC), datetime(2030, 1, 1, tzinfo=UTC)
@@ -91,7 +91,7 @@ def common(name: str, kind: _ASN1Type = _ASN1Type.UTF8String) -> NameAttribute:
     return NameAttribute(NameOID.COMMON_NAME, name, kind)
 
 
-# The texts are what `rabbit_cert_info:subject` makes of the same certificates.
+# The expected texts are the output of `rabbit_cert_info:subject` for the same certificates.
 @pytest.mark.parametrize(
     ("parts", "text"),
     [
@@ -121,13 +121,13 @@ def common(name: str, kind: _ASN1Type = _ASN1Type.UTF8String) -> NameAttribute:
         ([[common("λ😀", _ASN1Type.UniversalString)]], r"CN=\CE\BB\F0\9F\98\80"),
     ],
 )
-def test_a_whole_name_is_written_as_rabbitmq_writes_it(
+def test_distinguished_names_are_formatted_as_in_rabbitmq(
     parts: list[list[NameAttribute]], text: str
 ) -> None:
     assert distinguished_name(certificate_of(*parts)) == text
 
 
 @given(st.integers(0, len(WHOLE) - 1))
-def test_a_name_of_a_part_of_a_certificate_is_a_value_error(size: int) -> None:
+def test_the_subject_of_a_truncated_certificate_raises_value_error(size: int) -> None:
     with pytest.raises(ValueError, match="certificate"):
         distinguished_name(WHOLE[:size])

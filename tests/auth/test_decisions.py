@@ -18,7 +18,7 @@ class Bench:
         return self.cache.request(self.cache.key_of(query), query)
 
 
-def test_without_a_cache_only_permissions_are_kept():
+def test_with_caching_off_logins_are_rechecked_and_permissions_expire_quickly():
     bench = Bench(cache_s=0.0)
     login = Query("user", {"username": "ann"})
     key = bench.cache.key_of(login)
@@ -41,7 +41,7 @@ def test_identical_queries_share_one_request():
 @pytest.mark.parametrize(
     ("cache_s", "outcome", "seconds"), [(60.0, "allow", 60), (60.0, "deny", 5), (2.0, "deny", 2)]
 )
-def test_a_decision_expires(cache_s, outcome, seconds):
+def test_a_cached_decision_expires(cache_s, outcome, seconds):
     bench = Bench(cache_s)
     decision = bench.request()
     getattr(bench.cache, outcome)(decision)
@@ -51,7 +51,7 @@ def test_a_decision_expires(cache_s, outcome, seconds):
     assert bench.request().is_pending
 
 
-def test_a_failure_allows_nothing_and_is_not_cached():
+def test_a_failed_request_allows_nothing_and_is_not_cached():
     bench = Bench()
     decision = bench.request()
     bench.cache.fail(decision)

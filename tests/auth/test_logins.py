@@ -24,7 +24,7 @@ def taken(logins: LoginQueue) -> list[int]:
     return found
 
 
-def test_addresses_take_turns() -> None:
+def test_password_checks_alternate_between_addresses() -> None:
     logins = LoginQueue()
     for number in range(1000):
         logins.add(ATTACKER, "guest", check(number))
@@ -34,7 +34,7 @@ def test_addresses_take_turns() -> None:
     assert logins.take() is None
 
 
-def test_users_of_an_address_take_turns() -> None:
+def test_password_checks_alternate_between_users_of_one_address() -> None:
     logins = LoginQueue()
     for number in range(1000):
         logins.add(ATTACKER, "guest", check(number))
@@ -45,7 +45,9 @@ def test_users_of_an_address_take_turns() -> None:
 @given(
     st.lists(st.tuples(st.sampled_from(["a", "b", "c"]), st.sampled_from(["x", "y"])), max_size=30)
 )
-def test_everybody_is_served_once_and_in_order(arrivals: list[tuple[str, str]]) -> None:
+def test_each_check_is_taken_once_and_in_order_per_address_and_user(
+    arrivals: list[tuple[str, str]],
+) -> None:
     logins = LoginQueue()
     for number, (host, user) in enumerate(arrivals):
         logins.add(host, user, check(number))
@@ -69,12 +71,13 @@ def test_everybody_is_served_once_and_in_order(arrivals: list[tuple[str, str]]) 
         ("", "192.0.2.1", False),
     ],
 )
-def test_whom_an_address_belongs_to(one: str, other: str, same: bool) -> None:
+def test_addresses_are_grouped_by_ipv4_host_or_ipv6_prefix(
+    one: str, other: str, same: bool
+) -> None:
     assert (address_group(one) == address_group(other)) is same
 
 
-def test_a_login_whose_client_gave_up_costs_nothing(node: MemoryNode) -> None:
-    """Those that waited too long are dropped by the limit of the handshake."""
+def test_the_password_of_a_timed_out_login_is_not_checked(node: MemoryNode) -> None:
     node.paused = True
     peers = [Peer(node.transport()) for _ in range(3)]
     node.paused = False

@@ -26,7 +26,7 @@ ARGON2_KNOWN = hash_password(b"secret", SALT)
 
 
 def rabbit(digest: str, password: bytes) -> str:
-    """A hash as RabbitMQ makes it with one of its algorithms."""
+    """Return a hash in RabbitMQ's format, using this digest algorithm."""
     return b64encode(b"salt" + hashlib.new(digest, b"salt" + password).digest()).decode()
 
 
@@ -34,13 +34,13 @@ SHA512_KNOWN = rabbit("sha512", b"test12")
 MD5_KNOWN = rabbit("md5", b"test12")
 
 
-def test_argon2id_has_the_standard_answer() -> None:
+def test_argon2id_hashes_match_the_reference_library() -> None:
     digest = hash_secret_raw(b"secret", SALT, 4, 9216, 1, 32, Type.ID)
     encoded = [b64encode(octets).decode().rstrip("=") for octets in (SALT, digest)]
     assert f"$argon2id$v=19$m=9216,t=4,p=1${encoded[0]}${encoded[1]}" == ARGON2_KNOWN
 
 
-def test_rabbitmqs_hash_has_the_documented_answer() -> None:
+def test_the_rabbitmq_hash_matches_its_documented_example() -> None:
     assert rabbit_hash(b"test12", bytes.fromhex("908DC60A")) == RABBIT_KNOWN
 
 
@@ -54,7 +54,9 @@ def test_rabbitmqs_hash_has_the_documented_answer() -> None:
     ],
     ids=["argon2id", "sha256", "sha512", "md5"],
 )
-def test_only_the_password_is_right(stored: str, right: bytes, kind: str) -> None:
+def test_each_hash_format_verifies_only_the_correct_password(
+    stored: str, right: bytes, kind: str
+) -> None:
     check_hash(stored)
     assert hashing_algorithm(stored) == kind
     assert verify(stored, right)
@@ -62,7 +64,7 @@ def test_only_the_password_is_right(stored: str, right: bytes, kind: str) -> Non
     assert not verify(stored, b"")
 
 
-def test_nobody_has_no_password() -> None:
+def test_verification_fails_without_a_stored_hash() -> None:
     assert not verify(None, b"")
     assert not verify(None, b"secret")
 
@@ -73,10 +75,10 @@ def test_nobody_has_no_password() -> None:
     ids=["nobody", "sha256", "sha512", "md5", "argon2id"],
 )
 @pytest.mark.parametrize("password", [b"wrong", b""])
-def test_every_failure_costs_one_argon2id(
+def test_every_failed_verification_costs_one_argon2id_hash(
     stored: str | None, password: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The work is counted, not timed: memory and passes."""
+    """Compares the memory and time cost parameters instead of measuring time."""
     costs: list[tuple[int, int]] = []
     real_hash, real_verify = hash_secret, verify_secret
 
@@ -95,12 +97,12 @@ def test_every_failure_costs_one_argon2id(
     assert costs == [(9216, 4)]
 
 
-def test_an_empty_password_is_never_right() -> None:
+def test_an_empty_password_never_verifies() -> None:
     assert not verify(hash_password(b"", SALT), b"")
     assert not verify(rabbit("sha256", b""), b"")
 
 
-def test_a_hash_of_another_cost_is_verified_at_that_cost() -> None:
+def test_a_hash_with_other_cost_parameters_verifies() -> None:
     stored = hash_secret(
         b"secret", SALT, time_cost=1, memory_cost=64, parallelism=2, hash_len=16, type=Type.ID
     ).decode()

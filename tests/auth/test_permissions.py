@@ -31,11 +31,13 @@ from amqbroker.auth.permissions import (
         ("^(logs|amq\\.gen)", "my.logs", False),
     ],
 )
-def test_patterns(pattern: str, name: str, matches: bool) -> None:
+def test_patterns_are_unanchored_and_an_empty_one_matches_nothing(
+    pattern: str, name: str, matches: bool
+) -> None:
     assert NamePattern(pattern).matches(name) is matches
 
 
-def test_a_bad_pattern_is_the_operators_mistake() -> None:
+def test_an_invalid_pattern_raises_value_error() -> None:
     with pytest.raises(ValueError, match=r"bad permission pattern '\('"):
         NamePattern("(")
 
@@ -54,13 +56,13 @@ def test_each_permission_has_its_own_pattern() -> None:
     ]
 
 
-def test_the_default_exchange_has_a_name_here() -> None:
+def test_the_default_exchange_is_checked_as_amq_default() -> None:
     assert permission_resource_name(EXCHANGE, "") == "amq.default"
     assert permission_resource_name(EXCHANGE, "x") == "x"
     assert permission_resource_name(QUEUE, "") == ""
 
 
-def test_the_text_of_a_refusal_is_rabbitmqs() -> None:
+def test_the_access_refused_text_matches_rabbitmq() -> None:
     assert permission_error(WRITE, EXCHANGE, "", "/", "u").reply_text == (
         "ACCESS_REFUSED - write access to exchange 'amq.default' in vhost '/' refused for user 'u'"
     )

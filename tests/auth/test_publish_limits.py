@@ -6,7 +6,7 @@ from amqbroker.auth.publish_limits import NO_LIMIT, PublishLimit
 
 
 def published(limit, size, seconds, step=0.01):
-    """How many messages of this size come through from time 100 on."""
+    """Return how many messages of this size the limit admits, starting at time 100."""
     count = 0
     for tick in range(round(seconds / step)):
         while limit.has_allowance(100.0 + tick * step) and count < 10**5:
@@ -19,19 +19,19 @@ def published(limit, size, seconds, step=0.01):
     ("messages", "size", "expected"),
     [(50, NO_LIMIT, 500), (NO_LIMIT, 1000, 100), (50, 1000, 100), (50, 10**6, 500), (0, 5, 0)],
 )
-def test_so_many_are_published_a_second(messages, size, expected):
+def test_throughput_matches_the_message_and_byte_rate_limits(messages, size, expected):
     limit = PublishLimit()
     limit.change(messages, size, 100.0)
     assert published(limit, 100, 10.0) == pytest.approx(expected, abs=2)
 
 
-def test_what_was_not_used_for_up_to_a_second_may_follow_at_once():
+def test_a_burst_may_use_one_second_of_unused_allowance():
     limit = PublishLimit()
     limit.change(50, NO_LIMIT, 0.0)
     assert published(limit, 100, 0.01) == pytest.approx(50, abs=1)
 
 
-def test_a_large_message_is_waited_for_behind_it():
+def test_a_large_message_delays_the_next_publish():
     limit = PublishLimit()
     limit.change(NO_LIMIT, 1000, 100.0)
     limit.count(5000, 100.0)
@@ -39,7 +39,7 @@ def test_a_large_message_is_waited_for_behind_it():
     assert limit.has_allowance(105.0)
 
 
-def test_another_limit_forgets_what_was_owed():
+def test_changing_the_limit_clears_the_debt():
     limit = PublishLimit()
     limit.change(NO_LIMIT, 1000, 100.0)
     limit.count(10**9, 100.0)

@@ -32,7 +32,7 @@ def no_table(octets: bytes) -> Mapping[str, object]:
         (b"\x00\xff\x00p", "\ufffd", b"p"),
     ],
 )
-def test_plain(response: bytes, user: str, password: bytes) -> None:
+def test_plain_yields_the_user_and_password(response: bytes, user: str, password: bytes) -> None:
     found = read_response(PLAIN, response, no_table)
     assert (found.user, found.password) == (user, password)
 
@@ -48,13 +48,13 @@ def test_plain(response: bytes, user: str, password: bytes) -> None:
         b"\x00guest\x00a\x00b",
     ],
 )
-def test_malformed_plain_is_502(response: bytes) -> None:
+def test_a_malformed_plain_response_is_a_syntax_error(response: bytes) -> None:
     with pytest.raises(ConnectionException) as caught:
         read_plain(response)
     assert caught.value.code == SYNTAX_ERROR
 
 
-def test_amqplain_is_a_table_without_its_size() -> None:
+def test_amqplain_is_decoded_as_a_table_without_a_length_prefix() -> None:
     seen = []
 
     def decode(octets: bytes) -> Mapping[str, object]:
@@ -66,7 +66,7 @@ def test_amqplain_is_a_table_without_its_size() -> None:
     assert (found.user, found.password) == ("guest", b"secret")
 
 
-def test_amqplain_with_octets() -> None:
+def test_amqplain_accepts_non_utf_8_credentials() -> None:
     found = read_amqplain({"LOGIN": b"\xff", "PASSWORD": b"\xfe"})
     assert (found.user, found.password) == ("\ufffd", b"\xfe")
 
@@ -81,12 +81,12 @@ def test_amqplain_with_octets() -> None:
         {"LOGIN": "a", "PASSWORD": None},
     ],
 )
-def test_amqplain_without_its_two_strings_is_502(table: dict[str, object]) -> None:
+def test_amqplain_without_a_login_or_password_is_refused(table: dict[str, object]) -> None:
     with pytest.raises(ConnectionException, match="missing LOGIN or PASSWORD"):
         read_amqplain(table)
 
 
-def test_external_is_offered_to_those_with_a_certificate() -> None:
+def test_external_is_offered_only_with_a_client_certificate() -> None:
     mechanisms = ("EXTERNAL", "PLAIN")
     assert offered_mechanisms(mechanisms, True) == ["EXTERNAL", "PLAIN"]
     assert offered_mechanisms(mechanisms, False) == ["PLAIN"]

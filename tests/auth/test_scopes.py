@@ -31,7 +31,7 @@ def test_a_star_matches_any_text(pattern, text):
         ("read:*/{vhost}", "%61", "a", False),
     ],
 )
-def test_resource_permissions(scope, vhost, name, is_allowed):
+def test_a_scope_grants_only_matching_resources(scope, vhost, name, is_allowed):
     assert ScopeGrants([scope]).has_permission("read", "queue", name, vhost) is is_allowed
 
 
@@ -39,11 +39,11 @@ def test_resource_permissions(scope, vhost, name, is_allowed):
     ("scope", "is_allowed"),
     [("write:*/*", False), ("write:*/x/a.*", True), ("write:*/y/*", False), ("read:*/*/*", False)],
 )
-def test_a_topic_exchange_needs_the_third_part(scope, is_allowed):
+def test_a_topic_permission_needs_a_routing_key_in_the_scope(scope, is_allowed):
     assert ScopeGrants([scope]).has_topic_permission("write", "x", "a.b", "/") is is_allowed
 
 
-def test_any_scope_for_a_vhost_opens_it():
+def test_any_scope_for_a_vhost_grants_access_to_it():
     grants = ScopeGrants(["configure:a/nothing", "tag:administrator"])
     assert grants.may_access_vhost("a")
     assert not grants.may_access_vhost("b")

@@ -34,7 +34,7 @@ def test_a_token_with_a_bad_claim_is_refused(claim, value):
         user(ISSUER.claims(**{claim: value}))
 
 
-def test_the_expiry_has_no_margin_but_the_start_has():
+def test_clock_skew_is_tolerated_for_nbf_and_iat_but_not_for_exp():
     with pytest.raises(TokenError, match="expired 0 s ago"):
         user(ISSUER.claims(exp=NOW))
     claims = ISSUER.claims(exp=NOW + 0.5, nbf=NOW + 60, iat=NOW + 60, aud=["other", "rabbitmq"])
@@ -63,7 +63,7 @@ def test_the_name_is_the_first_preferred_claim_that_exists():
         ({"x": {"rabbitmq": ["tag:a"], "other": "tag:b"}}, {"additional_scopes_key": ("x",)}),
     ],
 )
-def test_the_sources_of_scopes(claims, settings):
+def test_scopes_are_read_from_every_supported_claim_and_alias(claims, settings):
     assert user(ISSUER.claims("", **claims), **settings).tags == ("a",)
 
 
@@ -91,7 +91,7 @@ def test_an_ordinary_password_is_not_a_token():
         ("billing admin", ("administrator",)),
     ],
 )
-def test_an_item_of_a_list_is_one_name(groups, tags):
+def test_list_items_in_a_claim_are_not_split_at_spaces(groups, tags):
     aliases = {
         "admin": ("rabbitmq.tag:administrator",),
         "Broker Operators": ("rabbitmq.tag:monitoring",),

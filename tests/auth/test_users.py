@@ -17,7 +17,7 @@ def make(password_hash: str | None = HASH) -> User:
     return User("u", password_hash, ("monitoring",), {"/": Permissions("^a", "amq.default", "")})
 
 
-def test_permissions_go_by_virtual_host() -> None:
+def test_permissions_apply_per_virtual_host() -> None:
     user = make()
     assert user.may_access_vhost("/")
     assert not user.may_access_vhost("other")
@@ -28,7 +28,7 @@ def test_permissions_go_by_virtual_host() -> None:
     assert not user.has_permission(WRITE, QUEUE, "", "/")
 
 
-def test_a_refusal_is_403_with_the_name() -> None:
+def test_a_denied_permission_raises_403_naming_the_resource() -> None:
     make().check(CONFIGURE, QUEUE, "abc", "/")
     with pytest.raises(ChannelException) as caught:
         make().check(READ, QUEUE, "q", "/")
@@ -36,12 +36,12 @@ def test_a_refusal_is_403_with_the_name() -> None:
     assert caught.value.explanation == "read access to queue 'q' in vhost '/' refused for user 'u'"
 
 
-def test_a_hash_that_is_none_is_refused() -> None:
+def test_an_invalid_password_hash_is_refused() -> None:
     with pytest.raises(ValueError, match="invalid password hash"):
         make("c2VjcmV0")
 
 
-def test_the_store_keeps_users_by_name() -> None:
+def test_the_store_adds_finds_and_removes_users_by_name() -> None:
     store = UserStore([make()], ["guest"])
     assert store.get("u") is not None
     assert store.get("v") is None
@@ -55,7 +55,7 @@ def test_the_store_keeps_users_by_name() -> None:
     assert list(store.users) == ["v"]
 
 
-def test_only_a_verified_password_is_recalled() -> None:
+def test_only_a_cached_password_matches_the_cache() -> None:
     store = UserStore([make()], [])
     assert not store.matches_cached_password("u", b"secret")
     assert not store.matches_cached_password("u", b"")
@@ -65,14 +65,14 @@ def test_only_a_verified_password_is_recalled() -> None:
     assert not store.matches_cached_password("v", b"secret")
 
 
-def test_a_new_password_ends_the_memory_of_the_old() -> None:
+def test_a_password_change_clears_the_cached_password() -> None:
     store = UserStore([make()], [])
     store.cache_password("u", HASH, b"secret")
     store.put(make(OTHER_HASH))
     assert not store.matches_cached_password("u", b"secret")
 
 
-def test_a_verification_that_ends_after_the_change_is_forgotten() -> None:
+def test_a_verification_that_finishes_after_a_change_is_not_cached() -> None:
     store = UserStore([make()], [])
     store.put(make(OTHER_HASH))
     store.cache_password("u", HASH, b"secret")
@@ -96,7 +96,7 @@ def test_a_verification_that_ends_after_the_change_is_forgotten() -> None:
         ("localhost.example", False),
     ],
 )
-def test_loopback_addresses(host: str, loopback: bool) -> None:
+def test_loopback_users_may_connect_only_from_loopback_addresses(host: str, loopback: bool) -> None:
     assert is_loopback(host) is loopback
     store = UserStore([], ["guest"])
     assert store.may_connect_from("guest", host) is loopback
