@@ -40,13 +40,15 @@ tls:
   # Default authentication mechanisms for TLS listeners. EXTERNAL takes the user name from the client certificate and needs no
   # password. It is offered only to clients that present a certificate, because some clients always choose it.
   mechanisms: [PLAIN, AMQPLAIN]
-  # The certificate field that holds the user name: common_name, distinguished_name (formatted as in RabbitMQ: CN=ann,O=Firm),
-  # or the first subject alternative name of type dns, email or uri.
+  # The certificate field that holds the user name: common_name (the last one), all_common_names (as in RabbitMQ: Users,ann),
+  # distinguished_name (as in RabbitMQ: CN=ann,O=Firm), or the first subject alternative name of type dns, email or uri.
   certificate_name: common_name
   # The minimum TLS version: 1.2 or 1.3.
   version_min: "1.2"
   # TLS 1.2 ciphers as an OpenSSL cipher list, such as ECDHE+AESGCM. If empty, Python's defaults apply.
   ciphers: ""
+  # Maximum number of intermediate CAs between a client's certificate and the root CA.
+  intermediates_max: 100
 
 # The directory for messages and definitions. If empty, the broker uses /var/lib/amqbroker if it exists and is writable,
 # otherwise $XDG_STATE_HOME/amqbroker, otherwise ~/.local/state/amqbroker.

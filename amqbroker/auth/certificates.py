@@ -18,6 +18,7 @@ from typing import Final, final
 # Values of the `tls.certificate_name` setting, which selects the certificate field to use as the
 # user name.
 COMMON_NAME: Final = "common_name"
+ALL_COMMON_NAMES: Final = "all_common_names"
 DISTINGUISHED_NAME: Final = "distinguished_name"
 # Maps each type of subject alternative name to its label in the result of getpeercert().
 ALTERNATIVE_NAMES: Final[dict[str, str]] = {"dns": "DNS", "email": "email", "uri": "URI"}
@@ -85,22 +86,20 @@ def certificate_name(certificate: Mapping[str, object], kind: str) -> str:
     """Return the name of the given type in a verified certificate, or "" if there is none.
 
     Of several alternative names, the first is returned. Of several common names, the last (most
-    specific) is returned.
+    specific) is returned, unless all are wanted: they are then joined with commas, as in RabbitMQ.
     """
-    if kind != COMMON_NAME:
+    if kind in ALTERNATIVE_NAMES:
         wanted = ALTERNATIVE_NAMES[kind]
         for entry in _string_pairs(certificate.get("subjectAltName")):
             if entry[0] == wanted:
                 return entry[1]
         return ""
-    name = ""
+    names: list[str] = []
     subject = certificate.get("subject")
     if isinstance(subject, tuple):
         for part in subject:
-            for entry in _string_pairs(part):
-                if entry[0] == "commonName":
-                    name = entry[1]
-    return name
+            names += [entry[1] for entry in _string_pairs(part) if entry[0] == "commonName"]
+    return ",".join(names if kind == ALL_COMMON_NAMES else names[-1:])
 
 
 def _string_pairs(value: object) -> list[tuple[str, str]]:

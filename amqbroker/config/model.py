@@ -44,6 +44,8 @@ FRAME_SIZE_BYTES_MIN: Final = 4096
 FRAME_SIZE_BYTES_MAX: Final = 134_217_728
 # RabbitMQ's hard cap on message size.
 MESSAGE_SIZE_BYTES_CAP: Final = 536_870_912
+# OpenSSL's own limit on the intermediate CAs in a certificate chain.
+INTERMEDIATES_MAX: Final = 100
 
 Count = Annotated[int, Meta(ge=0, le=2_147_483_647)]
 UInt16 = Annotated[int, Meta(ge=0, le=65_535)]
@@ -137,12 +139,13 @@ class Tls(Struct, frozen=True, forbid_unknown_fields=True):
     key_password: str = ""
     ca_certificates: Path = ""
     client_certificates: Literal["none", "optional", "required"] = "none"
-    certificate_name: Literal["common_name", "distinguished_name", "dns", "email", "uri"] = (
-        "common_name"
-    )
+    certificate_name: Literal[
+        "common_name", "all_common_names", "distinguished_name", "dns", "email", "uri"
+    ] = "common_name"
     mechanisms: tuple[Mechanism, ...] = ("PLAIN", "AMQPLAIN")
     version_min: Literal["1.2", "1.3"] = "1.2"
     ciphers: str = ""
+    intermediates_max: Annotated[int, Meta(ge=0, le=INTERMEDIATES_MAX)] = INTERMEDIATES_MAX
 
 
 class Permission(Struct, frozen=True, forbid_unknown_fields=True):

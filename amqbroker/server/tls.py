@@ -18,7 +18,8 @@ from typing import Final, final
 
 from amqbroker.auth.certificates import validity_of
 from amqbroker.config import Config, Tls
-from amqbroker.config.model import ManagementTls
+from amqbroker.config.model import INTERMEDIATES_MAX, ManagementTls
+from amqbroker.server.tls_chains import limit_chains
 from amqbroker.transfer.relay.uris import TlsOptions
 
 VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -112,6 +113,8 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     if tls.client_certificates != "none":
         problems += _load_authorities(context, tls.ca_certificates)
         context.verify_mode = VERIFY_MODES[tls.client_certificates]
+        if tls.intermediates_max < INTERMEDIATES_MAX:
+            limit_chains(context, tls.intermediates_max)
     if tls.ciphers:
         try:
             context.set_ciphers(tls.ciphers)

@@ -30,6 +30,7 @@ _RENAMED: Final = {
     "rabbitmq_management.ssl_config": "management.ssl",
     "rabbitmq_management.load_definitions": "management.load_definitions",
     "rabbitmq_management.rates_mode": "management.rates_mode",
+    "rabbitmq_prometheus.tcp_config": "prometheus.tcp",
     "rabbitmq_auth_backend_cache.cached_backend": "auth_cache.cached_backend",
     "rabbitmq_auth_backend_cache.cache_ttl": "auth_cache.cache_ttl",
     "rabbitmq_auth_backend_oauth2.extra_scopes_source": "auth_oauth2.additional_scopes_key",
@@ -114,6 +115,8 @@ def _flatten(key: str, term: Term) -> Iterator[tuple[str, Term]]:
         yield key, term
     elif not term.items:
         yield key, Term(term.line, text="none")
+    elif term.bracket == "{" and all(item.text.isdigit() for item in term.items):
+        yield key, Term(term.line, text=".".join(item.text for item in term.items))  # an address
     elif not term.is_pair():
         for number, item in enumerate(term.items, 1):
             yield from _flatten(key if item.is_pair() else f"{key}.{number}", item)

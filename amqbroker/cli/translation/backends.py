@@ -46,7 +46,7 @@ def translate_backends(translation: Translation) -> set[str]:
             translation.report(Verdict.UNSUPPORTED, reason, *backend.sources)
     sources = [entry for backend in chain for entry in backend.sources]
     if OAUTH in usable and not translate_oauth(translation):
-        reason = "no token is accepted, because no key or resource server is configured"
+        reason = "no token is accepted without a resource server, keys and a public-key algorithm"
         translation.report(Verdict.UNSUPPORTED, reason, *usable.pop(OAUTH).sources)
     if HTTP in usable:
         _translate_http(translation, usable[HTTP].is_cached)
@@ -56,9 +56,8 @@ def translate_backends(translation: Translation) -> set[str]:
         translation.report(
             Verdict.INVALID, "nobody could log in: no supported back end is left", sources[0]
         )
-    if INTERNAL in usable and HTTP in usable:
-        reason = "the service is never asked about the name of an internal user"
-        translation.report(Verdict.WARNING, reason, usable[HTTP].sources[0])
+    if INTERNAL in usable:
+        _check_namesakes(translation, chain, usable)
     _check_api_chain(translation, set(usable))
     for name, keys in ((HTTP, "auth_http.**"), (OAUTH, "auth_oauth2.** management.oauth_\\w+")):
         if name not in usable:
@@ -114,6 +113,23 @@ def _obstacle(translation: Translation, backend: _Backend) -> str:
         if needed != INTERNAL and not translation.may_have_plugin(plugin):
             return f"the plugin {plugin} is not enabled"
     return ""
+
+
+def _check_namesakes(
+    translation: Translation, chain: list[_Backend], usable: dict[str, _Backend]
+) -> None:
+    """Report the back ends that can know an internal user's name, which only RabbitMQ asks."""
+    first_internal = next(i for i, each in enumerate(chain) if each.authentication == INTERNAL)
+    for backend in chain[:first_internal]:
+        if backend.authentication != OAUTH and backend.authorization != INTERNAL:
+            reason = (
+                "internal users come first here, so a user who also exists in this back end would "
+                "get the internal tags and permissions"
+            )
+            translation.report(Verdict.UNSAFE, reason, backend.sources[0])
+    if HTTP in usable and usable[HTTP] not in chain[:first_internal]:
+        reason = "the service is never asked about the name of an internal user"
+        translation.report(Verdict.WARNING, reason, usable[HTTP].sources[0])
 
 
 def _check_api_chain(translation: Translation, usable: set[str]) -> None:

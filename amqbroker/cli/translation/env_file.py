@@ -54,6 +54,8 @@ def add_variables(translation: Translation, file: str, text: str) -> None:
 
 def _one_word(text: str) -> str | None:
     """Return the value of an assignment, or None if it is followed by more than a comment."""
+    # A simple command substitution is part of the word. Its result is unknown here.
+    text = re.sub(r"(?<!\\)\$\([\w -]*\)|`[\w -]*`", "$_", text) if "'" not in text else text
     lexer = shlex.shlex(text, posix=True, punctuation_chars=";&|")
     lexer.commenters, lexer.whitespace_split = "", True
     try:

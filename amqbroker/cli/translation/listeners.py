@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
+from amqbroker.auth.certificates import ALL_COMMON_NAMES, COMMON_NAME
 from amqbroker.cli.translation.state import Entry, Translation, Verdict, values
 from amqbroker.cli.translation.tls import translate_identity
 from amqbroker.config.model import DEFAULT_PORT, EXTERNAL, Listener, Tls
@@ -142,5 +143,7 @@ def _certificate_logins(
             reason = "EXTERNAL is off: only the first dns, email or uri name can identify a user"
             translation.report(Verdict.UNSUPPORTED, reason, *keys)
             return []
-    translation.set("tls.certificate_name", name, *keys)
+    translation.set(
+        "tls.certificate_name", ALL_COMMON_NAMES if name == COMMON_NAME else name, *keys
+    )
     return [EXTERNAL]

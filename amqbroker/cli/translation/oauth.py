@@ -41,10 +41,15 @@ def translate_oauth(translation: Translation) -> bool:
     same = [each for other, each in others if _meaning(translation, other, each) == meaning]
     if same:
         translation.set(f"{SECTION}.additional_audiences", values(same), *same)
-    if audience := translation.get(f"{ROOT}.verify_aud"):
+    audience = translation.get(f"{ROOT}.verify_aud")
+    if others:
+        comment = "With several resource servers, RabbitMQ always checks the audience."
+        translation.set(f"{SECTION}.verify_aud", True, audience, comment=comment)
+        translation.warn("unlike in RabbitMQ, a token may name several of the resource servers")
+    elif audience:
         translation.set(f"{SECTION}.verify_aud", translation.boolean(audience, True), audience)
     _translate_claims(translation, server)
-    _translate_sign_on(translation)
+    _translate_sign_on(translation, server_id.value)
     for other, other_id in others:
         keys = translation.unhandled(f"{other}.**")
         if other_id in same:
@@ -53,8 +58,7 @@ def translate_oauth(translation: Translation) -> bool:
             )
         else:
             reason = "its tokens are refused: only one set of scope rules and keys is possible"
-            is_open = not translation.boolean(audience, default=True)
-            translation.report(Verdict.UNSAFE if is_open else Verdict.UNSUPPORTED, reason, *keys)
+            translation.report(Verdict.UNSUPPORTED, reason, *keys)
     unused = translation.unhandled(f"{ROOT}.oauth_providers.**") if provider == ROOT else []
     if provider != ROOT:
         own = translation.find(f"{provider}.**")
@@ -165,16 +169,25 @@ def _translate_claims(translation: Translation, server: str) -> None:
             sources += [entry, scope]
     if scopes:
         translation.set(f"{SECTION}.scope_aliases", scopes, *sources)
+    if server != ROOT:
+        overridden = " ".join(f"{ROOT}.{key}" for key in ("scope_prefix", *_CLAIM_KEYS))
+        unused = [each for each in translation.unhandled(overridden) if each not in aliases]
+        translation.report(Verdict.NO_EFFECT, "the resource server overrides it", *unused)
     reason = "the claim authorization_details is ignored"
     translation.report(
         Verdict.UNSUPPORTED, reason, *_inherited(translation, server, "resource_server_type")
     )
 
 
-def _translate_sign_on(translation: Translation) -> None:
+def _translate_sign_on(translation: Translation, server_id: str) -> None:
     enabled = translation.get("management.oauth_enabled")
     client = translation.get("management.oauth_client_id")
     if translation.boolean(enabled) and client and f"{SECTION}.issuer" in translation.settings:
         translation.set(f"{SECTION}.client_id", translation.text(client), enabled, client)
         if scopes := translation.get("management.oauth_scopes"):
             translation.set(f"{SECTION}.client_scopes", scopes.value.split(), scopes)
+        audiences = translation.find("management.oauth_\\w+_endpoint_params.audience")
+        reason = "the web UI always requests the audience auth.oauth.resource_server_id"
+        for entry in audiences:
+            verdict = Verdict.NO_EFFECT if entry.value == server_id else Verdict.UNSUPPORTED
+            translation.report(verdict, reason, entry)

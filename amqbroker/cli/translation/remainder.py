@@ -16,6 +16,7 @@ _ALREADY_SO: Final = {
     "true": "deprecated_features.permit.* queue_types.*.enabled",
     "false": "management.restrictions.*.disabled management.oauth_(enabled|disable_basic_auth)"
     " message_interceptors.**",
+    "binary": "tcp_listen_options.[0-9]+",
     "infinity": "channel_max_per_node consumer_max_per_channel vhost_max"
     " cluster_(queue|exchange)_limit",
     "none": "anonymous_login_(user|pass) management.cors.allow_origins",
@@ -32,6 +33,11 @@ _KEY_RULES: Final = (
         UNSAFE,
         "new virtual hosts would not mirror their queues: see cluster.copies",
         "default_policies.operator.*.classic_queues.ha_(mode|params)",
+    ),
+    (
+        UNSAFE,
+        "it can confine the listeners to one address: put that address into listeners.tcp and .ssl",
+        "tcp_listen_options.(ip|ifaddr|bind_to_device|port) kernel.inet_default_listen_options",
     ),
     (
         UNSAFE,
@@ -72,6 +78,11 @@ _KEY_RULES: Final = (
     ),
     (
         UNSUPPORTED,
+        "the login page has a password form whenever the HTTP API accepts passwords",
+        "management.oauth_disable_basic_auth",
+    ),
+    (
+        UNSUPPORTED,
         "single sign-on needs a public client_id and an issuer, and has no other options",
         "management.oauth_\\w+ management.oauth_\\w+.** management.(enable_uaa|uaa_\\w+)",
     ),
@@ -94,7 +105,10 @@ _KEY_RULES: Final = (
     (
         NO_EFFECT,
         "it tunes RabbitMQ's sockets",
-        "tcp_listen_options tcp_listen_options.** num_acceptors.* socket_writer.* initial_frame_max"
+        "tcp_listen_options tcp_listen_options.(backlog|nodelay|keepalive|exit_on_close|reuseaddr)"
+        " tcp_listen_options.(buffer|sndbuf|recbuf|(high|low)_\\w+|delay_send|send_timeout_close)"
+        " tcp_listen_options.(priority|tos|packet|linger) tcp_listen_options.linger.*"
+        " num_acceptors.* socket_writer.* initial_frame_max"
         " reverse_dns_lookups ssl_handshake_timeout ssl_allow_poodle_attack"
         " management.listener.server.* (management|prometheus).(tcp|ssl).(compress|backlog)"
         " (management|prometheus).(tcp|ssl).(max_keepalive|\\w+_timeout)"
@@ -145,9 +159,14 @@ _PLUGIN_RULES: Final = (
     (UNSAFE, "clients are not checked against a list of certificates", "rabbitmq_trust_store"),
     (
         UNSUPPORTED,
+        "the built-in deduplication keeps an id for x-cache-ttl, even after its message has left",
+        "rabbitmq_message_deduplication",
+    ),
+    (
+        UNSUPPORTED,
         "there is no such plugin",
         "rabbitmq_((web_)?(mqtt|stomp)(_examples)?|stream(_\\w+)?|amqp1_0|top|tracing)"
-        " rabbitmq_(\\w+_exchange|auth_backend_\\w+|message_(timestamp|deduplication))"
+        " rabbitmq_(\\w+_exchange|auth_backend_\\w+|message_timestamp)"
         " rabbitmq_(routing_node_stamp|management_\\w+)",
     ),
 )

@@ -6,7 +6,8 @@ import re
 import ssl
 from typing import Final
 
-from amqbroker.cli.translation.state import Entry, Translation, Verdict, values
+from amqbroker.cli.translation.state import Entry, Setting, Translation, Verdict, values
+from amqbroker.config.model import INTERMEDIATES_MAX
 
 # The longest chain of intermediate certificates that Erlang accepts by default.
 DEPTH_DEFAULT: Final = 10
@@ -60,11 +61,7 @@ def _translate_verification(translation: Translation, prefix: str, section: str)
         return "none"
     if translation.get(f"{prefix}.cacertfile") is None:
         translation.report(Verdict.INVALID, f"verify_peer needs {prefix}.cacertfile", verify)
-    if translation.integer(depth, DEPTH_DEFAULT) < DEPTH_DEFAULT:
-        reason = "the length of a client's certificate chain is not limited"
-        translation.report(Verdict.UNSAFE, reason, depth)
-    else:
-        translation.report(Verdict.NO_EFFECT, "OpenSSL's defaults apply", depth)
+    _limit_depth(translation, depth)
     if revocation is not None and revocation.value != "false":
         reason = "revocation lists are not checked, so a revoked certificate would be accepted"
         translation.report(Verdict.UNSAFE, reason, revocation)
@@ -75,6 +72,15 @@ def _translate_verification(translation: Translation, prefix: str, section: str)
     mode = "required" if translation.boolean(require, default=True) else "optional"
     translation.set(f"{section}.client_certificates", mode, verify, require)
     return mode
+
+
+def _limit_depth(translation: Translation, depth: Entry | None) -> None:
+    """Translate the limit on a client's chain. All listeners share it, so the lowest applies."""
+    path = "tls.intermediates_max"
+    earlier = translation.settings.get(path, Setting(INTERMEDIATES_MAX, (), ""))
+    assert isinstance(earlier.value, int), earlier
+    limit = min(translation.integer(depth, DEPTH_DEFAULT), earlier.value)
+    translation.set(path, limit, *earlier.sources, depth)
 
 
 def translate_protocols(translation: Translation, prefixes: list[str]) -> None:

@@ -209,6 +209,7 @@ OTHERS: Settings = {
     "tls.mechanisms": ["PLAIN"],
     "tls.version_min": "1.3",
     "tls.ciphers": "ECDHE+AESGCM",
+    "tls.intermediates_max": 2,
     "data_dir": "/elsewhere",
     "vhosts": [{"name": "/"}, {"name": "other", "description": "d"}],
     "users": [{"name": "guest", "password": "guest", "permissions": {"other": EVERYTHING}}],

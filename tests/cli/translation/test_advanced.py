@@ -12,6 +12,13 @@ def test_a_term_replaces_all_keys_of_its_setting(translate):
     assert (config.limits.consumer_timeout_ms, config.loopback_users) == (0, ("a.b",))
 
 
+def test_addresses_as_tuples(translate):
+    listener = "[{tcp_config, [{ip, {127,0,0,1}}, {port, 1}]}]"
+    terms = f"[{{rabbitmq_management, {listener}}}, {{rabbitmq_prometheus, {listener}}}]."
+    management = translate(files={"advanced.config": terms}).config.management
+    assert [*map(str, management.listeners + management.metrics_listeners)] == ["127.0.0.1:1"] * 2
+
+
 def test_scope_aliases(translate):
     aliases = '#{<<"api://a.b">> => [<<"r.read:*/*">>, <<"r.tag:management">>]}'
     terms = f"[{{rabbitmq_auth_backend_oauth2, [{{scope_aliases, {aliases}}}]}}]."
@@ -40,6 +47,11 @@ def test_the_older_format_is_preferred_as_in_rabbitmq(translate):
         ("[{rabbit, [{auth_backends, [a]}]}", "advanced.config"),
         ("[{rabbit, [{ssl_options, [{verify_fun, fun a:b/3}]}]}].", "advanced.config"),
         ("[rabbit].", "advanced.config"),
+        (
+            "[{rabbit, [{tcp_listen_options, [binary, {ip, {127,0,0,1}}]}]}].",
+            "tcp_listen_options.ip",
+        ),
+        ("[{rabbit, [{tcp_listen_options, [{netns, a}]}]}].", "tcp_listen_options.netns"),
         ("[{rabbit, [{auth_backends, []}]}].", "auth_backends"),
         ("[{rabbit, [{unheard_of, 1}]}].", "rabbit.unheard_of"),
         ("[{firewall, [{rules, []}]}].", "firewall.rules"),

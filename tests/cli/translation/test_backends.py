@@ -7,7 +7,7 @@ URL = "auth_http.user_path = http://auth.test/user"
 
 def test_internal_users_are_off_unless_they_are_in_the_chain(translate):
     assert not translate("auth_backends.1 = http").config.auth.internal_users
-    both = translate("auth_backends.1 = http", "auth_backends.2 = rabbit_auth_backend_internal")
+    both = translate("auth_backends.2 = http", "auth_backends.1 = rabbit_auth_backend_internal")
     assert both.config.auth.internal_users
 
 
@@ -38,8 +38,14 @@ def test_a_service_that_rabbitmq_does_not_trust_alone_is_not_used(translate, lin
 
 
 def test_ldap_is_left_out(translate):
-    outcome = translate("auth_backends.1 = ldap", "auth_backends.2 = internal")
-    assert (outcome.code, outcome.keys("unsupported")) == (0, ["auth_backends.1"])
+    outcome = translate("auth_backends.1 = internal", "auth_backends.2 = ldap")
+    assert (outcome.code, outcome.keys("unsupported")) == (0, ["auth_backends.2"])
+
+
+@pytest.mark.parametrize("first", ["http", "ldap"])
+def test_a_back_end_that_overrides_internal_users_is_unsafe(translate, first):
+    outcome = translate(f"auth_backends.1 = {first}", "auth_backends.2 = internal")
+    assert outcome.keys("unsafe") == ["auth_backends.1"]
 
 
 @pytest.mark.parametrize(

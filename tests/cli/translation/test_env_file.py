@@ -13,7 +13,9 @@ def test_the_address_applies_unless_the_main_file_has_listeners(translate):
 
 
 def test_the_default_user_overrides_the_main_file(translate):
-    script = 'DEFAULT_PASS=a#b # new\nNODENAME=rabbit@$HOST\nSERVER_ADDITIONAL_ERL_ARGS="+S 2"'
+    script = (
+        'DEFAULT_PASS=a#b # new\nNODENAME=rabbit@$(hostname -f)\nSERVER_ADDITIONAL_ERL_ARGS="+S 2"'
+    )
     outcome = translate("default_pass = old", files={"rabbitmq-env.conf": script})
     assert outcome.config.first_start.password == "a#b"
 
@@ -33,3 +35,8 @@ def test_a_line_that_could_change_the_settings_is_unsafe(translate, line):
     outcome = translate(files={"rabbitmq-env.conf": line})
     assert outcome.code == 1
     assert "rabbitmq-env.conf:1: unsafe" in outcome.messages
+
+
+def test_a_password_from_a_command_is_invalid(translate):
+    outcome = translate(files={"rabbitmq-env.conf": "DEFAULT_PASS=$(cat secret)"})
+    assert outcome.keys("invalid") == ["default_pass"]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from amqbroker.auth.certificates import certificate_name
 from tests.cli.translation.examples import MUTUAL_TLS, TLS
 
 BOTH = ("auth_mechanisms.2 = PLAIN", "auth_mechanisms.1 = EXTERNAL")
@@ -66,3 +67,9 @@ def test_the_proxy_protocol_is_required_from_every_address(translate):
     config = translate(*TLS, "proxy_protocol = true").config
     listeners = config.listeners + config.tls_listeners
     assert {each.proxy_protocol for each in listeners} == {("0.0.0.0/0", "::/0")}
+
+
+def test_several_common_names_identify_the_same_user_as_in_rabbitmq(translate):
+    tls = translate(*MUTUAL_TLS, *BOTH, "ssl_cert_login_from = common_name").config.tls
+    certificate = {"subject": ((("commonName", "Users"),), (("commonName", "ann"),))}
+    assert certificate_name(certificate, tls.certificate_name) == "Users,ann"

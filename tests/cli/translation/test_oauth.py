@@ -44,6 +44,17 @@ def test_keys_in_files_need_no_issuer(translate):
 def test_a_list_of_unsupported_algorithms_does_not_allow_all_others(translate):
     outcome = translate(*OAUTH, "auth_backends.2 = internal", *prefixed("algorithms.1 = HS256"))
     assert not outcome.config.auth.oauth.is_enabled()
+    assert "a public-key algorithm" in outcome.messages
+
+
+def test_single_sign_on_already_requests_the_audience(translate):
+    outcome = translate(
+        *(*OAUTH, "management.oauth_enabled = true", "management.oauth_client_id = web"),
+        "management.oauth_authorization_endpoint_params.audience = rabbitmq",
+        "management.oauth_disable_basic_auth = true",
+    )
+    assert outcome.keys("unsupported") == ["management.oauth_disable_basic_auth"]
+    assert "has a password form" in outcome.messages
 
 
 def test_another_resource_server_is_accepted_only_if_its_tokens_mean_the_same(translate):
@@ -68,3 +79,13 @@ def test_a_named_provider(translate):
     oauth = translate(OAUTH[0], *lines).config.auth.oauth
     assert (oauth.resource_server_id, oauth.scope_prefix) == ("shop", "p.")
     assert (oauth.issuer, oauth.jwks_uri) == ("", "https://b.test")
+
+
+def test_several_resource_servers_always_need_an_audience(translate):
+    lines = prefixed("scope_prefix = p.", "resource_servers.1.id = dev", "verify_aud = false")
+    assert translate(*OAUTH, *lines).config.auth.oauth.verify_aud
+
+
+def test_a_resource_server_overrides_the_common_keys(translate):
+    lines = prefixed("additional_scopes_key = a", "resource_servers.1.additional_scopes_key = b")
+    assert translate(OAUTH[0], OAUTH[2], *lines).config.auth.oauth.additional_scopes_key == ("b",)

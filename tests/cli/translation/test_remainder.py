@@ -26,6 +26,7 @@ def test_keys(translate, line, verdict):
 
 
 def test_plugins(translate):
+    assert "built-in deduplication" in translate(plugins=["message_deduplication"]).messages
     outcome = translate(plugins=["shovel", "mqtt", "trust_store", "firewall"])
     assert outcome.keys("unsupported") == ["rabbitmq_mqtt"]
     assert outcome.keys("unsafe") == ["rabbitmq_trust_store", "rabbitmq_firewall"]

@@ -17,8 +17,13 @@ def test_client_certificates(translate, lines, mode):
     assert translate(*lines).config.tls.client_certificates == mode
 
 
-@pytest.mark.parametrize("line", ["ssl_options.crl_check = peer", "ssl_options.depth = 2"])
-def test_a_check_of_clients_that_would_be_lost_is_unsafe(translate, line):
+@pytest.mark.parametrize(("lines", "limit"), [([], 10), (["ssl_options.depth = 2"], 2)])
+def test_the_length_of_a_clients_chain_stays_limited(translate, lines, limit):
+    assert translate(*MUTUAL_TLS, *lines).config.tls.intermediates_max == limit
+
+
+def test_a_check_of_clients_that_would_be_lost_is_unsafe(translate):
+    line = "ssl_options.crl_check = peer"
     assert translate(*MUTUAL_TLS, line).keys("unsafe") == [line.split()[0]]
     assert translate(*TLS, line).code == 0
 

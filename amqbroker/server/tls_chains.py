@@ -1,0 +1,59 @@
+"""Limits the length of a client's certificate chain, for which `ssl` has no option."""
+
+from __future__ import annotations
+
+import ssl
+from collections import OrderedDict
+from hashlib import sha256
+from typing import Any, Final
+
+# The size of OpenSSL's cache of sessions that clients can resume.
+SESSIONS_MAX: Final = 20_480
+
+
+def limit_chains(context: ssl.SSLContext, intermediates_max: int) -> None:
+    """Fail the handshakes whose path to the root has more intermediate CAs than the limit.
+
+    The trusted CAs must already be loaded.
+    """
+    issuers = {each["subject"]: each["issuer"] for each in context.get_ca_certs()}
+    # A resumed session has no chain, and may stem from a handshake that was refused here.
+    accepted: OrderedDict[bytes, None] = OrderedDict()
+
+    class Connection(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()
+            certificate = self.getpeercert(binary_form=True)
+            if certificate is None:
+                return
+            digest = sha256(certificate).digest()
+            # The public method, which Python 3.13 added, returns the certificates unparsed.
+            chain = self._sslobj.get_verified_chain()  # type: ignore[attr-defined]
+            if chain:
+                path = [each.get_info() for each in chain[1:]]
+                is_accepted = _count_intermediates(path, issuers) <= intermediates_max
+            else:
+                is_accepted = digest in accepted
+            if not is_accepted:
+                reason = f"its chain is longer than tls.intermediates_max ({intermediates_max})"
+                error = ssl.SSLCertVerificationError(reason)
+                error.verify_message = reason
+                raise error
+            accepted[digest] = None
+            accepted.move_to_end(digest)
+            if len(accepted) > SESSIONS_MAX:
+                accepted.popitem(last=False)
+
+    context.sslobject_class = Connection
+
+
+def _count_intermediates(path: list[dict[str, Any]], issuers: dict[Any, Any]) -> int:
+    """Count the CAs that are not self-issued. OpenSSL's path ends at the first trusted one."""
+    known = issuers | {each["subject"]: each["issuer"] for each in path}
+    below_trusted = sum(each["subject"] != each["issuer"] for each in path[:-1])
+    seen = set()
+    name = path[-1]["subject"] if path else None
+    while known.get(name, name) != name and name not in seen:
+        seen.add(name)
+        name = known[name]
+    return below_trusted + len(seen)
