@@ -24,21 +24,21 @@ needs_zookeeper = pytest.mark.skipif(not is_installed(), reason="there is no Zoo
 
 
 def run(name: str, *arguments: str) -> Any:
-    """What a benchmark prints as JSON."""
+    """Run a benchmark, and return its JSON output."""
     done = subprocess.run(
         [sys.executable, str(BENCHMARKS / name), "--json", *arguments],
         capture_output=True,
         text=True,
         check=False,
-        # The library of an in-place compiled build lies beside the package. The load generator is
-        # sooner compiled than it loads anything here.
+        # The library of an in-place compiled build lies beside the package. -O0 saves more compile
+        # time than it costs in these short runs.
         env={**os.environ, "PYTHONPATH": str(BENCHMARKS.parent), "CFLAGS": "-O0"},
     )
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
 
-def test_the_message_path() -> None:
+def test_the_pipeline_benchmark_times_every_step() -> None:
     found = run("pipeline.py", "--reads", "1", "--rounds", "1")
     assert found["build"] in ("compiled", "interpreted")
     for sizes in found["step_us"].values():
@@ -47,7 +47,7 @@ def test_the_message_path() -> None:
 
 
 @needs_compiler
-def test_a_workload_end_to_end() -> None:
+def test_the_end_to_end_benchmark_runs_a_workload_without_loss() -> None:
     quick = ("--runs", "1", "--seconds", "0.2", "--warmup", "0.1", "--patience", "0")
     found = run("end_to_end.py", "--workloads", "W3", "--retries", "0", *quick)
     (measured,) = found["workloads"]["W3"]["amqbroker"]
@@ -57,7 +57,7 @@ def test_a_workload_end_to_end() -> None:
 
 
 @needs_compiler
-def test_realistic_traffic() -> None:
+def test_the_realistic_benchmark_reports_cpu_time_per_workload() -> None:
     workloads = ["R1", "R4", "R6", "R10", "fill", "connect"]
     sizes = ("--distinct", "1", "--messages", "100", "--connections", "5", "--seconds", "0.01")
     found = run("realistic.py", "--workloads", ",".join(workloads), "--rounds", "1", *sizes)
@@ -66,26 +66,26 @@ def test_realistic_traffic() -> None:
 
 
 @needs_compiler
-def test_a_comparison() -> None:
+def test_the_comparison_benchmark_measures_backlogs_and_connections() -> None:
     sizes = ("--rounds", "1", "--messages", "100", "--connections", "5")
     found = run("comparison.py", "--parts", "backlog,connections", *sizes)
     assert found["backlog"]["W11: restart after kill -9"]["amqbroker"]["first_message_s"] > 0
     assert len(found["connections"]) == 1
 
 
-def test_a_shovel() -> None:
+def test_the_shovel_benchmark_reports_throughput() -> None:
     results = run("shovel.py", "--messages", "100", "--runs", "1", "--route", "push")
     assert [result["per_second"] > 0 for result in results] == [True] * 3
 
 
-def test_the_http_api_with_many_queues() -> None:
+def test_the_management_benchmark_reports_response_sizes_and_times() -> None:
     found = run("management.py", "--queues", "20", "--runs", "1")
     assert found["paths"]["/api/queues"]["mib"] > 0
     assert found["paths"]["/metrics"]["took_ms"] > 0
 
 
 @needs_compiler
-def test_a_broker_that_is_watched() -> None:
+def test_the_watched_benchmark_compares_cpu_time_with_and_without_polling() -> None:
     quick = ("--runs", "1", "--seconds", "0.2", "--warmup", "0.1", "--patience", "0")
     found = run("watched.py", "--workloads", "W1", "--retries", "0", "--idle", "0.1", *quick)
     ((alone, watched),) = found["cpu_us"]["W1"]
@@ -93,7 +93,7 @@ def test_a_broker_that_is_watched() -> None:
 
 
 @needs_compiler
-def test_many_connections() -> None:
+def test_the_connections_benchmark_reports_open_rate_and_latency() -> None:
     found = run("connections.py", "--connections", "20", "--probes", "10", "--hold", "1.5")
     assert found["connections"] == 20
     assert found["opens_per_second"] > 0
@@ -101,7 +101,7 @@ def test_many_connections() -> None:
 
 
 @needs_compiler
-def test_starts() -> None:
+def test_the_startup_benchmark_times_each_kind_of_start() -> None:
     found = run("startup.py", "--messages", "100", "--runs", "1")
     assert len(found["starts"]) == 3
     for start in found["starts"].values():
@@ -110,7 +110,7 @@ def test_starts() -> None:
 
 
 @needs_zookeeper
-def test_declarations_with_many_queues() -> None:
+def test_the_declarations_benchmark_times_each_queue_count() -> None:
     found = run("declarations.py", "--queues", "5,10", "--declarations", "20")
     assert [each["queues"] for each in found["sizes"]] == [5, 10]
     assert all(each["import_s"] > 0 for each in found["sizes"])
@@ -118,7 +118,7 @@ def test_declarations_with_many_queues() -> None:
 
 @needs_compiler
 @needs_zookeeper
-def test_a_cluster() -> None:
+def test_the_cluster_benchmark_runs_every_part() -> None:
     messages = ("--messages", "--workloads", "W3", "--seconds", "0.2")
     others = ("--clients", "9", "--join", "10", "--coordinator-away", "0.5")
     found = run("cluster.py", *messages, *others)
@@ -132,22 +132,22 @@ def test_a_cluster() -> None:
 
 @needs_compiler
 @needs_zookeeper
-def test_two_builds() -> None:
-    """This one and itself."""
+def test_the_mirrors_benchmark_compares_two_builds() -> None:
+    """The current build is compared with itself."""
     quick = ("--workloads", "W3", "--pairs", "1", "--seconds", "0.1")
     found = run("mirrors.py", "--against", str(BENCHMARKS.parent), *quick)
     assert list(found["pairs"]) == ["W3, one node", "W3, two mirrors", "W3, quorum queue"]
     assert all(min(pair) > 0 for pairs in found["pairs"].values() for pair in pairs)
 
 
-def test_a_queue_that_fills_up() -> None:
+def test_the_backlog_benchmark_times_each_message_size() -> None:
     found = run("backlog.py", "--messages", "2000")
     assert {case["size"] for case in found["cases"]} == {100, 1024}
     assert all(case["us"] > 0 for case in found["cases"])
 
 
 @pytest.mark.parametrize("what", ["messages of 4 KiB", "channels", "durable queues", "bindings"])
-def test_what_the_broker_accounts_for(what: str) -> None:
+def test_the_memory_benchmark_reports_accounted_and_resident_memory(what: str) -> None:
     found = run("memory.py", "--scale", "0", "--settle", "0", "--only", what)
     *stages, gone = found["situations"]
     assert all(what in stage["what"] for stage in stages)
@@ -160,13 +160,13 @@ def test_what_the_broker_accounts_for(what: str) -> None:
 
 
 def used(stage: dict[str, Any]) -> int:
-    """What the broker accounts for but what it has freed."""
+    """Return the accounted memory in bytes, excluding freed memory."""
     return int(stage["memory_accounted_bytes"] - stage["memory"]["unused"])
 
 
 @pytest.mark.skipif(not shutil.which("make"), reason="make is not there")
-def test_make_runs_one_with_its_options() -> None:
-    """The names of benchmarks stand before options, which no two have in common."""
+def test_make_bench_runs_the_named_benchmark_with_its_options() -> None:
+    """The name must come first, because each benchmark has its own options."""
     folder = sys.prefix
 
     def bench(arguments: str) -> subprocess.CompletedProcess[str]:
@@ -187,7 +187,7 @@ def test_make_runs_one_with_its_options() -> None:
     assert "end_to_end" in wrong.stderr
 
 
-def test_queues_that_are_purged_and_deleted() -> None:
+def test_the_paging_benchmark_times_purge_and_delete() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "benchmarks.paging", "--drop", "--messages", "2000"],
         capture_output=True,
