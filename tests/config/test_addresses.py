@@ -25,7 +25,7 @@ from amqbroker.config.addresses import is_allowed_address, listeners_overlap, pa
         ("[127.0.0.1:5672]", None),
     ],
 )
-def test_listeners_are_read(text: str, listener: Listener | None) -> None:
+def test_listener_addresses_are_parsed_or_rejected(text: str, listener: Listener | None) -> None:
     assert parse_listener(text) == listener
 
 
@@ -45,8 +45,8 @@ def test_listeners_are_read(text: str, listener: Listener | None) -> None:
         ("localhost:1", "127.0.0.1:1", False),
     ],
 )
-def test_which_addresses_meet(one: str, other: str, meet: bool) -> None:
-    """Names are not asked for here."""
+def test_overlapping_listener_addresses_are_detected(one: str, other: str, meet: bool) -> None:
+    """Host names are not resolved."""
     listeners = parse_listener(one), parse_listener(other)
     assert listeners[0] is not None
     assert listeners[1] is not None
@@ -65,11 +65,13 @@ def test_which_addresses_meet(one: str, other: str, meet: bool) -> None:
         ("0.0.0.0/0", "::1", False),
     ],
 )
-def test_allowed_networks(allowed: str, host: str, is_allowed: bool) -> None:
+def test_an_address_is_matched_against_the_allowed_networks(
+    allowed: str, host: str, is_allowed: bool
+) -> None:
     assert is_allowed_address([allowed], host, 5672) is is_allowed
 
 
 @pytest.mark.parametrize("text", ["", "example.com", "10.0.0.1/8", "10.0.0.1:0", "10.0.0.1:x"])
-def test_invalid_allowed_networks(text: str) -> None:
+def test_an_invalid_allowed_network_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"network|host bits|port"):
         parse_allowed_network(text)

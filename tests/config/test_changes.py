@@ -13,7 +13,7 @@ from amqbroker.config.changes import (
 )
 
 
-def test_settings_that_differ_have_paths() -> None:
+def test_changed_settings_are_listed_by_path() -> None:
     before = load(options={"users": [{"name": "a", "password": "a"}]})
     after = load(
         options={
@@ -28,7 +28,7 @@ def test_settings_that_differ_have_paths() -> None:
     assert changed_settings(before, before) == []
 
 
-def test_what_needs_a_restart_stays_as_it_is() -> None:
+def test_a_reload_keeps_the_old_values_of_settings_that_need_a_restart() -> None:
     before = load(options={"data_dir": "/a", "store": {"settle_delay_ms": 1}})
     after = load(
         options={
@@ -43,12 +43,12 @@ def test_what_needs_a_restart_stays_as_it_is() -> None:
     assert all(path in SETTINGS_NEEDING_RESTART for path in changed_settings(taken, after))
 
 
-def test_only_settings_that_there_are_need_a_restart() -> None:
+def test_the_restart_list_names_only_existing_settings() -> None:
     known = {".".join(path) for path in environment_variables().values()}
     assert set(SETTINGS_NEEDING_RESTART) <= known
 
 
-def test_another_level_of_the_log() -> None:
+def test_with_log_level_accepts_only_known_levels() -> None:
     assert with_log_level(Config(), "error").log.level == "error"
     with pytest.raises(ValueError, match="loud"):
         with_log_level(Config(), "loud")

@@ -20,7 +20,7 @@ GOOD = {
 }
 
 
-def test_a_cluster_is_read_from_a_file_and_from_variables() -> None:
+def test_cluster_settings_load_from_a_file_and_the_environment() -> None:
     cluster = load(
         "cluster: {name: east, node: rabbit@a, zookeeper: {tls: {ca_certificates: ca.pem}}}",
         environ={
@@ -86,13 +86,13 @@ def test_a_cluster_is_read_from_a_file_and_from_variables() -> None:
         ),
     ],
 )
-def test_mistakes_have_a_line_and_a_key(changes: dict[str, object], problem: str) -> None:
+def test_cluster_errors_name_the_line_and_key(changes: dict[str, object], problem: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load("log:\n  level: info\ncluster: " + json.dumps(GOOD | changes), "f.yaml")
     assert [str(each) for each in caught.value.problems] == [f"f.yaml:3: {problem}"]
 
 
-def test_without_a_name_there_is_no_cluster_and_nothing_is_missing() -> None:
+def test_cluster_settings_are_optional_without_a_cluster_name() -> None:
     assert load(options={"cluster": {"node": "a"}}).cluster.node == "a"
 
 
@@ -104,11 +104,13 @@ def test_without_a_name_there_is_no_cluster_and_nothing_is_missing() -> None:
         ({"address": "a:5"}, "a:5"),
     ],
 )
-def test_where_others_reach_a_node(settings: dict[str, str], address: str) -> None:
+def test_the_advertised_address_defaults_to_the_bound_host_and_port(
+    settings: dict[str, str], address: str
+) -> None:
     assert advertised_address(load(options={"cluster": GOOD | settings}).cluster, 4000) == address
 
 
-def test_secrets_are_not_shown() -> None:
+def test_cluster_secrets_are_redacted() -> None:
     zookeeper = {"hosts": ["a:1"], "user": "u", "password": SECRET}
     config = load(options={"cluster": GOOD | {"zookeeper": zookeeper}})
     text = json.dumps(redacted_settings(config))
@@ -117,7 +119,7 @@ def test_secrets_are_not_shown() -> None:
     assert '"bind": "127.0.0.1:25672"' in text
 
 
-def test_a_node_keeps_its_place_until_it_is_started_again() -> None:
+def test_changing_the_node_name_or_zookeeper_hosts_needs_a_restart() -> None:
     before = load(options={"cluster": GOOD})
     after = load(options={"cluster": GOOD | {"node": "b", "zookeeper": {"hosts": ["b"]}}})
     assert changed_settings(before, after) == ["cluster.node", "cluster.zookeeper.hosts"]

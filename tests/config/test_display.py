@@ -10,7 +10,7 @@ from amqbroker.config.display import redacted_settings
 HASH = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
 
 
-def test_it_can_be_loaded_again_but_for_the_passwords() -> None:
+def test_redacted_settings_load_again_apart_from_the_passwords() -> None:
     config = load(options={"users": [{"name": "ann", "password": "s3cret", "tags": ["t"]}]})
     tree = redacted_settings(config)
     users = tree.pop("users")
@@ -34,7 +34,7 @@ def test_it_can_be_loaded_again_but_for_the_passwords() -> None:
     assert load(options=json.loads(json.dumps(tree))) == Config()
 
 
-def test_no_secret_is_shown() -> None:
+def test_passwords_and_hashes_are_redacted() -> None:
     config = load(
         options={
             "tls": {"key_password": "s3cret"},
@@ -60,7 +60,7 @@ def test_the_query_of_an_authentication_service_is_hidden() -> None:
     assert json.dumps(redacted_settings(config)).count('"https://auth/a?***"') == len(names)
 
 
-def test_the_login_of_a_proxy_is_hidden() -> None:
+def test_proxy_credentials_are_redacted() -> None:
     oauth = {"issuer": "https://id.test", "resource_server_id": "a", "proxy": "http://t0ken@p:3128"}
     tree = redacted_settings(load(options={"auth": {"oauth": oauth}}))
     assert '"proxy": "http://***@p:3128"' in json.dumps(tree)

@@ -21,7 +21,7 @@ def problems(environ: dict[str, str]) -> list[str]:
     return [str(problem) for problem in caught.value.problems]
 
 
-def test_environment_takes_lists_and_yaml() -> None:
+def test_variables_accept_comma_separated_lists_and_yaml() -> None:
     environ = {
         "AMQBROKER_LISTENERS": "[::1]:5672, 0.0.0.0:5673",
         "AMQBROKER_LOOPBACK_USERS": "a,b",
@@ -39,14 +39,14 @@ def test_environment_takes_lists_and_yaml() -> None:
     assert config.data_dir == "/x"
 
 
-def test_every_key_has_its_variable() -> None:
+def test_every_setting_has_an_environment_variable() -> None:
     names = environment_variables()
     assert names["AMQBROKER_LOG_LEVEL"] == ("log", "level")
     assert names["AMQBROKER_DATA_DIR"] == ("data_dir",)
     assert "AMQBROKER_LOG" not in names
 
 
-def test_unknown_variables_may_be_those_of_others() -> None:
+def test_unknown_variables_are_not_errors() -> None:
     """An application may share its variables with the broker."""
     environ = {
         "AMQBROKER_HOST": "queue.internal",
@@ -59,12 +59,12 @@ def test_unknown_variables_may_be_those_of_others() -> None:
 
 
 @pytest.mark.parametrize("text", ["a,b", "a, b,", "[a, b]", '["a", "b"]', "['a','b']", " [a,b] "])
-def test_a_list_may_be_written_as_words_or_as_in_the_file(text: str) -> None:
+def test_a_list_variable_may_be_comma_separated_or_yaml(text: str) -> None:
     assert load(environ={"AMQBROKER_LOOPBACK_USERS": text}).loopback_users == ("a", "b")
 
 
-def test_an_empty_list_has_brackets() -> None:
-    """An empty variable is none."""
+def test_an_empty_list_is_written_as_brackets() -> None:
+    """An empty variable counts as unset."""
     assert load(environ={"AMQBROKER_LOOPBACK_USERS": "[]"}).loopback_users == ()
     assert load(environ={"AMQBROKER_LOOPBACK_USERS": ""}).loopback_users == ("guest",)
 
@@ -79,12 +79,14 @@ def test_an_empty_list_has_brackets() -> None:
         ("[{address: a, mechanisms: [PLAIN]}]", (Listener("a", 5672, ("PLAIN",)),)),
     ],
 )
-def test_brackets_may_be_those_of_an_address(text: str, listeners: tuple[Listener, ...]) -> None:
+def test_brackets_around_an_ipv6_address_are_not_a_list(
+    text: str, listeners: tuple[Listener, ...]
+) -> None:
     assert load(environ={"AMQBROKER_LISTENERS": text}).listeners == listeners
 
 
-def test_variables_without_an_effect_are_named() -> None:
-    """But for those of Kubernetes and those of our own build."""
+def test_unknown_variables_are_reported_with_suggestions() -> None:
+    """Variables set by Kubernetes or by our own build are exempt."""
     environ = {
         "AMQBROKER_COLOUR": "red",
         "RABBITMQ_DEFAULT_PASS_FILE": "/run/secrets/password",
@@ -109,7 +111,7 @@ def test_variables_without_an_effect_are_named() -> None:
     ]
 
 
-def test_the_variables_of_rabbitmqs_image_name_the_first_user() -> None:
+def test_rabbitmq_default_variables_set_the_first_user_and_vhost() -> None:
     environ = {
         "RABBITMQ_DEFAULT_USER": "ann",
         "RABBITMQ_DEFAULT_PASS": "secret",
@@ -123,7 +125,7 @@ def test_the_variables_of_rabbitmqs_image_name_the_first_user() -> None:
     assert load(environ={"RABBITMQ_DEFAULT_USER": ""}) == Config()
 
 
-def test_a_guest_that_is_named_may_come_from_anywhere() -> None:
+def test_rabbitmq_default_user_guest_may_log_in_remotely() -> None:
     environ = {"RABBITMQ_DEFAULT_USER": "guest"}
     assert load(environ=environ).loopback_users == ()
     assert load("loopback_users: [guest]", environ=environ).loopback_users == ("guest",)

@@ -20,7 +20,7 @@ ARGON2 = "$argon2id$v=19$m=9216,t=4,p=1$AAECAwQFBgcICQoLDA0ODw$" + "A" * 43
         "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR",
     ],
 )
-def test_what_others_make_is_a_hash(stored: str) -> None:
+def test_hashes_from_other_tools_are_accepted(stored: str) -> None:
     check_hash(stored)
 
 
@@ -46,6 +46,6 @@ def test_what_others_make_is_a_hash(stored: str) -> None:
         ARGON2.replace("p=1", "p=17"),
     ],
 )
-def test_what_is_no_hash_is_refused_at_configuration(stored: str) -> None:
+def test_a_malformed_or_too_expensive_hash_is_refused(stored: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         check_hash(stored)

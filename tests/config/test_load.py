@@ -34,12 +34,12 @@ def problems(
     return [str(problem) for problem in caught.value.problems]
 
 
-def test_no_configuration_at_all_is_the_defaults() -> None:
+def test_an_empty_configuration_gives_the_defaults() -> None:
     assert load() == Config()
     assert load("limits:\nlog: {}\n") == Config()
 
 
-def test_a_file_changes_what_it_names() -> None:
+def test_a_file_overrides_only_the_settings_that_it_names() -> None:
     config = load(
         """
         listeners: ["[::1]:5673", 10.0.0.1]
@@ -63,7 +63,7 @@ def test_a_file_changes_what_it_names() -> None:
     assert ann.permissions["test"].write == ""
 
 
-def test_texts_may_look_like_numbers() -> None:
+def test_a_numeric_looking_string_is_kept_as_written() -> None:
     assert load("server_properties: {version: 3.10}").server_properties.version == "3.10"
 
 
@@ -75,7 +75,7 @@ def test_environment_wins_over_the_file_and_options_win_over_both() -> None:
     assert (config.limits.heartbeat_s, config.limits.channel_max) == (2, 1)
 
 
-def test_every_problem_is_told_at_once() -> None:
+def test_all_errors_are_reported_together() -> None:
     text = "listners: [a]\nlimits:\n  frame_maks: 1\n  heartbeat_s: 60s\nstore: 1\n"
     assert problems(text, {"AMQBROKER_LOG_FORMAT": "xml"}) == [
         "f.yaml:1: unknown key 'listners'; did you mean 'listeners'?",
@@ -167,18 +167,17 @@ def test_every_problem_is_told_at_once() -> None:
         ),
     ],
 )
-def test_a_mistake_is_told_with_what_would_be_right(text: str, problem: str) -> None:
+def test_an_error_states_the_expected_value(text: str, problem: str) -> None:
     line = text.count("\n") + 1
     assert problems(text) == [f"f.yaml:{line}: {problem}"]
 
 
-def test_a_file_that_is_no_table_is_one_problem() -> None:
+def test_a_file_that_is_not_a_mapping_causes_one_error() -> None:
     (problem,) = problems("- a\n")
     assert problem.startswith("f.yaml:1: expected a mapping with the keys listeners, ")
 
 
-def test_options_hide_no_mistake_around_them() -> None:
-    """What they say of a table does not make one of something else."""
+def test_an_override_does_not_hide_a_malformed_section() -> None:
     options: dict[str, object] = {"log": {"level": "debug"}}
     assert problems("a\n", options=options)[0].startswith(
         "f.yaml:1: expected a mapping with the keys "
@@ -189,7 +188,7 @@ def test_options_hide_no_mistake_around_them() -> None:
     assert load("log:\n", options=options).log.level == "debug"
 
 
-def test_options_are_checked_like_a_file() -> None:
+def test_options_are_validated_like_a_file() -> None:
     assert problems(options={"limits": {"channel_max": -1}}) == [
         "option: limits.channel_max: expected an integer from 0 to 65535, got -1"
     ]
@@ -207,13 +206,13 @@ def test_options_are_checked_like_a_file() -> None:
         hash_password(b"secret", b"0123456789abcdef"),
     ],
 )
-def test_every_kind_of_password_hash_are_accepted(password_hash: str) -> None:
+def test_every_password_hash_format_is_accepted(password_hash: str) -> None:
     config = load(f"users: [{{name: a, password_hash: '{password_hash}'}}]")
     assert config.users[0].password_hash == password_hash
 
 
 @given(st.text(alphabet="abelnimtsuro_: \n-[]{},&*!'\"0123/#|", max_size=60))
-def test_no_text_does_worse_than_a_config_error(text: str) -> None:
+def test_arbitrary_text_raises_only_config_errors(text: str) -> None:
     with suppress(ConfigError):
         assert isinstance(load(text, "f.yaml"), Config)
 
@@ -222,7 +221,7 @@ CERTIFICATE = "tls: {certificate: a.pem"
 WITH_TLS = "tls_listeners: [localhost]\n" + CERTIFICATE
 
 
-def test_tls_listeners_are_read() -> None:
+def test_tls_listeners_and_settings_are_loaded() -> None:
     config = load(
         """
         listeners: [{address: "10.0.0.1", mechanisms: [plain]}]
@@ -320,12 +319,12 @@ def test_tls_listeners_are_read() -> None:
         ),
     ],
 )
-def test_a_mistake_with_tls_is_told_with_what_would_be_right(text: str, problem: str) -> None:
+def test_a_tls_error_states_the_expected_value(text: str, problem: str) -> None:
     line = text.count("\n") + 1
     assert problems(text) == [f"f.yaml:{line}: {problem}"]
 
 
-def test_where_a_setting_was_written() -> None:
+def test_locate_setting_names_the_file_line_variable_or_option() -> None:
     text = "log: {}\ntls:\n  certificate: a.pem\n  key: a.key\n"
     environ = {"AMQBROKER_TLS_CIPHERS": "x"}
     options = {"tls": {"ca_certificates": "b"}}
@@ -359,13 +358,13 @@ def test_where_a_setting_was_written() -> None:
         ("1073741824", Amount(1 << 30)),
     ],
 )
-def test_amounts_are_sizes_or_shares(text: str, amount: Amount) -> None:
+def test_an_amount_is_a_size_or_a_fraction(text: str, amount: Amount) -> None:
     assert load(f"memory:\n  high_watermark: {text}\n", "f").memory.high_watermark == amount
     environ = {"AMQBROKER_MEMORY_HIGH_WATERMARK": text}
     assert load("", "f", environ).memory.high_watermark == amount
 
 
-def test_amounts_as_options() -> None:
+def test_numeric_options_are_accepted_as_amounts() -> None:
     config = load(options={"memory": {"high_watermark": 0.5}, "disk": {"free_limit": 7_000_000}})
     assert config.memory.high_watermark == Amount(share=0.5)
     assert config.disk.free_limit == Amount(7_000_000)
@@ -374,7 +373,7 @@ def test_amounts_as_options() -> None:
 @pytest.mark.parametrize(
     "text", ["1.1", "140%", "-0.4", "-1", "lots", "[]", "", "2000000GiB", "512_MiB", "1.5"]
 )
-def test_other_amounts_are_refused(text: str) -> None:
+def test_an_invalid_amount_is_refused(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(f"memory:\n  high_watermark: {text}\n", "f")
     assert (
@@ -384,14 +383,14 @@ def test_other_amounts_are_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("number", [1, 40, 512])
-def test_an_amount_of_a_few_bytes_is_a_mistake(number: int) -> None:
-    """A share, a percentage or megabytes were meant."""
+def test_an_amount_of_a_few_bytes_is_refused(number: int) -> None:
+    """The user probably meant a fraction, a percentage or megabytes."""
     expected = f", got {number}: that would be {number} bytes"
     with pytest.raises(ConfigError, match=re.escape(expected)):
         load(options={"memory": {"high_watermark": number}})
 
 
-def test_the_disk_may_be_larger_than_memory() -> None:
+def test_the_disk_free_limit_may_be_a_multiple_of_memory() -> None:
     assert load("disk: {free_limit: 2.5}").disk.free_limit == Amount(share=2.5)
     with pytest.raises(ConfigError, match=r"from 0\.0 to 100\.0"):
         load("disk: {free_limit: 100.5}")
@@ -400,16 +399,16 @@ def test_the_disk_may_be_larger_than_memory() -> None:
 
 
 @pytest.mark.parametrize("text", ["60_", "6__0", "_60", "60s"])
-def test_what_is_no_number_is_a_problem(text: str) -> None:
+def test_a_malformed_integer_is_refused(text: str) -> None:
     assert problems(f"limits: {{heartbeat_s: {text}}}") == [
         f"f.yaml:1: limits.heartbeat_s: expected an integer from 0 to 65535, got '{text}'"
     ]
 
 
-# What people leave out, and what they write once.
+# Empty values, YAML anchors and paths.
 
 
-def test_a_key_with_nothing_behind_it_is_empty() -> None:
+def test_a_key_without_a_value_is_empty() -> None:
     config = load(
         """
         data_dir:
@@ -427,7 +426,7 @@ def test_a_key_with_nothing_behind_it_is_empty() -> None:
     assert config.data_dir == ""
 
 
-def test_what_users_have_in_common_can_be_written_once() -> None:
+def test_yaml_anchors_and_merge_keys_are_supported() -> None:
     text = """
         x-all: &all {configure: ".*", write: ".*", read: ".*"}
         users:
@@ -438,7 +437,7 @@ def test_what_users_have_in_common_can_be_written_once() -> None:
     assert (bob.name, bob.password, bob.permissions) == ("bob", ann.password, ann.permissions)
 
 
-def test_a_path_may_begin_at_home() -> None:
+def test_a_leading_tilde_in_a_path_expands_to_home() -> None:
     text = "data_dir: ~/amq\ntls: {certificate: ~/a.pem, key: /~/a, ca_certificates: ~ann/a}\n"
     config = load(text, environ={"HOME": "/home/ann", "AMQBROKER_DEFINITIONS_FILE": "~"})
     assert config.data_dir == "/home/ann/amq"
@@ -464,7 +463,7 @@ def test_a_path_may_begin_at_home() -> None:
         ),
     ],
 )
-def test_listeners_that_overlap_are_one_problem(listeners: str, problem: str) -> None:
+def test_overlapping_listeners_cause_one_error(listeners: str, problem: str) -> None:
     (found,) = problems(f"listeners: {listeners}")
     assert found.endswith(f": {problem}")
 
@@ -478,7 +477,7 @@ def test_listeners_that_overlap_are_one_problem(listeners: str, problem: str) ->
         "data_dir: /srv/a\n".encode("utf-16"),
     ],
 )
-def test_what_is_wrong_elsewhere_does_not_hide_the_data_folder(octets: bytes) -> None:
+def test_data_dir_is_found_despite_errors_in_other_settings(octets: bytes) -> None:
     environ = {"AMQBROKER_LOG_LEVEL": "shrill", "HOME": "/home/ann"}
     assert configured_data_dir(octets, "f.yaml", environ, {}) == "/srv/a"
     assert configured_data_dir(octets, "f.yaml", {**environ, "AMQBROKER_DATA_DIR": "~/b"}, {}) == (
@@ -487,7 +486,7 @@ def test_what_is_wrong_elsewhere_does_not_hide_the_data_folder(octets: bytes) ->
     assert configured_data_dir(octets, "f.yaml", environ, {"data_dir": "/c"}) == "/c"
 
 
-def test_the_data_folder_alone_may_be_wrong_or_not_named() -> None:
+def test_configured_data_dir_handles_a_missing_or_invalid_value() -> None:
     assert configured_data_dir(b"", "", {}, {}) == ""
     assert configured_data_dir(b"log: {", "f.yaml", {}, {}) == ""
     with pytest.raises(ConfigError) as caught:

@@ -13,7 +13,7 @@ from amqbroker.config import Amount, Config, Listener, Vhost, load
 SAMPLE = Path(__file__).parents[2] / "config" / "amqbroker.yaml"
 
 
-def test_the_sample_is_the_defaults() -> None:
+def test_the_sample_file_equals_the_defaults() -> None:
     assert load(SAMPLE.read_text(encoding="utf-8"), str(SAMPLE)) == Config()
 
 
@@ -31,11 +31,11 @@ def _keys(kind: inspect.Type) -> list[str]:
 
 @pytest.mark.parametrize("key", _keys(inspect.type_info(Config)))
 def test_the_sample_shows_every_key(key: str) -> None:
-    """Those of users and virtual hosts stand in comments: the default is to name none."""
+    """The keys of users and virtual hosts are commented out, because the default has none."""
     assert re.search(rf"^[ #-]*{key}:", SAMPLE.read_text(encoding="utf-8"), re.MULTILINE)
 
 
-def test_the_example_of_users_and_vhosts_is_good() -> None:
+def test_the_commented_example_of_users_and_vhosts_is_valid() -> None:
     lines = SAMPLE.read_text(encoding="utf-8").splitlines()
     text = "\n".join(line[4:] for line in lines if line.startswith("#   "))
     text = text[text.index("vhosts:") :]
@@ -47,7 +47,7 @@ def test_the_example_of_users_and_vhosts_is_good() -> None:
     assert Config().loopback_users == ("guest",)
 
 
-def test_the_tree_is_frozen() -> None:
+def test_the_configuration_is_immutable() -> None:
     with pytest.raises(AttributeError):
         Config().limits.frame_max = 1  # type: ignore[misc]
 
@@ -60,5 +60,5 @@ def test_the_tree_is_frozen() -> None:
         (Listener("localhost", 0), "localhost:0"),
     ],
 )
-def test_a_listener_is_shown_as_it_is_written(listener: Listener, text: str) -> None:
+def test_a_listener_is_formatted_as_host_and_port(listener: Listener, text: str) -> None:
     assert str(listener) == text

@@ -11,7 +11,7 @@ from amqbroker.config.sizes import parse_fraction, parse_integer, parse_size
     ("text", "number"),
     [("60", 60), ("1_000", 1000), ("-1", -1), ("60_", None), ("6.0", None), ("6B", None)],
 )
-def test_whole_numbers(text: str, number: int | None) -> None:
+def test_integers_are_parsed_or_rejected(text: str, number: int | None) -> None:
     assert parse_integer(text) == number
 
 
@@ -33,7 +33,7 @@ def test_whole_numbers(text: str, number: int | None) -> None:
         ("5 miles", None),
     ],
 )
-def test_sizes_have_units(text: str, size: int | None) -> None:
+def test_sizes_are_parsed_with_their_units(text: str, size: int | None) -> None:
     assert parse_size(text) == size
 
 
@@ -41,5 +41,5 @@ def test_sizes_have_units(text: str, size: int | None) -> None:
     ("text", "part"),
     [("0.4", 0.4), (".4", 0.4), ("40%", 0.4), ("12.5 %", 0.125), ("1", None), ("-0.4", None)],
 )
-def test_shares(text: str, part: float | None) -> None:
+def test_fractions_and_percentages_are_parsed(text: str, part: float | None) -> None:
     assert parse_fraction(text) == part

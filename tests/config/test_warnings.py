@@ -7,51 +7,51 @@ from pathlib import Path
 from amqbroker.config import Config, config_warnings, load
 
 
-def said(text: str, source: str = "a.yaml") -> list[str]:
+def warnings_for(text: str, source: str = "a.yaml") -> list[str]:
     return [str(remark) for remark in config_warnings(load(text, source), text, source)]
 
 
-def test_a_file_that_means_what_it_says() -> None:
-    assert said("log: {level: debug}") == []
+def test_a_valid_file_causes_no_warnings() -> None:
+    assert warnings_for("log: {level: debug}") == []
     assert config_warnings(Config(), "", "") == []
 
 
-def test_an_empty_file() -> None:
-    assert said(" \n") == ["a.yaml: the file is empty: all settings have their defaults"]
+def test_an_empty_file_causes_a_warning() -> None:
+    assert warnings_for(" \n") == ["a.yaml: the file is empty: all settings have their defaults"]
 
 
-def test_the_lines_around_an_example() -> None:
+def test_markdown_code_fences_are_ignored_with_a_warning() -> None:
     text = "```yaml\nlog:\n  level: debug\n```\n"
     assert load(text).log.level == "debug"
-    assert said(text) == ["a.yaml: ignoring Markdown code fences (```)"]
+    assert warnings_for(text) == ["a.yaml: ignoring Markdown code fences (```)"]
 
 
-def test_an_empty_password() -> None:
+def test_an_empty_password_causes_a_warning() -> None:
     text = 'users: [{name: ann, password: ""}]'
-    assert said(text) == [
+    assert warnings_for(text) == [
         "a.yaml: the user 'ann' has an empty password, so password login is disabled"
     ]
 
 
-def test_the_published_cluster_secret() -> None:
+def test_the_example_cluster_secret_causes_a_warning() -> None:
     text = (Path(__file__).parents[2] / "config" / "cluster.yaml").read_text()
-    (warning,) = said(text)
+    (warning,) = warnings_for(text)
     assert "cluster.secret is the published example" in warning
-    assert said(text.replace("change me", "8c1f3e0a")) == []
+    assert warnings_for(text.replace("change me", "8c1f3e0a")) == []
 
 
-def test_a_plain_listener_beside_certificate_only_logins() -> None:
+def test_a_plain_listener_beside_certificate_only_logins_causes_a_warning() -> None:
     text = (
         "tls_listeners: [127.0.0.1]\n"
         "tls: {certificate: a, ca_certificates: b, client_certificates: required,"
         " mechanisms: [EXTERNAL]}\n"
     )
-    (warning,) = said(text)
+    (warning,) = warnings_for(text)
     assert "the listener 127.0.0.1:5672 accepts passwords" in warning
-    assert said(text + "listeners: []") == []
+    assert warnings_for(text + "listeners: []") == []
 
 
-def test_tokens_with_neither_issuer_nor_audience_checked() -> None:
+def test_verifying_neither_issuer_nor_audience_causes_a_warning() -> None:
     oauth = "resource_server_id: a, jwks_file: b, verify_iss: false, verify_aud: false"
-    (warning,) = said(f"auth: {{oauth: {{{oauth}}}}}")
+    (warning,) = warnings_for(f"auth: {{oauth: {{{oauth}}}}}")
     assert "neither the issuer nor the audience" in warning

@@ -15,7 +15,7 @@ def read(text: str) -> tuple[Table | None, list[str]]:
     return tree, [str(problem) for problem in problems]
 
 
-def test_values_know_their_line() -> None:
+def test_values_record_their_line_numbers() -> None:
     table, problems = read("a: 1\nb:\n  - x\n  - y\n")
     assert problems == []
     assert table is not None
@@ -25,7 +25,7 @@ def test_values_know_their_line() -> None:
     assert [item.where for item in b.items] == ["f.yaml:3", "f.yaml:4"]
 
 
-def test_a_leaf_keeps_what_was_written() -> None:
+def test_a_scalar_keeps_its_source_text() -> None:
     table, _ = read("version: 3.10\nname: no\nday: 2024-02-30\nempty:\n")
     assert table is not None
     texts = [leaf.text for leaf in table.items.values() if isinstance(leaf, Leaf)]
@@ -46,7 +46,7 @@ def test_a_leaf_keeps_what_was_written() -> None:
         ("a: {<<: [{b: 1}, 2]}\n", "f.yaml:1: << requires a mapping or a list of mappings"),
     ],
 )
-def test_what_is_wrong_with_the_text_is_a_problem_with_its_line(text: str, problem: str) -> None:
+def test_invalid_yaml_is_reported_with_its_line(text: str, problem: str) -> None:
     _, problems = read(text)
     assert len(problems) == 1
     assert problems[0].startswith(problem)
@@ -57,7 +57,7 @@ def test_an_empty_text_has_no_tree(text: str) -> None:
     assert read(text) == (None, [])
 
 
-def test_no_python_object_is_ever_made() -> None:
+def test_python_tags_do_not_construct_objects() -> None:
     table, _ = read("a: !!python/object/apply:os.getcwd []\nb: !!python/name:os.getcwd x\n")
     assert table is not None
     b = table.items["b"]
@@ -65,7 +65,7 @@ def test_no_python_object_is_ever_made() -> None:
     assert (b.value, b.text) == ("x", "x")
 
 
-def test_merged_tables_add_what_is_not_there() -> None:
+def test_merge_keys_add_only_missing_entries() -> None:
     table, problems = read(
         "a: &a {x: 1, y: 1}\nb: &b {y: 2, z: 2}\nc:\n  <<: [*a, *b]\n  x: 3\nd: {<<: *a}\n"
     )
@@ -90,6 +90,6 @@ def test_merged_tables_add_what_is_not_there() -> None:
         ),
     ],
 )
-def test_a_space_that_is_none_is_named(text: str, hint: str) -> None:
+def test_a_tab_or_special_space_gets_a_hint(text: str, hint: str) -> None:
     _, (problem,) = read(text)
     assert problem.endswith(hint)
