@@ -16,14 +16,14 @@ from fuzz.targets import Failure, check_frames, fuzz_node, fuzz_parser
 HEARTBEAT = b"\x08\x00\x00\x00\x00\x00\x00\xce"
 
 
-def test_a_seed_is_always_the_same_stream() -> None:
+def test_the_same_seed_generates_the_same_stream() -> None:
     for number in range(50):
         first, second = command.stream_of(7, number), command.stream_of(7, number)
         assert (first.start, first.tail) == (second.start, second.tail)
     assert command.stream_of(7, 1).tail != command.stream_of(8, 1).tail
 
 
-def test_a_few_streams_find_nothing() -> None:
+def test_a_short_fuzz_run_finds_no_failure() -> None:
     reports = [command.run_one(5, number) for number in range(150)]
     assert [report for report in reports if report] == []
 
@@ -63,7 +63,7 @@ def test_streams_reach_deliveries_returns_and_errors(monkeypatch: pytest.MonkeyP
     assert restarts
 
 
-def test_a_failure_names_the_stream_that_replays_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_report_includes_the_replay_command(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(stream: Stream) -> None:
         raise KeyError(stream.tail)
 
@@ -73,9 +73,11 @@ def test_a_failure_names_the_stream_that_replays_it(monkeypatch: pytest.MonkeyPa
     assert "replay: python -m fuzz --seed 3 --first 14 --streams 1" in report
 
 
-def test_a_parser_that_depends_on_the_cuts_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_parser_that_depends_on_read_boundaries_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     class Forgetful:
-        """Sees only what comes in one read."""
+        """A broken parser that forgets its state between reads."""
 
         def __init__(self, frame_size_max: int, message_size_max: int) -> None:
             self._sizes = (frame_size_max, message_size_max)
@@ -91,7 +93,7 @@ def test_a_parser_that_depends_on_the_cuts_is_seen(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("output", [b"\x01", HEARTBEAT[:-1], HEARTBEAT + b"\x04" + HEARTBEAT[1:]])
-def test_an_output_that_is_no_frame_is_seen(output: bytes) -> None:
+def test_malformed_output_frames_are_detected(output: bytes) -> None:
     check_frames(b"AMQP\x00\x00\x09\x01" + HEARTBEAT)
     with pytest.raises(Failure, match="not a frame"):
         check_frames(output)
