@@ -20,7 +20,7 @@ NAMES = ("acknowledging.multiple", "queues.exclusive_goes_with_its_connection")
 
 @pytest.fixture(scope="module")
 def uris(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str, str]]:
-    """Two brokers with all definitions, and one without."""
+    """The URIs of two brokers with the scenarios' definitions, and of one without."""
     path = tmp_path_factory.mktemp("beside") / "definitions.json"
     path.write_text(json.dumps(definitions.definitions()))
     known = {"definitions": {"file": str(path)}}
@@ -29,11 +29,11 @@ def uris(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str, s
 
 
 def run(*arguments: str) -> int:
-    """The command, as from a shell."""
+    """Run the comparison tool, and return its exit code."""
     return beside.main(arguments)
 
 
-def test_two_that_run_already(
+def test_scenarios_run_against_two_existing_brokers(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     code = run("--rabbitmq", uris[0], "--ours", uris[1], "--only", *NAMES, "permissions.bind")
@@ -41,7 +41,7 @@ def test_two_that_run_already(
     assert " scenarios and 0 walks in " in capsys.readouterr().out
 
 
-def test_a_listed_difference_that_is_none_fails(
+def test_a_listed_difference_that_no_longer_occurs_fails(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     listed = "combinations.single_active_after_a_cancel"
@@ -49,13 +49,15 @@ def test_a_listed_difference_that_is_none_fails(
     assert f"{listed} is listed, yet differs no more" in capsys.readouterr().out
 
 
-def test_walks(uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_random_walks_run_against_two_existing_brokers(
+    uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
+) -> None:
     code = run("--rabbitmq", uris[0], "--ours", uris[2], "--walks", "3", "--seed", "5")
     assert code == 0, capsys.readouterr().out
     assert "0 scenarios and 3 walks in " in capsys.readouterr().out
 
 
-def test_a_broker_without_the_definitions_is_told_apart(
+def test_a_broker_without_the_definitions_is_reported(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("--rabbitmq", uris[2], "--ours", uris[1], "--only", *NAMES) == 1
@@ -73,7 +75,7 @@ def test_a_broker_without_the_definitions_is_told_apart(
         ("amqp:", "http:", "not an amqp:// URI"),
     ],
 )
-def test_what_is_wrong_with_a_uri_is_said(
+def test_an_unusable_uri_is_reported_with_the_reason(
     uris: tuple[str, str, str],
     capsys: pytest.CaptureFixture[str],
     old: str,
@@ -85,7 +87,9 @@ def test_what_is_wrong_with_a_uri_is_said(
     assert complaint in capsys.readouterr().err
 
 
-def test_nobody_there(uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreachable_broker_is_reported(
+    uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert run("--rabbitmq", "amqp://127.0.0.1:1/", "--ours", uris[1], "--only", *NAMES) == 1
     assert "RabbitMQ: no answer from amqp://127.0.0.1:1/" in capsys.readouterr().err
 
@@ -95,12 +99,12 @@ def test_definitions_can_be_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(capsys.readouterr().out) == definitions.definitions()
 
 
-def test_a_walk_is_the_same_each_time() -> None:
+def test_the_same_seed_generates_the_same_walk() -> None:
     assert walks.steps_of(7) == walks.steps_of(7)
     assert walks.steps_of(7) != walks.steps_of(8)
 
 
-def test_a_walk_is_shortened_to_what_it_needs() -> None:
+def test_a_failing_walk_shrinks_to_the_necessary_steps() -> None:
     steps = walks.steps_of(3)
     needed = [steps[4], steps[20], steps[21]]
     assert walks.shorten(steps, lambda tried: all(step in tried for step in needed)) == needed

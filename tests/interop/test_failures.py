@@ -16,7 +16,7 @@ def record():
     return record
 
 
-def test_all_is_well_if_everything_comes_once_in_its_order(record):
+def test_ordered_single_deliveries_cause_no_problem(record):
     last = {}
     for number in (1, 2, 3):
         record.deliver(make_body((1, number)), "q", False, last)
@@ -24,12 +24,12 @@ def test_all_is_well_if_everything_comes_once_in_its_order(record):
     assert record.awaited(["q"]) == []
 
 
-def test_a_confirmed_message_that_does_not_come_is_awaited(record):
+def test_an_undelivered_confirmed_message_is_still_awaited(record):
     record.deliver(make_body((1, 1)), "q", False, {})
     assert record.awaited(["q"]) == [(1, 2), (1, 3)]
 
 
-def test_a_second_delivery_must_say_redelivered(record):
+def test_a_duplicate_without_the_redelivered_flag_is_reported(record):
     record.deliver(make_body((1, 1)), "q", True, {})
     record.deliver(make_body((1, 1)), "q", False, {})
     assert record.problems == []
@@ -37,14 +37,14 @@ def test_a_second_delivery_must_say_redelivered(record):
     assert "does not say redelivered" in record.problems[0]
 
 
-def test_messages_from_nowhere_and_changed_ones_are_seen(record):
+def test_unknown_altered_and_misrouted_messages_are_reported(record):
     record.deliver(make_body((7, 1)), "q", False, {})
     record.deliver(make_body((1, 1)) + b"x", "q", False, {})
     record.deliver(make_body((1, 1)), "other", False, {})
     assert len(record.problems) == 3
 
 
-def test_a_refused_message_may_come_only_as_redelivered(record):
+def test_a_nacked_message_may_arrive_only_as_redelivered(record):
     for number in (4, 5):
         record.publish((1, number), "q")
         record.refuse((1, number), "a publisher")
@@ -55,7 +55,7 @@ def test_a_refused_message_may_come_only_as_redelivered(record):
     assert (record.refused, record.came_though_refused) == (2, 2)
 
 
-def test_the_order_of_a_connection_is_checked(record):
+def test_reordering_within_a_connection_is_reported(record):
     last = {}
     record.deliver(make_body((1, 2)), "q", False, last)
     record.deliver(make_body((1, 1)), "q", False, last)
@@ -64,7 +64,7 @@ def test_the_order_of_a_connection_is_checked(record):
     assert len(record.problems) == 3
 
 
-def test_a_pause_counts_until_it_ends():
+def test_a_pulse_measures_both_finished_and_ongoing_pauses():
     pulse = Pulse("a", "client", 0.0)
     pulse.beat(1.0)
     pulse.beat(5.0)
@@ -72,14 +72,14 @@ def test_a_pause_counts_until_it_ends():
     assert pulse.take(9.0) == 4.0
 
 
-def test_a_client_that_has_nothing_to_do_does_not_wait():
+def test_idle_time_does_not_count_as_a_pause():
     pulse = Pulse("a", "client", 0.0)
     pulse.rest(5.0)
     pulse.beat(6.0)
     assert pulse.take(6.5) == 1.0
 
 
-def test_a_deduplicating_queue_has_each_confirmed_id_once():
+def test_a_lost_or_duplicated_id_in_a_deduplicating_queue_is_reported():
     record = Record()
     check_exactly_once(record, "q", {1, 2}, [1, 2, 3])
     assert record.problems == []
@@ -87,7 +87,7 @@ def test_a_deduplicating_queue_has_each_confirmed_id_once():
     assert record.problems == ["q: confirmed and lost: [1] of 1", "q: there twice: [2] of 1"]
 
 
-def test_an_id_comes_once_without_a_mark():
+def test_an_id_delivered_twice_without_redelivered_is_reported():
     deliveries = Deliveries(Record(), "q")
     for redelivered in (True, False, True):
         deliveries.deliver(1, redelivered)
@@ -96,7 +96,7 @@ def test_an_id_comes_once_without_a_mark():
     assert deliveries.record.problems == ["q: 1 came twice without redelivered"]
 
 
-def test_a_group_is_processed_in_order():
+def test_out_of_order_processing_within_a_group_is_reported():
     groups = Groups(Record(), "q", 2)
     groups.done.add(1)
     groups.begin(3, "a")
@@ -104,7 +104,7 @@ def test_a_group_is_processed_in_order():
     assert groups.record.problems == ["q: 4 came before 2 was acknowledged"]
 
 
-def test_a_group_is_with_one_worker_unless_a_node_of_theirs_fails():
+def test_a_group_on_two_workers_is_reported_unless_a_node_failed():
     groups = Groups(Record(), "q", 2)
     groups.record.disturbed.append({"a"})
     groups.begin(1, "a")
@@ -115,7 +115,7 @@ def test_a_group_is_with_one_worker_unless_a_node_of_theirs_fails():
     assert groups.record.problems == ["q: one group is out twice: 1 on b, 1 on c"]
 
 
-def test_a_retry_waits_unless_a_node_fails_and_ends_at_its_limit():
+def test_early_and_excess_retries_are_reported():
     retries = Retries(Record(), "q", 1.0, 2)
     retries.attempt(1, 0, 10.0)
     retries.reject(1, 10.0)
