@@ -13,13 +13,13 @@ KINDS = {kind.name: kind for kind in ACCESS_LISTINGS}
 
 
 def rows(node: MemoryNode, name: str, *columns: str, vhost: str = "/") -> list[list[object]]:
-    """A whole list."""
+    """Return all rows of a listing."""
     return list(KINDS[name].rows(node.broker, list(columns), vhost))
 
 
 @pytest.fixture
 def node() -> MemoryNode:
-    """A node with one of everything."""
+    """A node with one object of every kind."""
     made = MemoryNode()
     broker = core(made.node)
     users.set_topic_permissions(broker, "/", "alice", "amq.topic", "^a", "^b")
@@ -45,7 +45,7 @@ def test_each_list_has_rabbitmqctls_columns(node: MemoryNode) -> None:
     assert ["g", "v"] in rows(node, "global_parameters")
 
 
-def test_all_virtual_hosts_at_once(node: MemoryNode) -> None:
+def test_an_empty_vhost_name_lists_all_virtual_hosts(node: MemoryNode) -> None:
     found = rows(node, "permissions", "vhost", "user", vhost="")
     assert ["other", "stranger"] in found
     assert ["/", "guest"] in found

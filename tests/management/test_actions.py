@@ -12,13 +12,13 @@ from tests.support.node import MemoryNode
 
 
 def refused(action: object, *arguments: object) -> tuple[str, str]:
-    """Code and text of the error that must come."""
+    """Call an action that must fail, and return the error's code and text."""
     with pytest.raises(ManagementError) as caught:
         action(*arguments)  # type: ignore[operator]
     return caught.value.code, caught.value.text
 
 
-def test_purge() -> None:
+def test_purge_removes_only_ready_messages() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q")
@@ -32,7 +32,7 @@ def test_purge() -> None:
     assert refused(actions.purge_queue, node.broker, "x", "q")[0] == "not-found"
 
 
-def test_delete_and_its_conditions() -> None:
+def test_delete_queue_honours_if_empty_and_if_unused() -> None:
     node = MemoryNode()
     ch = node.channel()
     broker = node.broker
@@ -45,7 +45,7 @@ def test_delete_and_its_conditions() -> None:
     assert (code, text) == ("refused", "queue 'q' in vhost '/' has consumers")
     ch.cancel(tag)
     messages, position = actions.delete_queue(broker, "/", "q", False, True)
-    assert messages == 0  # both are outstanding
+    assert messages == 0  # both are unacknowledged
     assert position > 0
     assert "q" not in node.vhost().queues
 
@@ -68,7 +68,7 @@ def test_a_connection_is_closed_with_a_reason() -> None:
     assert text.startswith("there is no connection '<7>': ")
 
 
-def test_so_many_connections_are_closed() -> None:
+def test_close_connections_stops_at_its_limit() -> None:
     node = MemoryNode()
     peers = [node.connect() for _ in range(3)]
     broker = node.broker
@@ -81,7 +81,7 @@ def test_so_many_connections_are_closed() -> None:
     assert refused(actions.close_connections, broker, "bye", "", "", -1)[0] == "bad-argument"
 
 
-def test_many_connections_are_closed_at_once() -> None:
+def test_close_connections_filters_by_vhost_and_user() -> None:
     node = MemoryNode()
     guest, stranger = node.connect(), node.connect("stranger", "other")
     alice = node.connect("alice")
@@ -111,20 +111,20 @@ def test_many_connections_are_closed_at_once() -> None:
         ({"headers": 1}, "the message property headers cannot be a int"),
     ],
 )
-def test_a_message_that_no_client_could_send(properties: dict[str, object], text: str) -> None:
+def test_invalid_message_properties_are_refused(properties: dict[str, object], text: str) -> None:
     code, found = refused(actions.make_message, "", "q", properties, b"")
     assert code == "bad-argument"
     assert text in found
 
 
-def test_names_that_are_too_long() -> None:
+def test_an_overlong_exchange_name_is_refused() -> None:
     assert refused(actions.make_message, "x" * 256, "q", {}, b"") == (
         "bad-argument",
         "the exchange is longer than 255 bytes",
     )
 
 
-def test_messages_are_shown_as_they_are() -> None:
+def test_a_message_row_has_the_properties_and_a_text_or_base64_body() -> None:
     properties: dict[str, object] = {"delivery_mode": 2, "headers": {"a": [1, "b"]}}
     made = actions.make_message("x", "k", properties, b"text")
     assert made.persistent
@@ -134,17 +134,17 @@ def test_messages_are_shown_as_they_are() -> None:
     assert binary[5:] == [2, "base64", "/wA="]
 
 
-def test_hidden_keys_are_not_shown() -> None:
+def test_a_message_row_omits_the_bcc_header() -> None:
     made = actions.make_message("x", "k", {"headers": {"BCC": ["a"], "b": 1}}, b"")
     assert actions.message_row(made, False, 0, 1)[4] == {"headers": {"b": 1}}
 
 
-def test_a_long_body_is_cut_between_characters() -> None:
+def test_a_long_body_is_truncated_at_a_character_boundary() -> None:
     row = actions.message_row(make_message("aéé".encode()), False, 0, 4)
     assert row[5:] == [5, "string", "aé"]
     assert actions.message_row(make_message(b"a"), False, 0, 0)[5:] == [1, "string", ""]
 
 
-def test_the_columns_are_those_of_a_message() -> None:
+def test_a_message_row_has_one_value_per_column() -> None:
     row = actions.message_row(make_message(), False, 0, 1)
     assert len(row) == len(actions.MESSAGE_COLUMNS)

@@ -74,7 +74,7 @@ def broker(tmp_path):
         yield found
 
 
-def test_an_unreplicated_queue_is_named_before_its_messages_are_lost(broker, tmp_path):
+def test_damage_to_an_unreplicated_queue_is_reported_before_messages_are_lost(broker, tmp_path):
     api = Api(broker)
     fill(broker.url, 100)
     assert findings_of(api) == {}
@@ -102,7 +102,7 @@ def test_an_unreplicated_queue_is_named_before_its_messages_are_lost(broker, tmp
     assert_firing(tmp_path, samples_of(api), "DiskDamaged", "MessagesLost")
 
 
-def test_a_backup_of_damaged_files_is_made_but_fails_with_a_warning(broker, tmp_path):
+def test_a_backup_of_damaged_files_is_written_but_exits_with_an_error(broker, tmp_path):
     def back_up(name):
         arguments = ["backup", "--data-dir", str(tmp_path / "data"), str(tmp_path / name)]
         return CliRunner().invoke(cli.main, arguments)
@@ -186,7 +186,7 @@ def test_cluster_status_marks_the_node_that_has_reported_a_slow_disk():
         }
 
 
-def test_data_that_was_set_aside_is_critical_until_it_is_removed(tmp_path):
+def test_set_aside_data_is_a_critical_finding_until_it_is_removed(tmp_path):
     with testing.cluster(nodes=1, management=LISTENERS) as nodes:
         _, data_dir = api_and_directory(nodes, 0)
         nodes.stop(0)

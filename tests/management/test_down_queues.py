@@ -16,7 +16,7 @@ def test_statistics_are_hidden_and_the_definition_is_shown() -> None:
     }
 
 
-def test_the_reason_names_the_node() -> None:
+def test_the_down_queues_notice_names_the_node() -> None:
     assert (
         down_queues_notice(1, "b")
         == "1 queue is down: the messages are on node b, which is not running"

@@ -19,9 +19,9 @@ from amqbroker.management.erlang import json_term, pairs_term
         ({"a": {"b": [False]}}, '#{<<"a">> => #{<<"b">> => [false]}}'),
     ],
 )
-def test_terms(value: object, shown: str) -> None:
+def test_json_values_are_formatted_as_erlang_terms(value: object, shown: str) -> None:
     assert json_term(value) == shown
 
 
-def test_an_object_as_pairs() -> None:
+def test_an_object_is_formatted_as_a_list_of_pairs() -> None:
     assert pairs_term({"a": 1, "b": None}) == '[{<<"a">>,1},{<<"b">>,null}]'

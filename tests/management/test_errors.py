@@ -13,8 +13,7 @@ from amqbroker.errors import precondition_failed
 from amqbroker.management.errors import NOT_FOUND, ManagementError, refused_error
 
 
-def test_a_refusal_is_the_answer_to_the_command() -> None:
-    """Code and text come through as they are."""
+def test_a_handlers_error_reaches_the_caller_unchanged() -> None:
 
     async def refuse() -> Result:
         raise ManagementError(NOT_FOUND, "there is no user 'ann'")
@@ -26,7 +25,7 @@ def test_a_refusal_is_the_answer_to_the_command() -> None:
     assert (caught.value.code, caught.value.text) == (NOT_FOUND, "there is no user 'ann'")
 
 
-def test_plain_words_go_with_those_of_rabbitmq() -> None:
+def test_an_error_response_has_both_the_rabbitmq_text_and_a_plain_one() -> None:
     error = refused_error(precondition_failed("{max_value_exceeded,300}", "300 is too large"))
     assert json.loads(encode_error_response(1, error))["error"] == {
         "code": "refused",

@@ -16,7 +16,7 @@ def _names(ch: Channel) -> list[str]:
     return found
 
 
-def test_every_change_is_an_event() -> None:
+def test_every_administrative_change_publishes_an_event() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("events")

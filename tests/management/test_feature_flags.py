@@ -9,7 +9,7 @@ from amqbroker.management.feature_flags import check_feature_flag, list_feature_
 from tests.support.default_node import DefaultNode
 
 
-def test_all_are_enabled(node: DefaultNode) -> None:
+def test_every_listed_feature_flag_is_enabled(node: DefaultNode) -> None:
     listed = list_feature_flags(node.broker)
     assert {each["state"] for each in listed} == {"enabled"}
     for name in ("all", *(str(each["name"]) for each in listed)):

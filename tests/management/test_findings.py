@@ -10,7 +10,7 @@ MINUTE = 60 // SAMPLE_INTERVAL_S
 
 
 def findings(node):
-    """The queues by what was found of them, and how many there are of each kind."""
+    """Return the findings keyed by kind and queue name, and the count of each kind."""
     found = Findings(node.broker)
     for queue in node.broker.all_queues():
         found.inspect(queue)
@@ -19,7 +19,7 @@ def findings(node):
     return {(row["kind"], row["name"]): row for row in rows if row["name"]}, counts
 
 
-def test_messages_that_nobody_consumes(node, ch):
+def test_the_longest_unconsumed_queues_are_reported(node, ch):
     for number in range(LISTED_QUEUES_MAX + 2):
         ch.declare_queue(f"q{number}")
         ch.fill(f"q{number}", *[b"m"] * (number + 1))
@@ -30,7 +30,7 @@ def test_messages_that_nobody_consumes(node, ch):
     assert len(queues) == LISTED_QUEUES_MAX
 
 
-def test_a_consumer_that_takes_nothing_although_messages_wait(node, ch):
+def test_a_stalled_consumer_is_reported_as_idle(node, ch):
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     consumer = node.channel()
@@ -49,7 +49,7 @@ def test_a_consumer_that_takes_nothing_although_messages_wait(node, ch):
     assert findings(node)[0] == {}
 
 
-def test_a_queue_that_grows_in_spite_of_its_consumer(node, ch):
+def test_a_queue_that_outgrows_its_consumer_is_reported(node, ch):
     ch.declare_queue("q")
     consumer = node.channel()
     consumer.qos(1)
@@ -64,7 +64,7 @@ def test_a_queue_that_grows_in_spite_of_its_consumer(node, ch):
     assert 1 < row["growth"] < 2
 
 
-def test_dead_letters_of_the_last_hour(node, ch):
+def test_dead_lettering_is_reported_for_an_hour(node, ch):
     ch.declare_queue(
         "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "d"}
     )
@@ -105,7 +105,7 @@ def test_a_stuck_group_is_reported_while_other_groups_flow(node, ch):
     assert findings(node)[0]["blocked", "q"]["count"] == 2
 
 
-def test_a_name_stored_far_beyond_the_end_of_a_stream_is_reported_until_it_is_reset(node, ch):
+def test_a_stored_offset_beyond_the_end_of_a_stream_is_reported_until_reset(node, ch):
     clients.publish(clients.declare(ch), range(5))
     node.advance(1.1)
     clients.store_as_release_0_4(node, [("audit", 1005), ("billing", 1006)])

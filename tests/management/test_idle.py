@@ -1,4 +1,4 @@
-"""Why a consumer gets nothing although messages wait."""
+"""The reasons why a consumer is idle although messages are ready."""
 
 import pytest
 
@@ -7,8 +7,7 @@ from amqbroker.management.idle import idle_reason
 
 @pytest.fixture
 def reasons(node, ch):
-    """The reasons of the consumers of a queue with five messages, after somebody has begun to
-    consume it."""
+    """A function that fills a queue, and returns a getter of its consumers' idle reasons."""
 
     def find(**how):
         ch.declare_queue("q", **how)
@@ -18,7 +17,7 @@ def reasons(node, ch):
     return find
 
 
-def test_a_full_prefetch(node, reasons):
+def test_the_idle_reason_names_the_consumer_prefetch_limit(node, reasons):
     found = reasons()
     consumer = node.channel()
     consumer.qos(2)
@@ -32,7 +31,7 @@ def test_a_full_prefetch(node, reasons):
     assert found() == [""]
 
 
-def test_a_full_prefetch_of_the_channel(node, reasons):
+def test_the_idle_reason_names_the_channel_prefetch_limit(node, reasons):
     found = reasons()
     consumer = node.channel()
     consumer.qos(3, global_=True)
@@ -40,7 +39,7 @@ def test_a_full_prefetch_of_the_channel(node, reasons):
     assert found() == ["the channel prefetch limit of 3 is reached"]
 
 
-def test_another_consumer_is_the_active_one(node, reasons):
+def test_the_idle_reason_names_the_single_active_consumer(node, reasons):
     found = reasons(arguments={"x-single-active-consumer": True})
     for tag in ("a", "b"):
         consumer = node.channel()
@@ -52,7 +51,7 @@ def test_another_consumer_is_the_active_one(node, reasons):
     ]
 
 
-def test_messages_of_groups_that_are_out(node, ch):
+def test_the_idle_reason_names_blocked_message_groups(node, ch):
     ch.declare_queue("q", arguments={"x-group-header": "customer"})
     for _ in range(2):
         ch.publish(b"m", key="q", headers={"customer": "ann"})
@@ -61,7 +60,7 @@ def test_messages_of_groups_that_are_out(node, ch):
     assert idle_reason(consumer) == "all ready messages are blocked by their groups"
 
 
-def test_a_client_that_does_not_read(node, reasons, ch):
+def test_the_idle_reason_names_a_client_that_is_not_reading(node, reasons, ch):
     found = reasons()
     consumer = node.channel()
     node.core_client(consumer.peer).output_size_max = 0

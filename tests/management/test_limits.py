@@ -10,7 +10,7 @@ from amqbroker.management.limits import active_limits, checked_limits
 KNOWN = ("max-connections", "max-channels")
 
 
-def test_any_number_below_zero_is_no_limit() -> None:
+def test_any_negative_limit_means_unlimited() -> None:
     limits = {"max-connections": -7, "max-channels": 0}
     assert checked_limits("user-limits", limits, KNOWN) == {
         "max-connections": -1,
@@ -18,7 +18,7 @@ def test_any_number_below_zero_is_no_limit() -> None:
     }
 
 
-def test_what_is_no_limit_is_not_shown() -> None:
+def test_unlimited_values_are_omitted_from_active_limits() -> None:
     assert active_limits({"max-connections": -1, "max-channels": 0}) == {"max-channels": 0}
 
 
@@ -36,7 +36,7 @@ def test_what_is_no_limit_is_not_shown() -> None:
         ({"max-channels": 2**31}, "max-channels must be at most 2147483647, not 2147483648"),
     ],
 )
-def test_what_is_no_limit_at_all_is_refused(limits: dict[str, object], text: str) -> None:
+def test_an_invalid_limit_is_refused(limits: dict[str, object], text: str) -> None:
     with pytest.raises(ManagementError) as caught:
         checked_limits("user-limits", limits, KNOWN)
     assert (caught.value.code, caught.value.text) == (BAD_ARGUMENT, text)

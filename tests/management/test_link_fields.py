@@ -6,7 +6,7 @@ from amqbroker.management.links import COLUMNS
 ROW = {**dict.fromkeys(COLUMNS), "since_ms": 86_400_999, "reason": "why", "details": {}}
 
 
-def test_a_blocked_shovel_without_a_limit():
+def test_a_blocked_shovel_without_a_limit_has_rabbitmqs_status_fields():
     fields = shovel_fields({**ROW, "state": "blocked"})
     assert (fields["blocked_status"], fields["remaining"]) == ("blocked", "unlimited")
     assert fields["timestamp"] == "1970-01-02 00:00:00"

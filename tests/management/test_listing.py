@@ -26,11 +26,11 @@ KINDS = (QUEUES, EXCHANGES, BINDINGS, CONNECTIONS, CHANNELS, CONSUMERS)
 
 
 def rows(node: MemoryNode, kind: object, *columns: str, vhost: str = "/") -> list[list[object]]:
-    """A whole list."""
+    """Return all rows of a listing."""
     return list(kind.rows(node.broker, list(columns), vhost))  # type: ignore[attr-defined]
 
 
-def test_queues_and_their_messages() -> None:
+def test_queue_rows_report_message_counts_and_properties() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("a", durable=True, arguments={"x-queue-type": "quorum"})
@@ -50,7 +50,7 @@ def test_queues_and_their_messages() -> None:
     assert rows(node, QUEUES, "arguments")[0] == [{"x-queue-type": "quorum"}]
 
 
-def test_what_is_on_disk_is_counted() -> None:
+def test_queue_rows_count_paged_out_messages() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2")
@@ -58,7 +58,7 @@ def test_what_is_on_disk_is_counted() -> None:
     assert rows(node, QUEUES, *columns) == [[2, 0, 2]]
 
 
-def test_a_virtual_host_or_all_of_them() -> None:
+def test_a_listing_covers_one_virtual_host_or_all() -> None:
     node = MemoryNode()
     node.channel().declare_queue("here")
     node.connect("stranger", "other").open_channel().declare_queue("there")
@@ -70,7 +70,7 @@ def test_a_virtual_host_or_all_of_them() -> None:
         rows(node, QUEUES, vhost="nowhere")
 
 
-def test_only_what_has_a_name() -> None:
+def test_a_listing_can_be_filtered_by_name() -> None:
     node = MemoryNode()
     node.channel().declare_queue("q")
     node.channel().declare_queue("q2")
@@ -87,7 +87,7 @@ def test_only_what_has_a_name() -> None:
     assert named(EXCHANGES, "amq.topic", "/") == [["amq.topic", "/"]]
 
 
-def test_exchanges_and_bindings() -> None:
+def test_exchanges_and_bindings_are_listed_including_the_defaults() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_exchange("x", "topic", durable=True)
@@ -105,7 +105,7 @@ def test_exchanges_and_bindings() -> None:
     assert list(found) == [[""], ["x"]]
 
 
-def test_connections_and_channels() -> None:
+def test_connection_and_channel_rows_report_their_state() -> None:
     node = MemoryNode()
     ch = node.channel()
     other = ch.peer.open_channel()
@@ -141,7 +141,7 @@ def test_a_connection_that_has_ended_is_not_listed() -> None:
     assert rows(node, CONNECTIONS, "state") == []
 
 
-def test_consumers_and_who_is_served() -> None:
+def test_consumer_rows_show_the_active_and_exclusive_consumers() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", arguments={"x-single-active-consumer": True})
@@ -182,7 +182,7 @@ def test_an_unknown_column_is_refused_before_anything_is_listed() -> None:
     )
 
 
-def test_what_goes_while_a_list_is_under_way_is_left_out() -> None:
+def test_a_queue_deleted_during_a_listing_is_omitted() -> None:
     node = MemoryNode()
     ch = node.channel()
     for name in ("a", "b", "c"):

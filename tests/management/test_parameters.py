@@ -18,7 +18,7 @@ VALUES: list[object] = [
 
 
 @pytest.mark.parametrize("value", VALUES)
-def test_any_json_value_comes_back(value: object) -> None:
+def test_any_json_parameter_value_survives_a_restart(value: object) -> None:
     home = Restartable()
     parameters.set_parameter(home.broker, "/", "federation", "s", value)
     parameters.set_global_parameter(home.broker, "g", value)
@@ -29,7 +29,7 @@ def test_any_json_value_comes_back(value: object) -> None:
     assert parameters.list_global_parameters(home.broker) == [{"name": "g", "value": value}]
 
 
-def test_clearing() -> None:
+def test_cleared_parameters_stay_cleared_after_a_restart() -> None:
     home = Restartable()
     parameters.set_parameter(home.broker, "/", "federation", "s", 1)
     parameters.set_global_parameter(home.broker, "g", 1)
@@ -40,7 +40,7 @@ def test_clearing() -> None:
     assert parameters.list_global_parameters(home.broker) == []
 
 
-def test_clearing_what_is_not_there() -> None:
+def test_clearing_an_unknown_parameter_is_not_found() -> None:
     home = Restartable()
     with pytest.raises(ManagementError) as caught:
         parameters.clear_parameter(home.broker, "/", "federation", "s")
@@ -50,7 +50,7 @@ def test_clearing_what_is_not_there() -> None:
 
 
 @pytest.mark.parametrize("component", ["policy", "operator_policy"])
-def test_policies_have_their_own_functions(component: str) -> None:
+def test_policies_cannot_be_set_or_cleared_as_parameters(component: str) -> None:
     home = Restartable()
     with pytest.raises(ManagementError, match="policies may not be set using this method"):
         parameters.set_parameter(home.broker, "/", component, "p", {})
@@ -58,7 +58,7 @@ def test_policies_have_their_own_functions(component: str) -> None:
         parameters.clear_parameter(home.broker, "/", component, "p")
 
 
-def test_components_that_there_are_not() -> None:
+def test_an_unknown_component_is_refused() -> None:
     home = Restartable()
     with pytest.raises(ManagementError) as caught:
         parameters.set_parameter(home.broker, "/", "shovels", "s", {})
@@ -67,7 +67,7 @@ def test_components_that_there_are_not() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256, "\ud800"])
-def test_names_that_nothing_can_have(name: str) -> None:
+def test_an_invalid_parameter_name_is_refused(name: str) -> None:
     home = Restartable()
     with pytest.raises(ManagementError) as caught:
         parameters.set_parameter(home.broker, "/", "federation", name, 1)
@@ -75,20 +75,20 @@ def test_names_that_nothing_can_have(name: str) -> None:
     assert parameters.list_parameters(home.broker, "/") == []
 
 
-def test_limits_of_virtual_hosts_have_a_function_of_their_own() -> None:
+def test_vhost_limits_cannot_be_set_as_parameters() -> None:
     home = Restartable()
     with pytest.raises(ManagementError, match="set_vhost_limits"):
         parameters.set_parameter(home.broker, "/", "vhost-limits", "limits", {})
 
 
-def test_what_is_no_json() -> None:
+def test_a_value_that_is_not_json_is_refused() -> None:
     home = Restartable()
     for value in (float("nan"), {1}, b""):
         with pytest.raises(ManagementError, match="the value is not valid JSON"):
             parameters.set_global_parameter(home.broker, "g", value)
 
 
-def test_values_that_are_nested_too_deep() -> None:
+def test_a_value_nested_deeper_than_64_levels_is_refused() -> None:
     home = Restartable()
     value: list[object] = []
     for _ in range(64):

@@ -11,7 +11,7 @@ from tests.support.queues.paging import LateDiskNode, PagingNode, damage, fill, 
 from tests.support.queues.peeking import bodies, look
 
 
-def test_messages_in_memory_in_their_order() -> None:
+def test_peek_returns_messages_in_delivery_order() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q")
@@ -32,7 +32,7 @@ def test_messages_in_memory_in_their_order() -> None:
     assert ch.get_bodies("q") == [b"2", b"3", b"4"]
 
 
-def test_messages_on_disk_and_around_them() -> None:
+def test_peek_reads_paged_out_messages_without_changing_the_queue() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, *[b"%d" % number for number in range(40)])
@@ -64,7 +64,7 @@ def test_after_a_restart_settled_messages_are_not_shown() -> None:
     assert node.channel().get_bodies("q") == expected
 
 
-def test_priorities_are_served_and_shown_first() -> None:
+def test_peek_returns_higher_priorities_first() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", arguments={"x-max-priority": 5})
@@ -75,7 +75,7 @@ def test_priorities_are_served_and_shown_first() -> None:
     assert bodies(look(node, 3)) == [b"3", b"3", b"1"]
 
 
-def test_what_is_being_written_is_waited_for() -> None:
+def test_peek_waits_for_a_pending_segment_write() -> None:
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -100,7 +100,7 @@ def test_what_is_being_written_is_waited_for() -> None:
     assert bodies(peek) == [b"1", b"2"]
 
 
-def test_damage_is_named_and_stepped_over() -> None:
+def test_peek_reports_a_damaged_segment() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1")
@@ -111,7 +111,7 @@ def test_damage_is_named_and_stepped_over() -> None:
     assert peek.problems()[0].startswith(segment_of(node))
 
 
-def test_a_segment_that_the_queue_has_read_to_its_end_is_passed_over() -> None:
+def test_peek_skips_a_fully_read_segment() -> None:
     node = LateDiskNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-length": 5})
@@ -125,7 +125,7 @@ def test_a_segment_that_the_queue_has_read_to_its_end_is_passed_over() -> None:
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_message_that_went_back_to_disk_is_shown_with_its_returns(durable: bool) -> None:
+def test_peek_shows_the_delivery_count_of_a_requeued_paged_out_message(durable: bool) -> None:
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=durable, arguments={"x-delivery-limit": 9})

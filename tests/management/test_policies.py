@@ -15,8 +15,8 @@ def home() -> Restartable:
     return Restartable()
 
 
-def test_set_list_and_clear(home: Restartable) -> None:
-    """Each kind has its own; what is listed is what was set, the weakest first."""
+def test_policies_are_set_listed_and_cleared_across_restarts(home: Restartable) -> None:
+    """Policies and operator policies are listed separately, lowest priority first."""
     broker = home.broker
     policies.set_policy(broker, "/", "high", "^q", {"max-length": 5}, 7, "queues")
     policies.set_policy(broker, "/", "low", "", {"alternate-exchange": "x"}, -7)
@@ -49,7 +49,7 @@ def test_set_list_and_clear(home: Restartable) -> None:
     assert policies.list_operator_policies(home.broker, "/") == []
 
 
-def test_a_change_is_durable_after_its_position(home: Restartable) -> None:
+def test_a_policy_is_durable_once_its_journal_position_is_synced(home: Restartable) -> None:
     position = policies.set_policy(home.broker, "/", "p", "q", {"max-length": 1})
     assert not home.broker.is_durable(position)
     batch = home.broker.journal.take_batch()
@@ -58,7 +58,9 @@ def test_a_change_is_durable_after_its_position(home: Restartable) -> None:
     assert home.broker.is_durable(position)
 
 
-def test_which_policies_hold(home: Restartable) -> None:
+def test_the_effective_definition_merges_the_policy_and_the_operator_policy(
+    home: Restartable,
+) -> None:
     broker, vhost = home.broker, home.vhost
     queue, _ = broker.create_queue(vhost, "q", True, False, 0, {})
     policies.set_policy(broker, "/", "p", "^q$", {"max-length": 5, "overflow": "drop-head"})
@@ -91,7 +93,7 @@ def test_which_policies_hold(home: Restartable) -> None:
         ({"name": ""}, "a policy must have a name"),
     ],
 )
-def test_what_is_refused_changes_nothing(
+def test_an_invalid_policy_is_refused_and_not_stored(
     home: Restartable, given: dict[str, object], text: str
 ) -> None:
     arguments: dict[str, object] = {"name": "p", "pattern": "", "definition": {"expires": 1}}
@@ -103,7 +105,7 @@ def test_what_is_refused_changes_nothing(
     assert policies.list_policies(home.broker, "/") == []
 
 
-def test_all_reasons_are_named(home: Restartable) -> None:
+def test_all_validation_errors_of_a_policy_are_reported(home: Restartable) -> None:
     with pytest.raises(ManagementError) as caught:
         policies.set_policy(home.broker, "/", "p", 1, {}, priority="x")
     assert caught.value.text == (
@@ -112,13 +114,13 @@ def test_all_reasons_are_named(home: Restartable) -> None:
     )
 
 
-def test_clearing_what_is_not_there(home: Restartable) -> None:
+def test_clearing_an_unknown_policy_is_not_found(home: Restartable) -> None:
     for clear in (policies.clear_policy, policies.clear_operator_policy):
         with pytest.raises(ManagementError) as caught:
             clear(home.broker, "/", "p")
         assert (caught.value.code, caught.value.text) == (NOT_FOUND, "Parameter does not exist")
 
 
-def test_the_virtual_host_must_exist(home: Restartable) -> None:
+def test_a_policy_for_an_unknown_vhost_is_refused(home: Restartable) -> None:
     with pytest.raises(ManagementError, match="does not exist"):
         policies.set_policy(home.broker, "nope", "p", "", {"expires": 1})

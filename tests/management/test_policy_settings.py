@@ -25,7 +25,7 @@ from amqbroker.management.policy_settings import definition_error, has_effect
         {"ha-mode": "all", "min-in-sync": 3, "replication": "sync"},
     ],
 )
-def test_what_is_accepted(definition: dict[str, object]) -> None:
+def test_valid_policy_definitions_are_accepted(definition: dict[str, object]) -> None:
     assert definition_error(definition, False) is None
 
 
@@ -98,7 +98,9 @@ def test_what_is_accepted(definition: dict[str, object]) -> None:
         ),
     ],
 )
-def test_what_is_refused(definition: dict[str, object], text: str) -> None:
+def test_an_invalid_definition_gets_rabbitmqs_error_text(
+    definition: dict[str, object], text: str
+) -> None:
     error = definition_error(definition, False)
     assert error is not None
     assert error.text == text
@@ -130,7 +132,9 @@ def test_what_is_refused(definition: dict[str, object], text: str) -> None:
         ),
     ],
 )
-def test_plain_words_for_a_refusal(definition: dict[str, object], plain: str) -> None:
+def test_an_invalid_definition_has_a_plain_explanation(
+    definition: dict[str, object], plain: str
+) -> None:
     error = definition_error(definition, False)
     assert error is not None
     assert error.plain_text == plain
@@ -184,6 +188,6 @@ def test_consumer_disconnected_timeout_is_accepted_without_effect() -> None:
         ({"partition-homes": [""]}, "is not a valid list of cluster names"),
     ],
 )
-def test_federation_keys(definition, error):
+def test_federation_policy_keys_are_validated(definition, error):
     reason = definition_error(definition, False)
     assert (reason is None) if not error else error in reason.text

@@ -5,7 +5,7 @@ from amqbroker.management.listing import QUEUES
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
 
 
-def test_names_are_unique() -> None:
+def test_column_and_metric_names_are_unique() -> None:
     assert len(QUEUES.columns) == len(QUEUE_COLUMNS)
     assert len({each.name for each in metric_table.QUEUE_METRIC_SPECS}) == len(
         metric_table.QUEUE_METRIC_SPECS

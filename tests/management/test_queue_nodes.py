@@ -12,7 +12,7 @@ COLUMNS = ["leader", "members", "online", "slave_pids", "synchronised_slave_pids
 QUORUM = {"x-queue-type": "quorum"}
 
 
-def test_mirrored_queues() -> None:
+def test_replica_columns_list_the_members_and_drop_stopped_nodes() -> None:
     cluster = MemoryCluster()
     broker(cluster, "b").name = "node-b"
     set_policy(cluster.administered, "/", "ha-all", "^m", {"ha-mode": "all"})
@@ -38,7 +38,7 @@ def test_mirrored_queues() -> None:
     assert rows()["s"] == ["node-b", all_nodes, ["node-a", "node-b"], [], [], ""]
 
 
-def test_queues_of_a_single_broker() -> None:
+def test_a_standalone_broker_is_the_only_member_of_its_quorum_queues() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("s", durable=True, arguments=QUORUM)

@@ -26,22 +26,22 @@ def bench(request):
 
 
 def pause(bench, is_paused=True):
-    """What the commands pause_queue and resume_queue do."""
+    """Pause or resume `q`, as the commands `pause_queue` and `resume_queue` do."""
     pause_queue(bench.administered, "/", "q", is_paused)
     bench.broker.run()
 
 
 def nodes(bench):
-    """All nodes that run."""
+    """Return the running nodes."""
     return bench.broker.up() if isinstance(bench.broker, MemoryCluster) else [bench.broker]
 
 
 def queue_on(node):
-    """The queue `q`, as this node has it."""
+    """Return this node's instance of the queue `q`."""
     return node.node.broker.vhosts["/"].queues["q"]
 
 
-def test_consumers_of_a_paused_queue_get_nothing_and_go_on_in_their_turns(bench):
+def test_a_pause_stops_deliveries_and_resume_continues_the_round_robin(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
     ch.qos(2)
@@ -60,7 +60,7 @@ def test_consumers_of_a_paused_queue_get_nothing_and_go_on_in_their_turns(bench)
 
 
 @pytest.mark.parametrize("arguments", [{}, {"x-single-active-consumer": True}])
-def test_what_is_out_can_be_settled_and_new_consumers_wait(bench, arguments):
+def test_a_paused_queue_accepts_nacks_and_new_consumers_but_delivers_nothing(bench, arguments):
     ch = bench.channel()
     ch.declare_queue("q", durable=True, arguments=arguments)
     ch.fill("q", b"1", b"2")
@@ -108,7 +108,7 @@ def test_messages_of_a_paused_queue_expire_and_the_queue_does_not(bench):
 
 
 @pytest.mark.parametrize("durable", [False, True])
-def test_a_pause_lasts_as_long_as_the_queue(bench, durable):
+def test_a_pause_applies_on_every_node_and_survives_a_crash(bench, durable):
     ch = bench.channel()
     ch.declare_queue("q", durable=durable, arguments={"x-queue-type": "quorum"} if durable else {})
     pause(bench)
@@ -139,8 +139,8 @@ def test_a_queue_is_still_paused_after_a_failover():
     ch.expect_delivery(b"1", "t")
 
 
-def test_a_pause_and_another_placement_that_are_decided_at_once_both_hold():
-    """Both are in the definition of the queue, and neither is applied when the next is decided."""
+def test_a_concurrent_pause_and_placement_change_both_take_effect():
+    """Both change the definition, and the second is proposed before the first is applied."""
     bench = Bench(MemoryCluster())
     ch = bench.channel()
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
@@ -157,18 +157,18 @@ def test_a_pause_and_another_placement_that_are_decided_at_once_both_hold():
     assert {queue_on(node).placement.version for node in nodes(bench)} == {before.version + 1}
 
 
-# Other arguments.
+# Changing the arguments of a queue.
 
 
 def change(bench, **arguments):
-    """What the command change_queue does; underscores stand for hyphens."""
+    """Change the arguments of `q`, as `change_queue` does. Underscores stand for hyphens."""
     changes = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     change_queue(bench.administered, "/", "q", changes)
     bench.broker.run()
 
 
 def declares(ch, **arguments):
-    """Whether a client may declare the queue with these arguments."""
+    """Return whether a client may declare `q` with these arguments."""
     table = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     ch.send(commands.Queue.Declare(queue="q", durable=True, arguments=table))
     if isinstance(ch.peer.next_item(ch.number), commands.Queue.DeclareOk):
@@ -178,7 +178,7 @@ def declares(ch, **arguments):
     return False
 
 
-def test_a_queue_in_use_gets_another_limit_and_keeps_its_messages(bench):
+def test_a_new_max_length_applies_to_existing_messages_but_a_new_ttl_does_not(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-length": 3})
     ch.fill("q", b"1", b"2", b"3")
@@ -186,12 +186,12 @@ def test_a_queue_in_use_gets_another_limit_and_keeps_its_messages(bench):
     ch.wait_ready("q", 2)
     ch.publish(b"4", key="q")
     ch.wait_ready("q", 2)
-    # Those that were there before keep the time that they had.
+    # Existing messages keep their original TTL.
     bench.advance(2.0)
     assert ch.get_bodies("q") == [b"3"]
 
 
-def test_applications_declare_the_queue_as_before_or_as_it_is_now(bench):
+def test_redeclaring_accepts_the_old_or_the_new_arguments(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-length": 3})
     change(bench, max_length=None, message_ttl=60000)
@@ -207,8 +207,8 @@ def test_applications_declare_the_queue_as_before_or_as_it_is_now(bench):
     assert declares(ch, max_length=3)
 
 
-def test_applications_declare_the_queue_with_any_arguments_that_it_has_had(bench):
-    """Also after a pause, a restart, and an export and import, with further changes."""
+def test_redeclaring_accepts_every_earlier_set_of_arguments(bench):
+    """The history survives a pause, a restart, and an export and import."""
     bench.channel().declare_queue("q", durable=True, arguments={"x-max-length": 10})
     for length in (20, 30, 10, 20, 40):
         change(bench, max_length=length)
@@ -253,7 +253,7 @@ def test_an_import_checks_the_earlier_arguments(earlier, problem):
     assert work.problems == [f"queues[0].amqbroker_earlier_arguments{problem}"]
 
 
-def test_a_queue_becomes_a_quorum_queue_and_back(bench):
+def test_a_classic_queue_converts_to_quorum_and_back(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
     ch.publish(b"1", key="q", properties=PERSISTENT)
@@ -276,7 +276,7 @@ def test_a_queue_becomes_a_quorum_queue_and_back(bench):
     assert ch.get_bodies("q") == [b"1", b"2"]
 
 
-def test_clients_lose_and_double_nothing_while_a_queue_changes(bench):
+def test_no_message_is_lost_or_duplicated_while_arguments_change(bench):
     clients = [bench.channel() for _ in range(10)]
     clients[0].declare_queue("q", durable=True)
     for ch in clients:
@@ -310,7 +310,7 @@ def test_clients_lose_and_double_nothing_while_a_queue_changes(bench):
     assert sorted(got) == sorted(sent)
 
 
-def test_only_one_of_the_consumers_goes_on_and_then_all_do(bench):
+def test_single_active_consumer_can_be_turned_on_and_off(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
     for tag in "xy":
@@ -335,7 +335,7 @@ def test_only_one_of_the_consumers_goes_on_and_then_all_do(bench):
         ({"auto_delete": True}, {"x-queue-type": "quorum"}, "invalid property 'auto-delete'"),
     ],
 )
-def test_a_change_that_cannot_be_is_refused_as_a_whole(bench, declared, changes, refusal):
+def test_an_invalid_change_is_refused_as_a_whole(bench, declared, changes, refusal):
     ch = bench.channel()
     ch.declare_queue("q", durable=True, **declared)
     with pytest.raises(ManagementError, match=re.escape(refusal)):
@@ -344,7 +344,7 @@ def test_a_change_that_cannot_be_is_refused_as_a_whole(bench, declared, changes,
     assert queue_on(nodes(bench)[0]).arguments == {}
 
 
-def test_with_a_policy_a_queue_may_be_declared_again_with_any_arguments(bench):
+def test_the_relaxed_checks_policy_allows_redeclaring_with_any_arguments(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
     assert not declares(ch, max_length=3)
@@ -355,8 +355,8 @@ def test_with_a_policy_a_queue_may_be_declared_again_with_any_arguments(bench):
     assert queue_on(nodes(bench)[0]).arguments == {}
 
 
-def test_several_changes_that_are_decided_at_once_all_hold():
-    """Each begins with the one before it, which no node has applied yet."""
+def test_concurrent_queue_changes_all_take_effect():
+    """Each change builds on the previous one, which no node has applied yet."""
     bench = Bench(MemoryCluster())
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
@@ -369,7 +369,7 @@ def test_several_changes_that_are_decided_at_once_all_hold():
         assert queue_on(node).consumers.is_paused
 
 
-def test_a_queue_in_use_gets_groups_and_remembers_ids(bench):
+def test_groups_and_deduplication_can_be_enabled_on_a_queue_in_use(bench):
     ch = bench.channel()
     ch.declare_queue("q", durable=True)
     ch.qos(2)

@@ -13,11 +13,10 @@ from tests.support.queues.paging import PagingNode, fill
 
 
 def session_of(node: MemoryNode) -> Session:
-    """A new session."""
     return Session(node.broker, node.vhost())
 
 
-def test_publish_goes_where_a_clients_would_go() -> None:
+def test_a_session_publish_is_routed_like_a_client_publish() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -35,7 +34,7 @@ def test_publish_goes_where_a_clients_would_go() -> None:
     assert ch.get_bodies("copy") == [b"one"]
 
 
-def test_what_no_queue_wants_is_not_routed() -> None:
+def test_a_session_reports_unroutable_messages_and_unknown_exchanges() -> None:
     node = MemoryNode()
     session = session_of(node)
     assert session.publish(make_message("", "nothing", {}, b"m")) == (False, 0)
@@ -45,7 +44,7 @@ def test_what_no_queue_wants_is_not_routed() -> None:
     session.close(ack=True)
 
 
-def test_a_full_queue_rejects_it() -> None:
+def test_a_session_publish_to_a_full_queue_is_rejected() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -65,7 +64,7 @@ def test_nothing_is_published_while_publishers_are_blocked() -> None:
         session_of(node).publish(make_message("", "q", {}, b"m"))
 
 
-def test_get_takes_for_good_or_puts_back() -> None:
+def test_closing_a_session_acks_or_requeues_its_messages() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q")
@@ -84,7 +83,7 @@ def test_get_takes_for_good_or_puts_back() -> None:
     assert (node.queue("q").ready_count(), node.queue("q").unacked_count) == (1, 1)
 
 
-def test_get_waits_for_the_disk() -> None:
+def test_a_session_get_waits_for_a_page_in() -> None:
     node = PagingNode()
     fill(node.channel(), b"1", b"2")
     session = session_of(node)
@@ -94,12 +93,12 @@ def test_get_waits_for_the_disk() -> None:
     assert not session.is_waiting_for_page_in()
     assert [entry.message.body for entry in session.fetched_entries()] == [b"1"]
     session.get("q")
-    session.close(ack=True)  # while the second is under way
+    session.close(ack=True)  # during the second page-in
     node.run()
     assert node.queue("q").ready_count() == 1
 
 
-def test_a_session_leaves_nothing_behind() -> None:
+def test_a_closed_session_leaves_no_connection_or_timer() -> None:
     node = MemoryNode()
     broker = node.broker
     before = (broker.open_connections, node.vhost().connections, broker.timers.next_deadline())
@@ -113,7 +112,7 @@ def test_a_session_leaves_nothing_behind() -> None:
     assert broker.clients == {}
 
 
-def test_outstanding_messages_of_a_session_are_written_like_any() -> None:
+def test_a_sessions_ack_survives_a_crash() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)

@@ -14,7 +14,7 @@ from amqbroker.management.state_columns import STATE_COLUMNS
 from tests.support.admin.api import Api
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
-# Each state has another number of messages, and bodies of another size.
+# Each state has a different message count and body size.
 BODIES = {
     "ready": [b"r"] * 5,
     "blocked": [b"bb"] * 4,
@@ -34,7 +34,7 @@ LOOK = {"count": 10, "ackmode": "ack_requeue_true", "encoding": "auto"}
 
 
 def fill(channel):
-    """Give the queue `jobs` the messages BODIES."""
+    """Put the messages of `BODIES` into their states in the queue `jobs`."""
     channel.confirm_delivery()
     channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     channel.queue_declare("jobs", durable=True, arguments=ARGUMENTS)
@@ -80,7 +80,7 @@ def metrics(api):
     return {sample.name: sample.value for family in families for sample in family.samples}
 
 
-def test_counts_and_bytes_of_all_states(api):
+def test_ctl_api_and_metrics_agree_on_the_counts_and_bytes_of_each_state(api):
     rows = ctl(api, "list_queues", "name", "messages", "messages_ready", *STATE_COLUMNS, "--json")
     (row,) = (each for each in rows if each["name"] == "jobs")
     queue, totals, served = api.get(JOBS), api.get("overview")["queue_totals"], metrics(api)
@@ -107,7 +107,7 @@ def test_a_user_without_monitoring_sees_the_totals_of_their_virtual_hosts(api):
     assert ann.ask("POST", f"{JOBS}/retry-now")[0] == 401
 
 
-def test_peek_shows_each_state(api):
+def test_peek_selects_messages_by_state(api):
     for state, bodies in BODIES.items():
         wanted = [body.decode() for body in bodies]
         rows = ctl(api, "peek", "jobs", "--state", state, "--json")
@@ -129,7 +129,7 @@ def test_blocked_groups_are_listed_by_key_and_not_as_unacknowledged(api):
     assert [row["payload_bytes"] for row in api.get(f"{JOBS}/unacknowledged")] == [4, 4]
 
 
-def test_delayed_messages_are_retried_now(api):
+def test_retry_now_releases_delayed_messages(api):
     assert ctl(api, "retry_now", "jobs") == "3 messages released for a retry\n"
     queue = api.get(JOBS)
     assert (queue["messages_delayed"], queue["messages_ready"]) == (0, 12)
@@ -138,12 +138,12 @@ def test_delayed_messages_are_retried_now(api):
 
 
 @pytest.mark.parametrize(("path", "count"), [(f"{JOBS}/contents", 13), (JOBS, 12)])
-def test_purge_and_delete_report_the_messages_that_waited(api, path, count):
+def test_purge_and_delete_report_the_number_of_removed_messages(api, path, count):
     assert api.ask("DELETE", f"{path}?report=true") == (200, {"messages": count})
     assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
 
 
-def test_on_a_cluster_the_leader_answers_unless_it_is_older():
+def test_state_requests_are_forwarded_to_the_leader_unless_it_is_older():
     management = {**MANAGEMENT, "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
         other = nodes._nodes[1]

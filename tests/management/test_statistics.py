@@ -12,12 +12,12 @@ from amqbroker.management.statistics import (
 from amqbroker.traffic import SAMPLE_INTERVAL_S, History, Traffic
 
 
-def test_nothing_is_said_of_what_nobody_uses():
+def test_an_unused_object_has_no_message_stats():
     assert message_stats(Traffic(), 1) == {}
     assert exchange_stats(Traffic(), 1) == {}
 
 
-def test_counts_have_their_rates_beside_them():
+def test_each_counter_has_a_details_field_with_its_rate():
     traffic = Traffic()
     traffic.history.add(1, traffic.counters(), 10)
     traffic.published, traffic.routed = 10, 20
@@ -37,7 +37,7 @@ def test_counts_have_their_rates_beside_them():
     }
 
 
-def test_lengths_have_rates_and_samples():
+def test_queue_lengths_have_rates_and_samples():
     history = History()
     for moment, ready, unacked in ((1, 0, 0), (2, 10, 5)):
         history.add(moment, [*Traffic().counters(), ready, unacked], 10)

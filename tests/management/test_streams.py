@@ -17,11 +17,11 @@ def streams(ch):
     ("stream", "offset", "number"),
     [("full", "first", 0), ("full", "next", 3), ("empty", "first", 0), ("empty", "next", 0)],
 )
-def test_a_word_selects_an_end_of_the_stream(node, stream, offset, number):
+def test_first_and_next_resolve_to_the_ends_of_the_stream(node, stream, offset, number):
     assert set_offset(node.broker, "/", stream, "billing", offset)[0] == number
 
 
-def test_changes_survive_a_crash(node):
+def test_offset_changes_survive_a_crash(node):
     set_offset(node.broker, "/", "full", "billing", 1)
     for name in ("audit", "billing"):
         set_offset(node.broker, "/", "empty", name, 0)

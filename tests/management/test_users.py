@@ -24,7 +24,7 @@ from tests.support.peer import Peer
 
 
 def may_log_in(node: MemoryNode, user: str, password: str) -> bool:
-    """Whether a new connection of this user gets past the password."""
+    """Return whether the broker accepts this user name and password."""
     peer = Peer(node.transport())
     peer.greet()
     peer.log_in(user, password)
@@ -38,16 +38,16 @@ def may_log_in(node: MemoryNode, user: str, password: str) -> bool:
 
 
 def refused(action: Callable[[], object], code: str, text: str) -> None:
-    """An action is refused with this code and text."""
+    """Assert that an action fails with this code and text."""
     with pytest.raises(ManagementError) as caught:
         action()
     assert (caught.value.code, caught.value.text) == (code, text)
 
 
-# The life of a user.
+# Adding and deleting users.
 
 
-def test_a_user_who_was_added_may_log_in_but_enter_no_vhost(node: DefaultNode) -> None:
+def test_a_new_user_can_authenticate_but_cannot_open_a_vhost(node: DefaultNode) -> None:
     users.add_user(node.broker, "ann", hash_of("secret"), ["monitoring"])
     assert may_log_in(node, "ann", "secret")
     assert not may_log_in(node, "ann", "Secret")
@@ -63,13 +63,13 @@ def test_a_user_who_was_added_may_log_in_but_enter_no_vhost(node: DefaultNode) -
     ]
 
 
-def test_a_user_exists_once(node: DefaultNode) -> None:
+def test_adding_an_existing_user_is_refused(node: DefaultNode) -> None:
     node.add("ann")
     refused(lambda: users.add_user(node.broker, "ann", None), REFUSED, 'User "ann" already exists')
     assert may_log_in(node, "ann", "ann-pw")
 
 
-def test_what_is_no_hash_is_refused(node: DefaultNode) -> None:
+def test_an_invalid_password_hash_is_refused(node: DefaultNode) -> None:
     broker = node.broker
     node.add("ann")
     with pytest.raises(ManagementError, match="invalid password hash"):
@@ -97,8 +97,7 @@ def test_a_deleted_user_loses_its_connections(node: DefaultNode) -> None:
 
 
 def test_recreated_user_is_a_different_user(node: DefaultNode) -> None:
-    """What the first was allowed, and who was connected as the first, does not count for the
-    second."""
+    """The new user inherits no permissions, limits or connection count."""
     node.add("ann")
     old = node.connect("ann")
     users.set_user_limits(node.broker, "ann", {"max-connections": 1})
@@ -131,7 +130,7 @@ def test_a_deleted_guest_stays_deleted(node: DefaultNode) -> None:
 # Passwords.
 
 
-def test_a_password_changes_at_once(node: DefaultNode) -> None:
+def test_a_password_change_applies_to_the_next_login(node: DefaultNode) -> None:
     node.add("ann")
     peer = node.connect("ann")
     users.change_password(node.broker, "ann", hash_of("new"))
@@ -143,7 +142,7 @@ def test_a_password_changes_at_once(node: DefaultNode) -> None:
         assert not may_log_in(node, "ann", password)
 
 
-def test_new_passwords_are_argon2id(node: DefaultNode) -> None:
+def test_an_argon2id_hash_is_stored_and_survives_a_crash(node: DefaultNode) -> None:
     stored = hash_password(b"secret", bytes(16))
     users.add_user(node.broker, "ann", stored)
     assert node.broker.users.password_hash("ann") == stored
@@ -152,10 +151,10 @@ def test_new_passwords_are_argon2id(node: DefaultNode) -> None:
     assert may_log_in(node, "ann", "secret")
 
 
-# Tags and permissions act on those who are connected.
+# Changes to tags and permissions apply to open connections.
 
 
-def test_a_tag_counts_at_once(node: DefaultNode) -> None:
+def test_a_new_tag_applies_to_open_connections(node: DefaultNode) -> None:
     node.add("ann")
     ch = node.connect("ann").open_channel()
     somebody = Basic.Properties(user_id="somebody")
@@ -167,7 +166,7 @@ def test_a_tag_counts_at_once(node: DefaultNode) -> None:
     ch.expect_nothing()
 
 
-def test_a_revoked_permission_stops_the_next_publish_on_a_known_route(node: DefaultNode) -> None:
+def test_a_revoked_permission_stops_the_next_publish_on_a_cached_route(node: DefaultNode) -> None:
     node.add("ann")
     ch = node.connect("ann").open_channel()
     ch.declare_queue("q")
@@ -187,7 +186,7 @@ def test_a_revoked_permission_stops_the_next_publish_on_a_known_route(node: Defa
     ch.wait_ready("q", 4)
 
 
-def test_cleared_permissions_close_the_vhost(node: DefaultNode) -> None:
+def test_clearing_permissions_denies_publishes_and_new_connections(node: DefaultNode) -> None:
     node.add("ann")
     ch = node.connect("ann").open_channel()
     ch.declare_queue("q")
@@ -202,7 +201,7 @@ def test_cleared_permissions_close_the_vhost(node: DefaultNode) -> None:
     peer.expect_connection_close(530)
 
 
-def test_permissions_are_listed_both_ways(node: DefaultNode) -> None:
+def test_permissions_are_listed_by_vhost_and_by_user(node: DefaultNode) -> None:
     node.add("ann", allowed="^a")
     vhosts.add_vhost(node.broker, "v")
     users.set_permissions(node.broker, "v", "ann", "c", "w", "r")
@@ -220,7 +219,7 @@ def test_permissions_are_listed_both_ways(node: DefaultNode) -> None:
     assert [row["user"] for row in users.list_permissions(node.broker, "/")] == ["guest"]
 
 
-def test_topic_permissions_act_at_once(node: DefaultNode) -> None:
+def test_topic_permissions_apply_to_open_connections(node: DefaultNode) -> None:
     node.add("ann")
     ch = node.connect("ann").open_channel()
     ch.publish(b"m", exchange="amq.topic", key="a.b")
@@ -234,7 +233,7 @@ def test_topic_permissions_act_at_once(node: DefaultNode) -> None:
     ch.expect_nothing()
 
 
-def test_topic_permissions_are_listed_both_ways(node: DefaultNode) -> None:
+def test_topic_permissions_are_listed_by_vhost_and_by_user(node: DefaultNode) -> None:
     node.add("ann")
     vhosts.add_vhost(node.broker, "v")
     users.set_topic_permissions(node.broker, "/", "ann", "x", "^w", "^r")
@@ -261,7 +260,7 @@ def test_topic_permissions_are_listed_both_ways(node: DefaultNode) -> None:
 # Limits.
 
 
-def test_a_limit_of_connections(node: DefaultNode) -> None:
+def test_the_user_connection_limit_refuses_further_connections(node: DefaultNode) -> None:
     node.add("ann")
     first = node.connect("ann")
     users.set_user_limits(node.broker, "ann", {"max-connections": 1})
@@ -279,7 +278,7 @@ def test_a_limit_of_connections(node: DefaultNode) -> None:
     node.connect("ann")
 
 
-def test_a_limit_of_channels_counts_all_connections(node: DefaultNode) -> None:
+def test_the_user_channel_limit_counts_all_connections(node: DefaultNode) -> None:
     node.add("ann")
     first, second = node.connect("ann"), node.connect("ann")
     users.set_user_limits(node.broker, "ann", {"max-channels": 2})
@@ -315,7 +314,7 @@ def test_limits_are_listed_and_cleared(node: DefaultNode) -> None:
         users.clear_user_limits(broker, "ann", "max-foo")
 
 
-# What is refused, and what stays.
+# Durability and errors.
 
 CHANGES: dict[str, Callable[[Broker], int]] = {
     "add_user": lambda broker: users.add_user(broker, "new", None, ["t"]),
@@ -337,7 +336,7 @@ CHANGES: dict[str, Callable[[Broker], int]] = {
 
 
 def state(broker: Broker) -> dict[str, object]:
-    """All there is to know about users."""
+    """Return the complete state of all users."""
     return {
         "users": users.list_users(broker),
         "hashes": {name: broker.users.password_hash(name) for name in broker.users.users},
@@ -349,7 +348,7 @@ def state(broker: Broker) -> dict[str, object]:
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_every_change_outlives_a_restart(
+def test_every_user_change_survives_a_restart(
     node: DefaultNode, change: Callable[[Broker], int], clean: bool
 ) -> None:
     node.add("ann")
@@ -387,7 +386,9 @@ NO_USER = 'User "bob" does not exist'
         lambda broker: users.list_user_limits(broker, "bob"),
     ],
 )
-def test_a_user_who_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
+def test_actions_on_an_unknown_user_are_refused(
+    node: DefaultNode, action: Callable[[Broker], object]
+) -> None:
     refused(lambda: action(node.broker), NO_SUCH_USER, NO_USER)
 
 
@@ -402,12 +403,16 @@ def test_a_user_who_does_not_exist(node: DefaultNode, action: Callable[[Broker],
         lambda broker: users.list_topic_permissions(broker, "nowhere"),
     ],
 )
-def test_a_vhost_that_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
+def test_permission_actions_on_an_unknown_vhost_are_refused(
+    node: DefaultNode, action: Callable[[Broker], object]
+) -> None:
     refused(lambda: action(node.broker), NOT_FOUND, "Virtual host 'nowhere' does not exist")
 
 
 @pytest.mark.parametrize("pattern", ["*", "(", "a{2,1}", "a" + "{99999999999}"])
-def test_what_is_no_pattern_is_refused_and_changes_nothing(node: DefaultNode, pattern: str) -> None:
+def test_an_invalid_permission_pattern_is_refused_and_changes_nothing(
+    node: DefaultNode, pattern: str
+) -> None:
     broker = node.broker
     before = state(broker)
     with pytest.raises(ManagementError, match="bad permission pattern") as caught:
@@ -418,10 +423,10 @@ def test_what_is_no_pattern_is_refused_and_changes_nothing(node: DefaultNode, pa
     assert state(broker) == before
 
 
-# Users of the configuration.
+# Users named in the configuration file.
 
 
-def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
+def test_configured_users_are_reset_at_the_next_start() -> None:
     node = MemoryNode()
     broker = node.broker
     assert users.change_password(broker, "alice", hash_of("new")) == 0
@@ -440,7 +445,7 @@ def test_the_configuration_has_the_last_word_on_whom_it_names() -> None:
     assert may_log_in(node, "stranger", "stranger-pw")
 
 
-def test_others_are_no_matter_of_the_configuration() -> None:
+def test_users_added_at_run_time_are_not_affected_by_the_configuration() -> None:
     node = MemoryNode()
     users.add_user(node.broker, "ann", hash_of("ann-pw"))
     assert users.config_warning(node.broker, "ann") == ""

@@ -27,13 +27,13 @@ from amqbroker.management.values import DEPTH_MAX, field_value_error, table_to_j
         ([b"a", {"b": b"c"}], ["a", {"b": "c"}]),
     ],
 )
-def test_every_value_has_a_form_in_json(value: object, shown: object) -> None:
+def test_every_field_value_converts_to_json(value: object, shown: object) -> None:
     assert to_json(value) == shown
     json.dumps(to_json(value), allow_nan=False)
     assert table_to_json({"key": value}) == {"key": shown}
 
 
-def test_what_json_can_say_and_amqp_cannot_is_named() -> None:
+def test_json_values_that_amqp_cannot_encode_are_reported_with_their_path() -> None:
     assert field_value_error({"a": [1, {"b": "c"}], "d": None}, "x") is None
     assert field_value_error({"a": [1, {"b": 2**63}]}, "x") == ("x.a[1].b", "not a 64-bit integer")
     assert field_value_error(-(2**63), "x") is None

@@ -25,7 +25,7 @@ def filled(node: DefaultNode) -> DefaultNode:
     return node
 
 
-def test_a_new_vhost_has_the_usual_exchanges_and_outlives_a_crash(filled: DefaultNode) -> None:
+def test_a_new_vhost_has_the_default_exchanges_and_survives_a_crash(filled: DefaultNode) -> None:
     ch = filled.connect("ann", "v").open_channel()
     ch.declare_queue("q", durable=True)
     ch.bind("q", "amq.topic", "a.#")
@@ -45,7 +45,7 @@ def test_a_new_vhost_has_the_usual_exchanges_and_outlives_a_crash(filled: Defaul
     assert vhosts.list_vhosts(filled.broker)[1] == row
 
 
-def test_adding_again_changes_what_is_given(filled: DefaultNode) -> None:
+def test_adding_an_existing_vhost_updates_only_the_given_fields(filled: DefaultNode) -> None:
     vhosts.add_vhost(filled.broker, "v", description="other")
     vhost = filled.broker.vhosts["v"]
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == (
@@ -57,7 +57,7 @@ def test_adding_again_changes_what_is_given(filled: DefaultNode) -> None:
     assert (vhost.description, vhost.tags, vhost.default_queue_type) == ("other", (), "classic")
 
 
-def test_the_default_queue_type_is_that_of_queues_that_permit_it(filled: DefaultNode) -> None:
+def test_the_default_queue_type_applies_only_to_compatible_queues(filled: DefaultNode) -> None:
     ch = filled.connect("ann", "v").open_channel()
     ch.declare_queue("durable", durable=True)
     ch.declare_queue("transient")
@@ -82,7 +82,7 @@ def test_the_default_queue_type_can_be_stream(filled: DefaultNode) -> None:
     assert (queues["durable"].type.name, queues["transient"].type.name) == ("stream", "classic")
 
 
-def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: DefaultNode) -> None:
+def test_deleting_a_vhost_removes_its_objects_and_connections(filled: DefaultNode) -> None:
     broker = filled.broker
     users.set_topic_permissions(broker, "v", "ann", "x", "", "")
     peer, other = filled.connect("ann", "v"), filled.connect()
@@ -116,8 +116,7 @@ def test_a_deleted_vhost_is_gone_with_all_that_was_in_it(filled: DefaultNode) ->
 
 
 @pytest.mark.parametrize("has_topics", [False, True])
-def test_a_new_vhost_of_an_old_name_is_nobodys(node: DefaultNode, has_topics: bool) -> None:
-    """Also after a restart, whichever permissions a user had in the old one."""
+def test_a_recreated_vhost_inherits_no_permissions(node: DefaultNode, has_topics: bool) -> None:
     vhosts.add_vhost(node.broker, "v")
     users.add_user(node.broker, "bob", hash_of("bob-pw"))
     if has_topics:
@@ -143,7 +142,7 @@ def test_a_deleted_default_vhost_stays_deleted(node: DefaultNode) -> None:
     peer.expect_connection_close(530, "NOT_ALLOWED - vhost / not found")
 
 
-def test_limits_hold_at_once_and_are_cleared(node: DefaultNode) -> None:
+def test_vhost_limits_apply_immediately_and_can_be_cleared(node: DefaultNode) -> None:
     broker = node.broker
     ch = node.channel()
     ch.declare_queue("q1")
@@ -184,13 +183,13 @@ CHANGES: dict[str, Callable[[Broker], int]] = {
 
 
 def state(broker: Broker) -> object:
-    """All there is to know about virtual hosts."""
+    """Return the complete state of all virtual hosts."""
     return vhosts.list_vhosts(broker), vhosts.list_vhost_limits(broker)
 
 
 @pytest.mark.parametrize("change", CHANGES.values(), ids=CHANGES)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_every_change_outlives_a_restart(
+def test_every_vhost_change_survives_a_restart(
     filled: DefaultNode, change: Callable[[Broker], int], clean: bool
 ) -> None:
     vhosts.set_vhost_limits(filled.broker, "v", {"max-connections": 7})
@@ -213,7 +212,9 @@ def test_every_change_outlives_a_restart(
         lambda broker: vhosts.list_vhost_limits(broker, "nowhere"),
     ],
 )
-def test_a_vhost_that_does_not_exist(node: DefaultNode, action: Callable[[Broker], object]) -> None:
+def test_actions_on_an_unknown_vhost_are_refused(
+    node: DefaultNode, action: Callable[[Broker], object]
+) -> None:
     with pytest.raises(ManagementError) as caught:
         action(node.broker)
     assert (caught.value.code, caught.value.text) == (
@@ -234,14 +235,16 @@ def test_a_vhost_that_does_not_exist(node: DefaultNode, action: Callable[[Broker
         ),
     ],
 )
-def test_what_cannot_be_a_vhost(node: DefaultNode, values: dict[str, str], text: str) -> None:
+def test_invalid_vhost_fields_are_refused(
+    node: DefaultNode, values: dict[str, str], text: str
+) -> None:
     with pytest.raises(ManagementError) as caught:
         vhosts.add_vhost(node.broker, **values)
     assert (caught.value.code, caught.value.text) == (BAD_ARGUMENT, text)
     assert list(node.broker.vhosts) == ["/"]
 
 
-def test_the_configuration_has_the_last_word_on_what_it_names() -> None:
+def test_configured_vhosts_are_reset_at_the_next_start() -> None:
     node = MemoryNode()
     broker = node.broker
     ch = node.channel()

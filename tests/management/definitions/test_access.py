@@ -1,4 +1,4 @@
-"""Virtual hosts, users and policies of an imported document."""
+"""Importing virtual hosts, users and policies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support.default_node import hash_of
 from tests.support.node import MemoryNode
 
 
-def test_a_virtual_host_that_is_there_keeps_its_type_of_queue() -> None:
+def test_an_existing_vhost_keeps_its_default_queue_type_unless_one_is_given() -> None:
     node = MemoryNode()
     vhosts.update_vhost(node.broker, "/", default_queue_type="quorum")
     done(node, {"vhosts": [{"name": "/"}]})
@@ -21,8 +21,8 @@ def test_a_virtual_host_that_is_there_keeps_its_type_of_queue() -> None:
     assert node.vhost().default_queue_type == "classic"
 
 
-def test_a_policy_of_unknown_settings_holds_in_the_place_of_others() -> None:
-    """As there: what it says has no effect, but what others say must have none either."""
+def test_a_policy_without_effect_still_overrides_lower_priorities() -> None:
+    """As in RabbitMQ, only the policy with the highest priority applies."""
     node = MemoryNode()
     node.channel().declare_queue("q", durable=True)
     work = done(
@@ -77,7 +77,7 @@ def test_import_continues_after_an_invalid_pattern() -> None:
     ]
 
 
-def test_settings_of_mirrored_queues_have_an_effect_in_a_cluster() -> None:
+def test_ha_mode_is_not_reported_as_ineffective_in_a_cluster() -> None:
     node = MemoryNode()
     document = {"policies": [policy("p", "", {"ha-mode": "all", "ha-sync-mode": "automatic"})]}
     broker = node.broker
@@ -86,7 +86,7 @@ def test_settings_of_mirrored_queues_have_an_effect_in_a_cluster() -> None:
     assert check(node, document).notes == ["policies[0]: ha-sync-mode of policy 'p' has no effect"]
 
 
-def test_an_import_logs_a_password_only_if_it_changes() -> None:
+def test_an_import_logs_only_actual_password_changes() -> None:
     node = MemoryNode()
     users = [
         {"name": "plain", "password": "one"},

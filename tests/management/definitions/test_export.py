@@ -21,7 +21,7 @@ from tests.support.node import MemoryNode, core
 
 
 def document_of(broker: Broker) -> dict[str, list[dict[str, object]]]:
-    """A whole file."""
+    """Return the broker's exported definitions as a JSON document."""
     document: dict[str, list[dict[str, object]]] = {name: [] for name in SECTIONS}
     for section, item in export_items(broker):
         document[section].append(item)
@@ -30,8 +30,8 @@ def document_of(broker: Broker) -> dict[str, list[dict[str, object]]]:
     return found
 
 
-def furnished() -> MemoryNode:
-    """A node with something of everything."""
+def populated_node() -> MemoryNode:
+    """Return a node with every kind of definition."""
     node = MemoryNode()
     broker = node.broker
     vhosts.add_vhost(broker, "v", "mine", ["a"], "quorum")
@@ -64,7 +64,7 @@ def furnished() -> MemoryNode:
 
 
 def test_export_omits_only_exclusive_queues() -> None:
-    document = document_of(core(furnished().node))
+    document = document_of(core(populated_node().node))
     queues = [(each["name"], each["type"], each["durable"]) for each in document["queues"]]
     assert queues == [("q", "classic", True), ("transient", "classic", False)]
     assert document["queues"][0]["arguments"] == {"x-max-length": 5, "x-note": "é"}
@@ -102,8 +102,8 @@ def test_export_omits_only_exclusive_queues() -> None:
     assert [policy["name"] for policy in document["policies"]] == ["p"]
 
 
-def test_a_hash_that_rabbitmq_does_not_know_is_apart() -> None:
-    document = document_of(core(furnished().node))
+def test_an_argon2id_hash_is_exported_in_a_separate_field() -> None:
+    document = document_of(core(populated_node().node))
     by_name = {str(user["name"]): user for user in document["users"]}
     ann, bob, guest = by_name["ann"], by_name["bob"], by_name["guest"]
     assert (ann["password_hash"], ann["hashing_algorithm"]) == (
@@ -117,7 +117,7 @@ def test_a_hash_that_rabbitmq_does_not_know_is_apart() -> None:
     assert verify(str(guest["password_hash"]), b"guest")
 
 
-def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
+def test_the_export_header_has_a_rabbitmq_version_and_the_product_version() -> None:
     assert version_fields(core(MemoryNode().node), "1.2") == {
         "rabbit_version": "3.13.7",
         "rabbitmq_version": "3.13.7",
@@ -127,7 +127,7 @@ def test_the_head_names_the_version_that_rabbitmq_goes_by() -> None:
 
 
 def test_export_and_import_round_trip() -> None:
-    document = document_of(core(furnished().node))
+    document = document_of(core(populated_node().node))
     node = MemoryNode()
     broker = node.broker
     work = DefinitionsImport(broker, {**version_fields(broker, "1"), **document})
@@ -139,11 +139,11 @@ def test_export_and_import_round_trip() -> None:
     assert document_of(broker) == document
     node.restart(clean=False)
     after = document_of(node.broker)
-    # The users of the configuration have other salts after each start.
+    # Configured users get new salts at every start.
     for name in ("users", "permissions"):
         assert len(after[name]) == len(document[name])
         after[name] = document[name]
-    # What is transient ends with the process.
+    # Transient objects do not survive the restart.
     for section, name in (("exchanges", "passing"), ("queues", "transient")):
         document[section] = [item for item in document[section] if item["name"] != name]
     document["bindings"] = [
@@ -153,7 +153,7 @@ def test_export_and_import_round_trip() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_file_as_people_save_it(encoding: str) -> None:
+def test_a_definitions_file_may_be_utf_8_or_utf_16(encoding: str) -> None:
     assert read_document('\r\n{"users": ["Jürgen"]}\r\n'.encode(encoding)) == {"users": ["Jürgen"]}
 
 
@@ -169,12 +169,12 @@ def test_a_file_as_people_save_it(encoding: str) -> None:
         (b'{"queues": [], "users": [], "queues": []}', "the key 'queues' appears twice"),
     ],
 )
-def test_a_file_that_is_no_definitions(octets: bytes, reason: str) -> None:
+def test_an_invalid_definitions_file_is_refused_with_a_reason(octets: bytes, reason: str) -> None:
     with pytest.raises(ValueError, match=reason):
         read_document(octets)
 
 
-def test_counts_for_people() -> None:
+def test_counts_are_formatted_with_singular_and_plural_nouns() -> None:
     assert format_counts({"users": 2, "policies": 1, "queues": 1, "vhosts": 0}) == (
         "2 users, 1 policy, 1 queue"
     )

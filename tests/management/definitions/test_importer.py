@@ -101,7 +101,7 @@ RABBITMQ: dict[str, object] = {
 }
 
 
-def test_a_file_of_rabbitmqs() -> None:
+def test_a_rabbitmq_export_is_imported_and_survives_a_crash() -> None:
     node = MemoryNode()
     work = done(node, RABBITMQ)
     assert work.notes == []
@@ -269,7 +269,7 @@ WRONG: list[tuple[dict[str, object], str]] = [
 
 
 @pytest.mark.parametrize(("document", "problem"), WRONG, ids=lambda value: str(value)[:40])
-def test_a_mistake_is_named_with_its_path_and_nothing_is_changed(
+def test_an_error_is_reported_with_its_path_and_nothing_is_imported(
     document: dict[str, object], problem: str
 ) -> None:
     node = MemoryNode()
@@ -279,13 +279,13 @@ def test_a_mistake_is_named_with_its_path_and_nothing_is_changed(
     assert node.broker.global_parameters == {}
 
 
-def test_no_definitions_at_all() -> None:
+def test_a_document_that_is_not_an_object_is_refused() -> None:
     assert check(MemoryNode(), []).problems == [
         "definitions must be a JSON object with lists such as queues"
     ]
 
 
-def test_what_cannot_be_honoured_is_named() -> None:
+def test_unsupported_entries_are_reported_in_notes() -> None:
     node = MemoryNode()
     work = done(
         node,
@@ -348,7 +348,7 @@ def test_what_cannot_be_honoured_is_named() -> None:
     ]
 
 
-def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
+def test_import_updates_users_but_keeps_existing_queues_and_exchanges() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -374,8 +374,8 @@ def test_what_is_there_stays_or_is_brought_up_to_date() -> None:
     assert alice.may_access_vhost("/")
 
 
-def test_a_key_that_is_not_known_is_named() -> None:
-    """A default in the place of what was spelt wrong is no surprise then."""
+def test_an_unknown_key_is_reported() -> None:
+    """Otherwise a misspelled key would silently select the default."""
     work = done(
         MemoryNode(),
         {
@@ -389,8 +389,8 @@ def test_a_key_that_is_not_known_is_named() -> None:
     ]
 
 
-def test_of_two_with_one_name_which_counts_is_named() -> None:
-    """The first where what is there stays as it is, else the last."""
+def test_import_reports_which_duplicate_wins() -> None:
+    """The first wins for queues and exchanges, which are never updated, and the last for users."""
     node = MemoryNode()
     work = done(
         node,
@@ -422,8 +422,8 @@ def test_of_two_with_one_name_which_counts_is_named() -> None:
     assert (work.counts["queues"], work.counts["bindings"]) == (2, 1)
 
 
-def test_what_stands_for_nothing() -> None:
-    """null where a text has a default, and an empty list as the arguments: RabbitMQ takes both."""
+def test_null_strings_and_empty_argument_lists_select_the_defaults() -> None:
+    """RabbitMQ accepts both."""
     node = MemoryNode()
     queue = {"name": "q", "vhost": "/", "arguments": []}
     done(node, {"vhosts": [{"name": "w", "description": None, "tags": None}], "queues": [queue]})
@@ -432,7 +432,7 @@ def test_what_stands_for_nothing() -> None:
     assert node.vhost("w").tags == ()
 
 
-def test_a_file_of_one_virtual_host() -> None:
+def test_a_single_vhost_document_needs_a_target_vhost() -> None:
     node = MemoryNode()
     document = {"queues": [{"name": "q", "durable": True}]}
     assert check(node, document).problems == ["queues[0].vhost: is missing"]
@@ -440,7 +440,7 @@ def test_a_file_of_one_virtual_host() -> None:
     assert list(node.vhost("other").queues) == ["q"]
 
 
-def test_what_changed_meanwhile_is_a_failure_of_its_own() -> None:
+def test_a_vhost_deleted_after_validation_fails_only_its_own_entries() -> None:
     node = MemoryNode()
     broker = node.broker
     document = {

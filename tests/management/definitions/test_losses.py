@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.management.imports import done, losses
 from tests.support.node import MemoryNode
 
-# Operator policies only set limits: the exchange for dead letters is left out.
+# Operator policies only set limits, so the dead-letter exchange is ignored.
 LOSING = {"dead-letter-exchange": "d", "max-length": 9}
 
 
@@ -17,7 +17,7 @@ def operator_policy(
     return {"vhost": "/", "component": "operator_policy", "name": name, "value": value}
 
 
-def test_queues_that_keep_other_messages_are_named() -> None:
+def test_queues_whose_retention_would_differ_are_reported() -> None:
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("there", durable=True, arguments={"x-max-length": 5, "x-expires": 9000})
@@ -51,7 +51,7 @@ def test_queues_that_keep_other_messages_are_named() -> None:
     assert node.queue("o").rules.max_length == 9
 
 
-def test_an_existing_policy_decides_before_an_imported_one() -> None:
+def test_an_existing_higher_priority_policy_limits_the_warning_to_future_queues() -> None:
     node = MemoryNode()
     node.channel().declare_queue("q", durable=True)
     own = operator_policy("own", "^q", {"max-length": 9}, priority=1)
@@ -63,8 +63,8 @@ def test_an_existing_policy_decides_before_an_imported_one() -> None:
     ]
 
 
-def test_queues_of_the_deduplication_plug_in_are_named() -> None:
-    """An export of this broker means what it says."""
+def test_deduplication_plugin_queues_get_a_retention_warning() -> None:
+    """An export from amqbroker gets no such warning."""
     queues = [
         {"name": name, "vhost": "/", "arguments": {"x-message-deduplication": name == "on"}}
         for name in ("on", "off")
@@ -78,7 +78,7 @@ def test_queues_of_the_deduplication_plug_in_are_named() -> None:
     assert losses(done(MemoryNode(), {**document, "product_name": "amqbroker"})) == []
 
 
-def test_a_policy_of_the_deduplication_plug_in_is_named() -> None:
+def test_a_deduplication_plugin_policy_gets_a_retention_warning() -> None:
     definition = {"x-message-deduplication": True}
     policy = {"vhost": "/", "name": "p", "pattern": "q", "definition": definition}
     work = done(MemoryNode(), {"queues": [{"name": "q", "vhost": "/"}], "policies": [policy]})

@@ -6,7 +6,7 @@ from amqbroker.management.definitions.reader import EntryReader
 
 
 def problems_of(entry: object, *reads: tuple[str, tuple[object, ...]]) -> list[str]:
-    """What is said when these are read."""
+    """Call these reader methods on an entry, and return the errors."""
     problems: list[str] = []
     reader = EntryReader(entry, "queues[3]", problems)
     for method, arguments in reads:
@@ -14,7 +14,7 @@ def problems_of(entry: object, *reads: tuple[str, tuple[object, ...]]) -> list[s
     return problems
 
 
-def test_values_of_each_kind() -> None:
+def test_the_reader_returns_typed_values_and_defaults() -> None:
     entry: dict[str, object] = {
         "name": "q",
         "durable": False,
@@ -39,7 +39,7 @@ def test_values_of_each_kind() -> None:
     assert problems == []
 
 
-def test_mistakes_have_a_path() -> None:
+def test_errors_include_the_path_of_the_field() -> None:
     assert problems_of([]) == ["queues[3]: must be an object"]
     assert problems_of({}, ("text", ("name",)), ("value", ("v",))) == [
         "queues[3].name: is missing",

@@ -1,4 +1,4 @@
-"""Exchanges, queues and bindings of an imported document."""
+"""Importing exchanges, queues and bindings."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support.node import MemoryNode
 
 
 def test_imported_queue_gets_the_vhost_default_type() -> None:
-    """As a queue that an application declares without one."""
+    """The same rule applies when a client declares a queue without a type."""
     node = MemoryNode()
     quorum = {"x-queue-type": "quorum"}
     queues: dict[str, tuple[dict[str, object], dict[str, object]]] = {
@@ -30,21 +30,21 @@ def test_imported_queue_gets_the_vhost_default_type() -> None:
     shop = node.broker.vhosts["shop"]
     made = {name: queue.arguments for name, queue in shop.queues.items()}
     assert made == {name: arguments for name, (_, arguments) in queues.items()}
-    # The type of a virtual host that is there counts for later imports.
+    # Later imports use the default type of the existing virtual host.
     later = {"vhosts": [{"name": "shop"}], "queues": [{"name": "later", "vhost": "shop"}]}
     done(node, later)
     assert shop.queues["later"].arguments == quorum
 
 
-def test_a_classic_queue_may_bring_a_leader_locator() -> None:
-    """As files of RabbitMQ 4 have it, though clients cannot declare it."""
+def test_an_imported_classic_queue_may_have_a_leader_locator() -> None:
+    """RabbitMQ 4 exports this argument, although clients cannot declare it."""
     node = MemoryNode()
     arguments = {"x-queue-leader-locator": "balanced"}
     done(node, {"queues": [{"name": "q", "vhost": "/", "arguments": arguments}]})
     assert node.queue("q").arguments == arguments
 
 
-def test_a_broker_without_virtual_hosts_gets_bindings_of_their_first_exchanges() -> None:
+def test_bindings_may_use_the_predeclared_exchanges_of_a_new_vhost() -> None:
     node = MemoryNode()
     node.broker.vhosts.clear()
     first = {"vhost": "v", "destination": "q", "destination_type": "queue"}
@@ -65,8 +65,8 @@ def test_a_broker_without_virtual_hosts_gets_bindings_of_their_first_exchanges()
     ]
 
 
-def test_reserved_names_are_left_out_as_by_rabbitmq() -> None:
-    """Clients cannot make them; those of queues are made up, and made up anew."""
+def test_reserved_amq_names_are_skipped_as_in_rabbitmq() -> None:
+    """Clients cannot declare them, and server-named queues get new names anyway."""
     node = MemoryNode()
     work = done(
         node,
@@ -87,8 +87,8 @@ def test_reserved_names_are_left_out_as_by_rabbitmq() -> None:
     assert node.vhost().queues == {}
 
 
-def test_no_more_queues_than_a_virtual_host_may_have() -> None:
-    """As in RabbitMQ; what the document says about limits comes first."""
+def test_an_import_cannot_exceed_the_vhost_queue_limit() -> None:
+    """As in RabbitMQ, the document's own limits are applied first."""
     node = MemoryNode()
     vhosts.set_vhost_limits(node.broker, "/", {"max-queues": 2})
     node.channel().declare_queue("a")
@@ -102,7 +102,7 @@ def test_no_more_queues_than_a_virtual_host_may_have() -> None:
     assert list(node.vhost().queues) == ["a", "b", "c"]
 
 
-def test_partitions_count_as_queues() -> None:
+def test_partitions_count_towards_the_queue_limit() -> None:
     node = MemoryNode()
     vhosts.set_vhost_limits(node.broker, "/", {"max-queues": 1})
     assert check(node, _partitioned([])).problems == [
@@ -116,7 +116,7 @@ def _partitioned(queues: list[object], **arguments: object) -> dict[str, object]
     return {"exchanges": [{**exchange, "arguments": table}], "queues": queues}
 
 
-def test_a_partitioned_exchange_gets_the_queues_that_are_not_named(node: MemoryNode) -> None:
+def test_importing_a_partitioned_exchange_creates_its_missing_partitions(node: MemoryNode) -> None:
     named = {"vhost": "/", "name": "orders-1", "arguments": {"x-partition-of": "orders"}}
     work = done(node, _partitioned([named]))
     assert work.notes == []
@@ -127,13 +127,13 @@ def test_a_partitioned_exchange_gets_the_queues_that_are_not_named(node: MemoryN
     assert "partitions" in work.counts
 
 
-def test_a_queue_that_has_the_name_of_a_partition_stays(node: MemoryNode) -> None:
+def test_a_plain_queue_with_a_partitions_name_is_left_unchanged(node: MemoryNode) -> None:
     done(node, _partitioned([{"vhost": "/", "name": "orders-1", "arguments": {}}]))
     assert "x-partition-of" not in node.queue("orders-1").arguments
     assert node.queue("orders-0").arguments["x-partition-of"] == "orders"
 
 
-def test_partitions_that_cannot_be(node: MemoryNode) -> None:
+def test_invalid_partition_arguments_are_refused(node: MemoryNode) -> None:
     work = check(node, _partitioned([], x_partition_arguments={"x-expires": 0}))
     assert work.problems == [
         "exchanges[0].arguments: exchange 'orders' in vhost '/': x-expires must be a whole number "
