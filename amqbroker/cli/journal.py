@@ -62,9 +62,14 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
 
     path = find_data_dir(config_file, data_dir)
     with _require_stopped(path, force):
-        report = inspect_directory(RealDisk(path), _keyring_for(path, config_file))
+        keyring = _keyring_for(path, config_file)
+        report = inspect_directory(RealDisk(path), keyring)
         if as_json:
             _print_report_as_json(path, report)
+        elif report.refusal and _lacks_key(path, keyring):
+            # The rest of the report would describe the unreadable files as empty.
+            _echo(f"The node would refuse to start: {report.refusal}")
+            _echo("If that key was retired, it is in the .retired file beside the key file.")
         else:
             _print_report_as_text(path, report)
     if report.problems or report.refusal:
@@ -135,6 +140,18 @@ def _keyring_for(path: Path, config_file: str | None) -> Keyring | None:
 
     is_encrypted = stored_features(RealDisk(path)) & ENCRYPTION
     return load_keyring_or_exit(load_config(config_file, {}), path) if is_encrypted else None
+
+
+def _lacks_key(path: Path, keyring: Keyring | None) -> bool:
+    """Return whether keys are configured, but not all that the data directory needs."""
+    from amqbroker.errors import DiskError
+    from amqbroker.store.files import RealDisk
+    from amqbroker.store.key_usage import bytes_by_key
+
+    try:
+        return keyring is not None and not set(bytes_by_key(RealDisk(path))) <= set(keyring.key_ids)
+    except DiskError:
+        return False  # the report explains why a file cannot be read
 
 
 def _has_vhost(found: list[dict[str, object]], vhost: str) -> bool:

@@ -39,8 +39,18 @@ class KeyFile:
                 fcntl.flock(directory, fcntl.LOCK_EX)
             yield
 
+    def is_empty(self) -> bool:
+        """Return whether the path is a regular file that holds nothing but whitespace."""
+        return self.path.is_file() and not _read(self.path).strip()
+
     def create(self, key: bytes, data_dir: Path) -> None:
-        """Write a private file. If root does so, the file belongs to the owner of `data_dir`."""
+        """Write a private file. If root does so, the file belongs to the owner of `data_dir`.
+
+        An empty file that was prepared for the key keeps its owner and mode, unless it is public.
+        """
+        if self.path.exists() and not self.path.stat().st_mode & stat.S_IRWXO:
+            _replace(self.path, f"{key.hex()}\n", self.path, self.path)
+            return
         owner = data_dir if os.geteuid() == 0 and data_dir.exists() else None
         _replace(self.path, f"{key.hex()}\n", owner, None)
 

@@ -88,11 +88,11 @@ def list_keys(config_file: str | None, data_dir: str | None) -> None:
 @key_commands.command()
 @data_dir_options
 def create(config_file: str | None, data_dir: str | None) -> None:
-    """Create the key file with a random key, unless it exists."""
+    """Create the key file with a random key, unless it already has one."""
     node = _node_keys(config_file, data_dir)
     key_file = node.key_file("store the output of `openssl rand -hex 32` there")
     with _exit_on_failure(), key_file.locked():
-        if key_file.path.exists():
+        if key_file.path.exists() and not key_file.is_empty():
             _echo(f"{key_file.path} already has key {node.keyring().key_ids[0]}")
             return
         if key_file.path.is_relative_to(os.path.realpath(node.path)):
@@ -151,6 +151,15 @@ def retire(config_file: str | None, data_dir: str | None, wait_s: int) -> None:
         keyring = node.keyring()
         if not node.stored_keys():
             fail(EXIT_USAGE, f"{node.path} holds no encrypted data: is it the broker's directory?")
+        configured = _node_keys(config_file, None) if data_dir else node
+        if os.path.realpath(configured.path) != os.path.realpath(node.path) and (
+            configured.stored_keys().keys() & set(keyring.key_ids)
+        ):
+            fail(
+                EXIT_USAGE,
+                f"the configured data directory {configured.path} uses the same keys, and may need"
+                " other ones: omit --data-dir, or give each directory its own key file",
+            )
         old = keyring.key_ids[1:]
         needed = node.needed_old_keys(keyring, wait_s)
         if unneeded := [key for key in old if key not in needed]:

@@ -181,3 +181,35 @@ def test_the_key_of_a_broker_that_reads_a_copy_of_the_file_is_kept(tmp_path: Pat
         assert "restart it to use the new key" in node.run("keys rotate").stdout
         assert f"key {ONE} is still needed" in node.run("keys retire").stderr
     assert node.key_ids()[1:] == [ONE]
+
+
+@pytest.mark.parametrize(("before", "after"), [(0o640, 0o640), (0o644, 0o600)])
+def test_an_empty_key_file_is_filled_unless_data_needs_a_key(
+    tmp_path: Path, before: int, after: int
+) -> None:
+    node = NodeFiles(tmp_path)
+    node.key_file.touch(mode=before)
+    assert node.run("keys create").exit_code == 0
+    assert (len(node.keys()), mode_of(node.key_file)) == (1, after)
+    node.key_file.write_text("\n")
+    node.fill()
+    assert f"restore {node.key_file} with key {ONE}" in node.run("keys create").stderr
+    assert node.key_file.read_text() == "\n"
+
+
+def test_keys_are_not_retired_on_the_evidence_of_another_directory(tmp_path: Path) -> None:
+    node, other = NodeFiles(tmp_path, 2, 1), NodeFiles(tmp_path / "other", 2, 1)
+    node.fill()
+    other.fill()
+    assert other.run("journal convert --in-place").exit_code == 0
+    result = node.run(f"keys retire --data-dir {other.data}")
+    assert (result.exit_code, node.key_ids()) == (2, [TWO, ONE])
+    assert "omit --data-dir" in result.stderr
+
+
+def test_verifying_without_a_needed_key_reports_only_that_key(tmp_path: Path) -> None:
+    node = NodeFiles(tmp_path, 2)
+    node.fill()
+    result = node.run("journal verify")
+    refusal, hint = result.stdout.splitlines()
+    assert (result.exit_code, ONE in refusal, ".retired" in hint) == (1, True, True)
