@@ -47,13 +47,13 @@ SETTINGS: dict[str, object] = {"store": {"journal_file_size_bytes": 65536, "sett
 # encrypted directory cannot be compressed.
 QUEUE_BYTES_MAX = 32 * 1024
 STREAM_LENGTH = 40
-# The release wrote at this time, and so its messages do not expire for as long as anybody may care.
+# The simulated time of the recording, far in the future so that no message expires.
 WRITTEN_AT = datetime(2100, 1, 1, tzinfo=UTC).timestamp()
 LONG_MS = 4_000_000_000
 
 
 def make(folder: Path, settings: dict[str, object]) -> None:
-    """Leave in `folder` what a broker that was killed leaves."""
+    """Create in `folder` the data directory that a killed broker would leave."""
     data = folder.with_name("running")
     with broker(data_dir=str(data), **settings) as running:
         make_rules(running)
@@ -65,7 +65,7 @@ def make(folder: Path, settings: dict[str, object]) -> None:
             fill(channel)
             fill_streams_and_links(running, channel)
             fill_features(running, channel)
-    # After a clean stop the folder has a second run in it.
+    # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
         # A broker that is killed now leaves exactly this. The reserve files hold no data, but
@@ -75,7 +75,7 @@ def make(folder: Path, settings: dict[str, object]) -> None:
 
 @contextmanager
 def connected(running: Broker) -> Iterator[BlockingChannel]:
-    """A channel with confirms, on a connection of its own."""
+    """Yield a channel in confirm mode, on a new connection."""
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -94,12 +94,12 @@ def little_memory(running: Broker) -> Iterator[None]:
 
 
 def salted(algorithm: str, password: str) -> str:
-    """A hash as RabbitMQ's definitions have it."""
+    """Return a password hash in RabbitMQ's format."""
     return b64encode(b"salt" + new(algorithm, b"salt" + password.encode()).digest()).decode()
 
 
 def make_rules(running: Broker) -> None:
-    """Virtual hosts, users, limits, policies, parameters."""
+    """Create virtual hosts, users, limits, policies and parameters."""
     everything = {"configure": ".*", "write": ".*", "read": ".*"}
     old = [
         {
@@ -226,7 +226,7 @@ QUEUES: dict[str, dict[str, object]] = {
 
 
 def make_topology(channel: BlockingChannel) -> None:
-    """Exchanges and queues of every kind, and bindings."""
+    """Declare exchanges and queues of every kind, and bind them."""
     for name, (kind, arguments) in EXCHANGES.items():
         channel.exchange_declare(name, kind, durable=True, arguments=arguments)
     channel.exchange_declare("inside", "direct", durable=True, internal=True)
@@ -274,7 +274,7 @@ def fill_streams_and_links(running: Broker, channel: BlockingChannel) -> None:
 
 
 def fill(channel: BlockingChannel) -> None:
-    """Messages of every kind; some are taken out again, in every way."""
+    """Publish messages of every kind, and remove some in each possible way."""
     for number in range(4):
         body = f"body {number}".encode()
         publish(channel, "classic", body)
@@ -304,7 +304,7 @@ def fill(channel: BlockingChannel) -> None:
 
 
 def fill_features(running: Broker, channel: BlockingChannel) -> None:
-    """Remembered ids, blocked and delayed messages, and settings that an operator changed."""
+    """Add deduplication ids, blocked and delayed messages, and changed queue settings."""
     for value in REMEMBERED_IDS:
         publish(channel, "once", b"consumed", headers={"x-deduplication-header": value})
         channel.basic_get("once", auto_ack=True)
@@ -351,19 +351,19 @@ PROPERTIES: dict[str, object] = {
 
 
 def hold(channel: BlockingChannel) -> None:
-    """Consumers hold messages: 0 was acknowledged, 1 was put back, 2 is held, 3 was never sent."""
+    """Leave message 0 acknowledged, 1 requeued, 2 unacknowledged and 3 undelivered."""
     for name in ("held", "held-quorum"):
         for number in range(4):
             publish(channel, name, f"held {number}".encode())
         tags = [channel.basic_get(name)[0].delivery_tag for _ in range(3)]
         channel.basic_ack(tags[0])
         channel.basic_nack(tags[1], requeue=True)
-    # What is confirmed after it went to disk after it.
+    # This confirm proves that the earlier ack and nack are on disk.
     publish(channel, "classic", b"the last one")
 
 
 def record(release: str) -> None:
-    """Make a folder, pack it, and write down what is in it."""
+    """Create a data directory, archive it, and save its contents as JSON."""
     settings = SETTINGS | settings_for(release)
     ahead = WRITTEN_AT - time.time()
     clock = time.time

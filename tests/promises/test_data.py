@@ -36,7 +36,9 @@ def opened(release: str, tmp_path: Path):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_all_that_a_release_left_is_found(release: str, tmp_path: Path) -> None:
+def test_an_earlier_releases_data_directory_opens_with_all_its_contents(
+    release: str, tmp_path: Path
+) -> None:
     expected = recorded(release)
     expected.pop("link_ids", None)  # Reading them consumes the messages.
     folder = unpack(release, tmp_path)
@@ -44,14 +46,16 @@ def test_all_that_a_release_left_is_found(release: str, tmp_path: Path) -> None:
         with broker(data_dir=str(folder), **settings_for(release)) as running:
             found = contents(running)
         assert not list(lost(expected, found)), start
-        # What was deleted, or had to go with the process, is not back.
+        # Deleted and transient objects must not reappear.
         for part in ("messages", "definitions", "delayed"):
             assert found[part].keys() == expected[part].keys(), (start, part)
         assert found["definitions"]["queues"].keys() == expected["definitions"]["queues"].keys()
 
 
 @pytest.mark.parametrize("release", RELEASES[RELEASES.index("0.3.0") :])
-def test_remembered_ids_still_match(release: str, tmp_path: Path) -> None:
+def test_deduplication_ids_from_an_earlier_release_still_match(
+    release: str, tmp_path: Path
+) -> None:
     with opened(release, tmp_path) as running, connected(running) as channel:
         for value in (*REMEMBERED_IDS, "new"):
             publish(
@@ -91,7 +95,7 @@ def test_a_recorded_directory_has_every_kind_of_file(release: str, tmp_path: Pat
     assert is_plain != release.endswith(ENCRYPTED)
 
 
-def test_a_loss_is_seen() -> None:
+def test_the_comparison_detects_missing_and_changed_values() -> None:
     was = {"queue": [{"body": "1"}, {"body": "2"}], "user": "ann"}
     assert not list(lost(was, {**was, "more": 1}))
     assert list(lost(was, {"queue": [{"body": "1"}, {"body": "3"}]})) == [

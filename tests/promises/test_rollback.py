@@ -48,7 +48,7 @@ def files_in(directory: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: bool) -> None:
+def test_release_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: bool) -> None:
     release = extract("0.3.0", tmp_path)
     directory = release / "data"
     with broker(data_dir=directory) as running:
@@ -71,7 +71,7 @@ def test_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: bool) ->
 
 
 @pytest.mark.parametrize("kind", ["plain", ENCRYPTED])
-def test_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> None:
+def test_release_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> None:
     release = extract("0.4.0", tmp_path)
     make(release / "data", SETTINGS | settings_for(kind))
     copy = shutil.copytree(release / "data", tmp_path / "copy")

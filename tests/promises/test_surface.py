@@ -79,7 +79,7 @@ def is_still_taken(line: str) -> bool:
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=lambda file: file.stem)
-def test_what_was_released_is_still_there(release: Path, offered: set[str]) -> None:
+def test_the_released_public_interface_still_exists(release: Path, offered: set[str]) -> None:
     kept = offered | CORRECTED.keys()
     gone = [
         line
@@ -89,14 +89,14 @@ def test_what_was_released_is_still_there(release: Path, offered: set[str]) -> N
     assert not gone, "\n".join(["put this back, or say in CORRECTED why it was wrong:", *gone])
 
 
-def test_a_correction_corrects_something(offered: set[str]) -> None:
+def test_every_corrected_line_was_released_and_is_now_gone(offered: set[str]) -> None:
     released = {line for file in RELEASED for line in file.read_text().splitlines()}
     assert released >= CORRECTED.keys()
     assert offered.isdisjoint(CORRECTED)
     assert all(CORRECTED.values())
 
 
-def test_other_words_for_what_a_setting_takes_are_no_change() -> None:
+def test_a_reworded_setting_is_compared_by_the_values_that_it_accepts() -> None:
     takes = "config limits.channel_max takes"
     assert is_still_taken(f"{takes} any number from 0 to 65535 is needed")
     assert not is_still_taken(f"{takes} any number from 0 to 65536 is needed")
