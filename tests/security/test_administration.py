@@ -28,7 +28,7 @@ DIGEST = "A" * 43
 
 
 def crafted(memory: int, passes: int, lanes: int = 1) -> str:
-    """A hash that costs what its author likes whoever checks a password against it."""
+    """Return an Argon2id hash with attacker-chosen cost parameters."""
     return f"$argon2id$v=19$m={memory},t={passes},p={lanes}${SALT}${DIGEST}"
 
 
@@ -60,12 +60,12 @@ def test_an_expensive_password_hash_is_rejected(stored: str) -> None:
 
 
 def nested(depth: int) -> str:
-    """An array in an array in an array ..."""
+    """Return JSON arrays nested to this depth."""
     return "[" * depth + "]" * depth
 
 
 def setting(name: str, value: str) -> str:
-    """A request that makes a virtual host with this text."""
+    """Return the fields of an `add_vhost` request with this extra argument."""
     return f'"command": "add_vhost", "arguments": {{"name": "v", "{name}": "{value}"}}'
 
 
@@ -139,7 +139,7 @@ def test_names_cannot_forge_log_entries(log_format: str) -> None:
 
 
 def test_concurrent_declares_respect_the_queue_limit() -> None:
-    """All in one read, so that they are carried out in one turn."""
+    """All declarations arrive in one read, so they run in one turn."""
     node = MemoryNode()
     vhosts.set_vhost_limits(node.broker, "/", {"max-queues": 3})
     peers = [node.connect() for _ in range(4)]

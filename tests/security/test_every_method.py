@@ -12,14 +12,14 @@ from amqbroker.sessions.handlers import HANDLERS
 from tests.support import wire
 from tests.support.auth.method_permissions import CASES, PERMISSIONS, Attempt, Need, send
 
-# They act on what the channel has, or on nothing that has a name.
+# Methods that need no permission, because they name no queue or exchange.
 FREE = {
     *("Channel.Flow", "Access.Request"),
     *("Basic.Qos", "Basic.Cancel", "Basic.Nack", "Basic.Reject"),
     *("Basic.Recover", "Basic.RecoverAsync"),
     *("Confirm.Select", "Tx.Select", "Tx.Commit", "Tx.Rollback"),
 }
-# Without one method object in the broker: read by hand.
+# Methods that the broker parses directly, without a method object.
 BY_HAND = {"Basic.Publish"}
 
 DENIALS = [
@@ -34,7 +34,7 @@ def attempt() -> Attempt:
     return Attempt()
 
 
-def test_the_table_is_complete() -> None:
+def test_the_permission_table_covers_every_client_method() -> None:
     known = {name_of(kind) for kind in HANDLERS} | BY_HAND
     tried = {name_of(type(case.method())) for case in CASES.values()}
     assert known == tried | FREE
@@ -42,13 +42,13 @@ def test_the_table_is_complete() -> None:
 
 
 def name_of(kind: type[base.Frame]) -> str:
-    """As pamqp calls it, which has the broker's methods as well."""
+    """Return pamqp's name for a method."""
     return kind.name
 
 
 @pytest.mark.parametrize(("name", "need"), DENIALS)
 def test_method_without_permission_has_no_effect(attempt: Attempt, name: str, need: Need) -> None:
-    """Everything else is allowed."""
+    """All other permissions are granted."""
     patterns = dict.fromkeys(PERMISSIONS, ".*")
     patterns[need.permission] = f"^(?!{re.escape(need.name)}$)"
     ch = attempt.allow(patterns)
@@ -65,7 +65,7 @@ def test_method_without_permission_has_no_effect(attempt: Attempt, name: str, ne
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_no_other_permission_is_needed(attempt: Attempt, name: str) -> None:
+def test_the_listed_permissions_are_sufficient(attempt: Attempt, name: str) -> None:
     case = CASES[name]
     patterns = {
         permission: "|".join(
@@ -99,7 +99,7 @@ def test_an_empty_pattern_allows_nothing(attempt: Attempt, pattern: str) -> None
 
 
 @pytest.mark.parametrize("name", ["Q", "q ", "q\0", "qq", "\u0430"])
-def test_a_name_that_looks_like_an_allowed_one(attempt: Attempt, name: str) -> None:
+def test_a_lookalike_of_an_allowed_name_is_refused(attempt: Attempt, name: str) -> None:
     ch = attempt.allow(dict.fromkeys(PERMISSIONS, "^q$"))
     before = attempt.state()
     ch.peer.send_raw(wire.queue_declare(ch.number, name, {}))

@@ -37,7 +37,7 @@ def node() -> MemoryNode:
 
 @pytest.fixture
 def broker(node: MemoryNode) -> Broker:
-    """With one user for each way to keep a password, and one without."""
+    """A broker with one user per hash format, and one without a password."""
     broker = node.broker
     users.add_user(broker, "argon", hash_password(b"argon-pw", bytes(16)))
     users.add_user(broker, "rabbit", rabbit_hash(b"rabbit-pw", b"salt"))
@@ -46,7 +46,7 @@ def broker(node: MemoryNode) -> Broker:
 
 
 def log_in(node: MemoryNode, user: str, password: str, host: str = "127.0.0.1") -> Peer:
-    """A peer that has tried."""
+    """Send a login, and return the peer."""
     peer = Peer(node.transport(host))
     peer.greet()
     peer.log_in(user, password)
@@ -55,7 +55,7 @@ def log_in(node: MemoryNode, user: str, password: str, host: str = "127.0.0.1") 
 
 @pytest.mark.parametrize("host", AFAR)
 def test_remote_guest_login_is_rejected(node: MemoryNode, host: str) -> None:
-    """Also once the password was right from here."""
+    """The password is already cached from a local login."""
     node.connect()
     log_in(node, "guest", "guest", host).expect_connection_close(403, REFUSED)
 
@@ -79,7 +79,7 @@ def test_remote_guest_certificate_login_is_rejected(node: MemoryNode, host: str)
         *((name, "argon-pw") for name in ("", "ARGON", "argon ", " argon", "argon\n")),
     ],
 )
-def test_a_wrong_name_or_password(
+def test_a_wrong_name_or_password_is_rejected(
     node: MemoryNode, broker: Broker, user: str, password: str
 ) -> None:
     log_in(node, user, password).expect_connection_close(403, REFUSED)
@@ -87,7 +87,7 @@ def test_a_wrong_name_or_password(
 
 
 def test_stored_hash_is_rejected_as_password(node: MemoryNode, broker: Broker) -> None:
-    """Who has read the data folder cannot log in with what is there."""
+    """Reading the data directory must not be enough to log in."""
     for name in ("argon", "rabbit"):
         stored = broker.users.password_hash(name)
         assert stored is not None
@@ -121,11 +121,11 @@ def test_login_fails_if_user_changes_during_password_check(
     node.paused = False
     if change == "deleted":
         peer.expect_connection_close(403, REFUSED)
-    # The old password was right when it was asked for; from now on it is not.
+    # The old password was valid when the check began, but new logins must fail.
     log_in(node, "argon", "argon-pw").expect_connection_close(403, REFUSED)
 
 
-def test_no_method_but_start_ok_before_the_login(node: MemoryNode) -> None:
+def test_a_method_sent_before_the_login_drops_the_connection(node: MemoryNode) -> None:
     for method in (
         Connection.TuneOk(2047, 131072, 0),
         Connection.Open("/"),
@@ -134,7 +134,7 @@ def test_no_method_but_start_ok_before_the_login(node: MemoryNode) -> None:
         peer = Peer(node.transport())
         peer.greet()
         peer.send(0 if isinstance(method, Connection.TuneOk | Connection.Open) else 1, method)
-        # A publish is nothing until its content is there: that one ends with the handshake's time.
+        # A publish without content is incomplete, so the handshake timeout ends that connection.
         node.advance(10.1)
         peer.expect_dropped()
     assert node.broker.open_connections == 0
@@ -152,11 +152,11 @@ def test_methods_pipelined_after_a_wrong_password_are_ignored(node: MemoryNode) 
     assert node.broker.open_connections == 0
 
 
-# What it costs.
+# The cost of logins.
 
 
 class Work:
-    """The hash work that was done, as (memory, passes) of each."""
+    """Records the memory and time cost of every password hash."""
 
     def __init__(self) -> None:
         self.done: list[tuple[int, int]] = []
@@ -184,8 +184,7 @@ def work(monkeypatch: pytest.MonkeyPatch) -> Work:
 def test_hashing_cost_does_not_reveal_whether_a_user_exists(
     node: MemoryNode, broker: Broker, user: str, host: str, work: Work
 ) -> None:
-    """One hash of one cost, whoever it is and wherever from; counted, for times tell nothing on a
-    machine that others use."""
+    """Every failure costs one identical hash. The cost is counted, because timing is noisy."""
     work.done.clear()
     log_in(node, user, "wrong", host).expect_connection_close(403, REFUSED)
     assert work.done == [(passwords.MEMORY_KIB, passwords.PASSES)]
@@ -193,8 +192,7 @@ def test_hashing_cost_does_not_reveal_whether_a_user_exists(
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "127.0.0.1"])
 def test_login_flood_does_not_starve_other_addresses(node: MemoryNode, host: str) -> None:
-    """Those who are logged in are served at once, others after one check of each address and user;
-    the thousand wait."""
+    """Open connections are served at once, and another address waits for only one check."""
     ch = node.channel()
     ch.declare_queue("q")
     other = Peer(node.transport("192.0.2.2"))

@@ -41,14 +41,14 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def from_address(host: str, broker: BrokerProcess) -> socket.socket:
-    """A connection from one of this machine's own addresses, whose login is wrong."""
+    """Connect from a local source address, and send a wrong password."""
     raw = socket.create_connection((broker.host, broker.port), timeout=15, source_address=(host, 0))
     raw.sendall(PROTOCOL_HEADER + WRONG)
     return raw
 
 
 def is_answered(raw: socket.socket) -> bool:
-    """Whether the login was refused; connection.start came at once."""
+    """Return whether the login has been refused yet."""
     raw.setblocking(False)
     try:
         return b"ACCESS_REFUSED" in raw.recv(65_536, socket.MSG_PEEK)
@@ -57,8 +57,7 @@ def is_answered(raw: socket.socket) -> bool:
 
 
 def test_failed_logins_do_not_block_other_clients(broker: BrokerProcess) -> None:
-    """While hundreds of wrong passwords wait for their hash, who is connected is served, and who
-    comes from elsewhere gets in."""
+    """While hundreds of wrong passwords await their hash, other clients are still served."""
     ch = broker.channel()
     ch.declare_queue("q")
     attackers = [from_address("127.0.0.3", broker) for _ in range(ATTACKERS)]
@@ -66,7 +65,7 @@ def test_failed_logins_do_not_block_other_clients(broker: BrokerProcess) -> None
         ch.publish(b"%d" % number, key="q")
         ch.wait_ready("q", 1)
         assert ch.must_get("q", no_ack=True).body == b"%d" % number
-    # guest's password is not known yet to be wrong from 127.0.0.2: it takes a hash of its own.
+    # This password is not cached, so the login needs a hash of its own.
     other = Peer(SocketTransport(broker.host, broker.port))
     other.greet()
     other.log_in("guest", "another")
@@ -86,8 +85,8 @@ exec {sys.executable} -m tests.security.network
 """
 
 
-def test_guest_from_an_address_that_is_not_loopback() -> None:
-    """In a network of its own, whose only other address is made for this test."""
+def test_guest_is_refused_from_a_non_loopback_address() -> None:
+    """Runs in a private network namespace, with an address added for the test."""
     if subprocess.run(["unshare", "--net", "true"], capture_output=True, check=False).returncode:
         pytest.skip("a network of its own is not allowed here")
     done = subprocess.run(
@@ -102,7 +101,7 @@ def test_guest_from_an_address_that_is_not_loopback() -> None:
 
 
 def test_other_users_cannot_open_the_control_socket() -> None:
-    """The folders above it are open here, so that it is the socket itself that says no."""
+    """The parent directories are accessible, so only the socket's own mode denies access."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder, "data")
         with broker_process(data):
@@ -122,7 +121,7 @@ def test_other_users_cannot_open_the_control_socket() -> None:
 
 
 def connect(path: Path) -> int:
-    """The error of a connection to a Unix socket; 0 for none."""
+    """Connect to a Unix socket, and return the errno, or 0 on success."""
     with socket.socket(socket.AF_UNIX) as client:
         return client.connect_ex(str(path))
 

@@ -33,7 +33,7 @@ def ch(node: MemoryNode) -> Channel:
 
 
 def others_are_served(node: MemoryNode) -> None:
-    """A message goes through a queue, on a connection of its own."""
+    """Assert that a new connection can still publish and get a message."""
     other = node.channel()
     other.declare_queue("others")
     other.publish(b"m", key="others")
@@ -41,14 +41,14 @@ def others_are_served(node: MemoryNode) -> None:
 
 
 def closed_with(node: MemoryNode, ch: Channel, code: int) -> None:
-    """The connection ends with this code."""
+    """Assert that the connection closes with this code, and that others are still served."""
     close = ch.peer.expect(Connection.Close)
     assert close.reply_code == code, close.reply_text
     others_are_served(node)
 
 
 def nested(depth: int) -> bytes:
-    """Tables in tables, as one field table with its size."""
+    """Return an encoded field table with tables nested to this depth."""
     inner = wire.long_string(b"")
     for _ in range(depth):
         inner = wire.long_string(wire.short_string("t") + b"F" + inner)
@@ -56,7 +56,7 @@ def nested(depth: int) -> bytes:
 
 
 def nested_arrays(depth: int) -> bytes:
-    """A field table with arrays in arrays."""
+    """Return an encoded field table with arrays nested to this depth."""
     inner = wire.long_string(b"")
     for _ in range(depth):
         inner = wire.long_string(b"A" + inner)
@@ -69,13 +69,13 @@ def nested_arrays(depth: int) -> bytes:
 @pytest.mark.parametrize("size", [FRAME_MAX + 1, 16 * MIB, U32_MAX])
 @pytest.mark.parametrize("kind", [wire.METHOD, wire.HEADER, wire.BODY, wire.HEARTBEAT])
 def test_oversized_frame_is_rejected(node: MemoryNode, ch: Channel, kind: int, size: int) -> None:
-    """It is refused by its first seven octets; what would follow is not waited for."""
+    """The seven-byte frame header is enough: the broker does not wait for the payload."""
     ch.peer.send_raw(struct.pack(">BHI", kind, 1, size))
     closed_with(node, ch, 501)
 
 
 @pytest.mark.parametrize("size", [5000, FRAME_MAX, U32_MAX])
-def test_a_large_frame_before_the_login(node: MemoryNode, size: int) -> None:
+def test_a_large_frame_before_login_drops_the_connection(node: MemoryNode, size: int) -> None:
     peer = Peer(node.transport())
     peer.send_raw(PROTOCOL_HEADER)
     peer.expect(Connection.Start)
@@ -114,7 +114,7 @@ def test_oversized_message_body_is_discarded(node: MemoryNode, ch: Channel) -> N
     others_are_served(node)
 
 
-def test_more_body_than_announced(node: MemoryNode, ch: Channel) -> None:
+def test_a_body_longer_than_announced_is_a_frame_error(node: MemoryNode, ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(1, "", "q") + wire.header(1, 10) + wire.body(1, bytes(11)))
     closed_with(node, ch, 501)
 
@@ -170,7 +170,7 @@ def test_deeply_nested_amqplain_response_is_rejected(node: MemoryNode) -> None:
 
 @pytest.mark.parametrize("size", [1, 1000, U32_MAX])
 @pytest.mark.parametrize("kind", ["S", "x", "F", "A"])
-def test_a_field_that_is_longer_than_its_table(
+def test_a_field_longer_than_its_table_is_a_syntax_error(
     node: MemoryNode, ch: Channel, kind: str, size: int
 ) -> None:
     value = struct.pack(">I", size)
@@ -179,14 +179,16 @@ def test_a_field_that_is_longer_than_its_table(
 
 
 @pytest.mark.parametrize("size", [1, 1000, U32_MAX])
-def test_a_table_that_is_longer_than_its_frame(node: MemoryNode, ch: Channel, size: int) -> None:
+def test_a_table_longer_than_its_frame_is_a_syntax_error(
+    node: MemoryNode, ch: Channel, size: int
+) -> None:
     head = struct.pack(">H", 0) + wire.short_string("q") + b"\0"
     ch.peer.send_raw(wire.method(1, 50, 10, head + struct.pack(">I", size)))
     closed_with(node, ch, 502)
 
 
-def test_a_table_of_very_many_fields(node: MemoryNode, ch: Channel) -> None:
-    """As many as a frame holds: they are kept, and no more than they are."""
+def test_a_table_with_16000_fields_is_accepted(node: MemoryNode, ch: Channel) -> None:
+    """That is about as many as fit into one frame."""
     fields = {f"{number:04x}": ("t", b"\1") for number in range(16_000)}
     ch.peer.send_raw(wire.queue_declare(1, "q", fields))
     assert ch.expect(Queue.DeclareOk).queue == "q"
@@ -197,7 +199,7 @@ def test_a_table_of_very_many_fields(node: MemoryNode, ch: Channel) -> None:
 
 
 @pytest.mark.parametrize("length", [200, 255])
-def test_a_short_string_that_is_longer_than_its_frame(
+def test_a_short_string_longer_than_its_frame_is_a_syntax_error(
     node: MemoryNode, ch: Channel, length: int
 ) -> None:
     head = struct.pack(">H", 0) + bytes([length]) + b"q"
@@ -206,8 +208,9 @@ def test_a_short_string_that_is_longer_than_its_frame(
 
 
 @pytest.mark.parametrize("name", [b"\0" * 255, "\u00e9".encode() * 127, b"\x7f" * 255])
-def test_the_longest_and_oddest_names(node: MemoryNode, ch: Channel, name: bytes) -> None:
-    """They are names like others, and outlive a restart."""
+def test_long_names_with_unusual_characters_survive_a_restart(
+    node: MemoryNode, ch: Channel, name: bytes
+) -> None:
     ch.peer.send_raw(wire.method(1, 50, 10, declare(name)))
     ch.expect(Queue.DeclareOk)
     node.restart(clean=False)
@@ -222,13 +225,13 @@ def test_invalid_utf8_names_are_rejected(node: MemoryNode, ch: Channel, name: by
 
 
 def declare(name: bytes) -> bytes:
-    """The arguments of queue.declare, of a durable queue."""
+    """Encode the arguments of queue.declare for a durable queue."""
     head = struct.pack(">H", 0) + bytes([len(name)]) + name
     return head + b"\2" + wire.long_string(b"")
 
 
 @pytest.mark.parametrize("response", [b"\0" * 4000, b"\0" + b"u" * 3000 + b"\0p", b"\xff" * 4000])
-def test_long_credentials(node: MemoryNode, response: bytes) -> None:
+def test_oversized_credentials_drop_the_connection(node: MemoryNode, response: bytes) -> None:
     peer = Peer(node.transport())
     peer.send_raw(PROTOCOL_HEADER)
     peer.expect(Connection.Start)
@@ -243,7 +246,9 @@ def test_long_credentials(node: MemoryNode, response: bytes) -> None:
 
 
 @pytest.mark.parametrize("number", [2, 2048, 65_535])
-def test_channels_that_are_not_open(node: MemoryNode, ch: Channel, number: int) -> None:
+def test_a_method_on_an_unopened_channel_is_a_channel_error(
+    node: MemoryNode, ch: Channel, number: int
+) -> None:
     ch.peer.send(number, Queue.Declare(queue="q"))
     closed_with(node, ch, 504)
 
@@ -261,7 +266,7 @@ def test_negotiated_channel_limit_is_enforced(node: MemoryNode) -> None:
 
 
 def test_partial_messages_are_discarded_on_close(node: MemoryNode) -> None:
-    """One on each channel: each is kept, and all go with their connection."""
+    """Each channel holds one incomplete message when the connection drops."""
     peer = node.connect()
     for number in range(1, 101):
         peer.channel(number).open()
@@ -274,7 +279,9 @@ def test_partial_messages_are_discarded_on_close(node: MemoryNode) -> None:
     others_are_served(node)
 
 
-def test_maximum_prefetch_count_and_delivery_tags(node: MemoryNode, ch: Channel) -> None:
+def test_maximum_prefetch_and_tag_values_cause_no_internal_error(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q")
     ch.qos(65_535)
     ch.consume("q", tag="t" * 255)

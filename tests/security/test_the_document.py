@@ -12,7 +12,7 @@ TEST = re.compile(r"`(?:(tests(?:/\w+)?): )?(test_\w+)`")
 
 
 def names_in(folder: Path) -> set[str]:
-    """The test functions in a folder, but those of this module."""
+    """Return the names of the tests in a directory, except those of this module."""
     return {
         name
         for path in folder.rglob("test_*.py")
@@ -21,7 +21,7 @@ def names_in(folder: Path) -> set[str]:
     }
 
 
-def test_every_test_has_its_row_and_every_row_its_test() -> None:
+def test_the_attack_table_and_the_security_tests_match() -> None:
     text = DOCUMENT.read_text(encoding="utf-8")
     table = [line for line in text.splitlines() if line.startswith("| ")][1:]
     named: dict[str, set[str]] = {}

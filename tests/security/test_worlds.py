@@ -14,7 +14,7 @@ from tests.support.peer import Channel, Peer
 
 @pytest.fixture
 def node() -> MemoryNode:
-    """With a queue, an exchange and a secret message in `/`."""
+    """A node with a queue, an exchange and a secret message in the virtual host `/`."""
     node = MemoryNode()
     owner = node.channel()
     owner.declare_queue("q")
@@ -31,7 +31,7 @@ def broker(node: MemoryNode) -> Broker:
 
 @pytest.fixture
 def stranger(node: MemoryNode) -> Channel:
-    """Who may do everything in `other`, and enter no other virtual host."""
+    """A channel of a user who has permissions only in the virtual host `other`."""
     return node.connect("stranger", "other").open_channel()
 
 
@@ -104,7 +104,6 @@ def test_exclusive_queue_is_locked_to_other_connections(node: MemoryNode) -> Non
 
 
 def test_delivery_tag_of_another_channel_is_rejected(node: MemoryNode) -> None:
-    """Delivery tags are a channel's own."""
     owner = node.channel()
     delivered = owner.must_get("q")
     thief = owner.peer.channel(9)
@@ -115,7 +114,6 @@ def test_delivery_tag_of_another_channel_is_rejected(node: MemoryNode) -> None:
 
 
 def test_forged_user_id_is_rejected(node: MemoryNode, broker: Broker) -> None:
-    """A message says who published it, or nothing."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
     ch = node.connect("ann").open_channel()
@@ -134,7 +132,7 @@ def test_a_reply_address_cannot_be_guessed(node: MemoryNode) -> None:
 
 
 def test_wildcards_do_not_bypass_topic_permissions(node: MemoryNode, broker: Broker) -> None:
-    """Who may read `news.` can bind to nothing wider."""
+    """A user who may read only `news.*` keys cannot bind with a wider pattern."""
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
     users.set_topic_permissions(broker, "/", "ann", "amq.topic", "^$", r"^news\.[^.#*]+$")
@@ -151,7 +149,6 @@ def test_wildcards_do_not_bypass_topic_permissions(node: MemoryNode, broker: Bro
 
 
 def test_recreated_user_and_vhost_inherit_no_permissions(node: MemoryNode, broker: Broker) -> None:
-    """Who takes a name that was free again gets nothing of what went with it."""
     vhosts.delete_vhost(broker, "other")
     vhosts.add_vhost(broker, "other")
     peer = Peer(node.transport())
