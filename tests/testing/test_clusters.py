@@ -14,7 +14,7 @@ from amqbroker.testing import Cluster, cluster
 
 @contextmanager
 def channel(running: Cluster, node: int) -> Iterator[BlockingChannel]:
-    """A channel of a client of this node."""
+    """Yield a channel on a new connection to this node."""
     with pika.BlockingConnection(pika.URLParameters(running.urls[node])) as connection:
         yield connection.channel()
 
@@ -25,7 +25,7 @@ def nodes() -> Iterator[Cluster]:
         yield running
 
 
-def test_a_killed_node_comes_back_with_its_address_and_its_data(nodes: Cluster) -> None:
+def test_a_restarted_node_keeps_its_address_and_data(nodes: Cluster) -> None:
     with channel(nodes, 1) as ch:
         ch.queue_declare("killed", durable=True)
         ch.basic_publish("", "killed", b"kept", pika.BasicProperties(delivery_mode=2))
@@ -45,7 +45,7 @@ def test_a_killed_node_comes_back_with_its_address_and_its_data(nodes: Cluster) 
             ]
 
 
-def test_others_go_on_without_a_node_that_stands_still(nodes: Cluster) -> None:
+def test_the_cluster_keeps_serving_while_a_node_is_paused(nodes: Cluster) -> None:
     nodes.pause(0)
     with channel(nodes, 2) as ch:
         ch.queue_declare("paused")
@@ -54,7 +54,7 @@ def test_others_go_on_without_a_node_that_stands_still(nodes: Cluster) -> None:
             other.queue_declare("paused", passive=True)
 
 
-def test_two_go_on_without_a_node_that_hears_neither(nodes: Cluster) -> None:
+def test_the_majority_keeps_serving_while_a_node_is_partitioned(nodes: Cluster) -> None:
     nodes.cut(0, 2)
     nodes.cut(1, 2)
     with channel(nodes, 0) as ch:
@@ -64,7 +64,9 @@ def test_two_go_on_without_a_node_that_hears_neither(nodes: Cluster) -> None:
             other.queue_declare("cut", passive=True)
 
 
-def test_messages_expire_by_one_clock(nodes: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_clock_skew_between_nodes_does_not_expire_messages_early(
+    nodes: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
     nodes.stop(1)
     with channel(nodes, 0) as other:
         other.queue_declare("of another controller")
@@ -79,7 +81,7 @@ def test_messages_expire_by_one_clock(nodes: Cluster, caplog: pytest.LogCaptureF
     assert "this machine's clock is 3600 s ahead of that of the controller" in lines[0]
 
 
-def test_all_nodes_may_be_down_at_once() -> None:
+def test_a_cluster_restarts_after_all_nodes_were_stopped() -> None:
     with cluster(nodes=2) as running:
         with channel(running, 1) as ch:
             ch.queue_declare("q", durable=True)
@@ -91,6 +93,6 @@ def test_all_nodes_may_be_down_at_once() -> None:
             ch.queue_declare("q", passive=True)
 
 
-def test_each_node_has_a_folder_of_its_own() -> None:
+def test_a_cluster_refuses_a_shared_data_dir() -> None:
     with pytest.raises(TypeError, match="data_dir"):
         cluster(data_dir="here").__enter__()

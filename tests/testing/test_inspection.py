@@ -11,7 +11,7 @@ from pamqp.commands import Basic
 from amqbroker.testing import broker, cluster
 
 
-def test_each_state_has_its_messages_and_totals(running, ch):
+def test_messages_and_totals_can_be_inspected_by_state(running, ch):
     retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
     ch.declare_queue("states", durable=True, arguments={"x-group-header": "key", **retries})
     bodies = {"delayed": "a", "blocked": "a", "unacknowledged": "b", "ready": "c"}
@@ -33,7 +33,7 @@ def test_each_state_has_its_messages_and_totals(running, ch):
         running.messages("states", state="waiting")
 
 
-def test_a_cluster_answers_without_its_first_node_and_takes_cluster_settings():
+def test_cluster_inspection_works_after_the_first_node_stops():
     with cluster(cluster={"copies": 3}) as nodes:
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
             channel = connection.channel()
@@ -45,14 +45,14 @@ def test_a_cluster_answers_without_its_first_node_and_takes_cluster_settings():
         assert nodes.queues() == {"jobs": 1}
 
 
-def test_the_virtual_host_of_the_first_start_is_the_default():
+def test_inspection_defaults_to_the_first_start_vhost():
     with broker(first_start={"user": "ann", "password": "secret", "vhost": "orders"}) as amqp:
         with pika.BlockingConnection(pika.URLParameters(amqp.url)) as connection:
             connection.channel().queue_declare("jobs")
         assert amqp.queues() == amqp.queues("orders") == {"jobs": 0}
 
 
-def test_paths_may_be_path_objects(tmp_path):
+def test_path_settings_accept_path_objects(tmp_path):
     file = tmp_path / "definitions.json"
     file.write_text('{"vhosts": [{"name": "/"}], "queues": [{"name": "q", "vhost": "/"}]}')
     with broker(data_dir=tmp_path / "data", definitions={"file": file}) as amqp:
@@ -60,8 +60,8 @@ def test_paths_may_be_path_objects(tmp_path):
         assert amqp.queues() == {"q": 0}
 
 
-def test_a_start_leaves_the_umask_of_the_process_alone(monkeypatch):
-    """Other threads create files meanwhile, and other nodes start."""
+def test_starting_a_broker_never_changes_the_process_umask(monkeypatch):
+    """Even a brief change would affect files that other threads create."""
     masks = set()
     bind = socket.socket.bind
 

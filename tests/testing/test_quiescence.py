@@ -10,8 +10,8 @@ QUORUM = {"x-queue-type": "quorum"}
     ("name", "arguments"),
     [("plain", {}), ("quorum", QUORUM), ("unique", {"x-message-deduplication": True})],
 )
-def test_all_publishes_that_were_sent_are_seen(running, ch, name, arguments):
-    """They are more than the broker reads in one turn, and nobody waits for a confirm."""
+def test_inspection_sees_every_unconfirmed_publish(running, ch, name, arguments):
+    """The publishes are more than the broker reads in one turn."""
     ch.declare_queue(name, durable=True, arguments=arguments)
     with ch.peer.one_write():
         for _ in range(200):
