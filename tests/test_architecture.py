@@ -415,7 +415,7 @@ def module_problems(file: Path, text: str) -> list[str]:
     sources(PACKAGE, "tests", "interop", "fuzz", "benchmarks", "examples", "tools"),
     ids=by_path,
 )
-def test_files_follow_the_rules(file: Path) -> None:
+def test_every_file_follows_the_architecture_rules(file: Path) -> None:
     text = file.read_text(encoding="utf-8")
     if text or file.name != "__init__.py":
         assert size_problems(text) + comment_problems(text) + imported_test_modules(text) == []
@@ -444,7 +444,7 @@ def test_large_classes_have_their_recorded_outside_assignment_counts() -> None:
     assert counts == OUTSIDE_ASSIGNMENT_COUNTS
 
 
-def test_the_number_of_tests_for_a_stream_is_as_recorded() -> None:
+def test_the_number_of_stream_conditions_matches_the_recorded_count() -> None:
     outside = [file for file in MODULES if not within(module_name(file), "amqbroker.queues")]
     count = sum(stream_tests(file.read_text(encoding="utf-8")) for file in outside)
     assert count == STREAM_TEST_COUNT
@@ -583,7 +583,7 @@ def test_a_permitted_import_passes(module: str, text: str) -> None:
         "generator = Random(1)",
     ],
 )
-def test_impurity_is_reported(text: str) -> None:
+def test_io_or_nondeterminism_in_a_pure_module_is_reported(text: str) -> None:
     assert len(purity_problems(text)) == 1
 
 
@@ -620,7 +620,7 @@ def test_assignments_from_other_modules_are_counted() -> None:
     assert outside_assignments(text, "Turn", {"work", "now", "memory"}) == 3
 
 
-def test_a_test_for_a_stream_is_counted() -> None:
+def test_stream_conditions_are_counted() -> None:
     assert stream_tests("if queue.stream is None or self.queue.stream is not None: ...") == 2
     assert stream_tests("if upstream is None or queue.type.has_offsets: ...") == 0
 

@@ -52,7 +52,7 @@ def test_the_transaction_log_of_zookeeper_is_on_a_volume():
     assert any(log.is_relative_to(each["mountPath"]) for each in container["volumeMounts"])
 
 
-def test_the_probes_tell_a_live_node_from_a_ready_one():
+def test_a_drained_node_fails_only_the_readiness_probe():
     (container,) = pod("amqbroker")["containers"]
     port = free_port()
 
@@ -70,7 +70,7 @@ def test_the_probes_tell_a_live_node_from_a_ready_one():
         assert list(statuses()) == [200, 200, 503]
 
 
-def test_a_pod_has_time_for_its_drain():
+def test_the_termination_grace_period_exceeds_the_drain_timeouts():
     longest_s = maintenance.CATCH_UP_TIMEOUT_S + maintenance.HANDOVER_TIMEOUT_S
     assert pod("amqbroker")["terminationGracePeriodSeconds"] > longest_s
 
@@ -115,7 +115,7 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
             assert len(connection.channel().basic_get("orders")[2]) == 3_000_000
 
 
-def test_the_nodes_log_in_to_zookeeper():
+def test_the_kubernetes_manifest_sets_zookeeper_credentials():
     (container,) = pod("amqbroker")["containers"]
     variables = {
         each["name"]: each.get("value", "from-a-secret-or-field") for each in container["env"]

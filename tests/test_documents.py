@@ -20,7 +20,7 @@ SECTIONS = {
     if isinstance(section.type, type) and issubclass(section.type, msgspec.Struct)
 }
 SETTING = re.compile(rf"`({'|'.join(SECTIONS)})\.([a-z_]+)[`:]")
-# Pages on which such a name may be a file's or a scenario's.
+# Pages on which a name such as `a.b` may be a file or a scenario rather than a setting.
 OTHER_NAMES = ("DIFFERENCES.md", "journal.md", "definitions.md", "control.md")
 # Limits in words, as `wc -w` counts them. The manual is the README and docs/*.md.
 MANUAL_WORDS_MAX = 24_999
@@ -32,13 +32,13 @@ every_document = pytest.mark.parametrize(
 
 
 def anchors(document: Path) -> set[str]:
-    """The headings of a page, as links name them."""
+    """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", document.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 @every_document
-def test_links_lead_somewhere(document: Path) -> None:
+def test_every_relative_link_and_anchor_resolves(document: Path) -> None:
     for link in re.findall(r"\]\(([^)]+)\)", document.read_text()):
         if not link.startswith("https://"):
             name, _, anchor = link.partition("#")
@@ -48,7 +48,7 @@ def test_links_lead_somewhere(document: Path) -> None:
 
 
 @every_document
-def test_commands_and_their_options_are_there(document: Path) -> None:
+def test_every_documented_command_and_option_exists(document: Path) -> None:
     for words in commands(document):
         command: click.Command = main
         context = click.Context(main, info_name="amqbroker")
@@ -63,25 +63,24 @@ def test_commands_and_their_options_are_there(document: Path) -> None:
 
 
 @every_document
-def test_settings_are_there(document: Path) -> None:
+def test_every_documented_setting_exists(document: Path) -> None:
     found = [] if document.name in OTHER_NAMES else SETTING.findall(document.read_text())
     for section, key in found:
         assert key in SECTIONS[section], f"{section}.{key}"
 
 
-def test_examples_are_named() -> None:
+def test_the_readme_lists_every_example() -> None:
     readme = (ROOT / "README.md").read_text()
     assert [file.name for file in (ROOT / "examples").glob("*.py") if file.name not in readme] == []
 
 
 @every_document
-def test_python_is_python(document: Path) -> None:
+def test_every_python_block_compiles(document: Path) -> None:
     for block in blocks(document, "python"):
         compile(block, str(document), "exec")
 
 
-def test_every_rule_has_a_test_that_is_easy_to_find() -> None:
-    """A test file has the name of its module, or is on the page of all other tests."""
+def test_every_test_file_matches_a_module_or_is_listed_in_tests_md() -> None:
     page = (ROOT / "docs" / "internals" / "TESTS.md").read_text()
     named = set(re.findall(r"`((?:\w+/)?test_\w+\.py)`", page))
     folders = re.findall(r"all of `(\w+)/`", page)

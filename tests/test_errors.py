@@ -36,7 +36,9 @@ SOFT = {311, 312, 313, 403, 404, 405, 406}
     ],
     ids=lambda value: str(value) if isinstance(value, int) else value.__name__,
 )
-def test_the_code_decides_what_is_closed(make: type[AmqpError], code: int) -> None:
+def test_the_reply_code_selects_a_channel_or_connection_exception(
+    make: type[AmqpError], code: int
+) -> None:
     error = make("because")  # type: ignore[call-arg, arg-type]
     assert error.code == code
     assert isinstance(error, ChannelException if code in SOFT else ConnectionException)
@@ -44,7 +46,7 @@ def test_the_code_decides_what_is_closed(make: type[AmqpError], code: int) -> No
     assert (error.class_id, error.method_id) == (0, 0)
 
 
-def test_every_code_has_a_name() -> None:
+def test_every_reply_code_has_a_name() -> None:
     codes = {
         value
         for name, value in vars(errors).items()
@@ -54,7 +56,9 @@ def test_every_code_has_a_name() -> None:
 
 
 @given(st.sampled_from(sorted(REPLY_NAMES)), st.text(max_size=300))
-def test_a_text_fits_and_is_whole_characters(code: int, explanation: str) -> None:
+def test_a_reply_text_fits_a_short_string_without_splitting_characters(
+    code: int, explanation: str
+) -> None:
     text = reply_text(code, explanation)
     raw = text.encode()
     assert len(raw) <= REPLY_TEXT_BYTES_MAX
@@ -67,16 +71,16 @@ def test_a_text_fits_and_is_whole_characters(code: int, explanation: str) -> Non
         assert len(raw) >= REPLY_TEXT_BYTES_MAX - 3
 
 
-def test_a_text_is_cut_with_three_dots() -> None:
+def test_a_truncated_reply_text_ends_with_an_ellipsis() -> None:
     text = reply_text(errors.NOT_FOUND, "x" * 300)
     assert text == "NOT_FOUND - " + "x" * 240 + "..."
     assert reply_text(errors.NOT_FOUND, "x" * 243) == "NOT_FOUND - " + "x" * 243
 
 
-def test_octets_that_are_no_text_show_as_question_marks() -> None:
+def test_invalid_utf_8_in_a_reply_text_becomes_a_question_mark() -> None:
     bad = b"a\xffb".decode("utf-8", "surrogateescape")
     assert reply_text(errors.NOT_FOUND, f"no exchange '{bad}'") == "NOT_FOUND - no exchange 'a?b'"
 
 
-def test_a_disk_error_is_nobodys_fault_here() -> None:
+def test_a_disk_error_is_not_an_amqp_error() -> None:
     assert not issubclass(errors.DiskError, AmqpError)

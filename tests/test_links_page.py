@@ -49,7 +49,7 @@ def channels(sites):
         yield [stack.enter_context(pika.BlockingConnection(each)).channel() for each in parameters]
 
 
-def test_shovel(sites, channels):
+def test_the_shovel_example_forwards_messages(sites, channels):
     run(USERS + SHOVEL, sites)
     await_links(sites["east"], "shovel_status", 1)
     channels[0].basic_publish("", "orders", b"order 17")
@@ -59,7 +59,7 @@ def test_shovel(sites, channels):
     assert invoke(sites["east"], "shovel_status", "--json").stdout == "[]\n"
 
 
-def test_federation_and_homes(sites, channels):
+def test_the_federation_and_partition_home_examples_forward_messages(sites, channels):
     east, west = channels
     west.exchange_declare("events", "topic", durable=True)
     west.queue_declare("audit", durable=True)

@@ -6,11 +6,11 @@ from amqbroker import log
 from tests.support.factories import make_broker
 
 
-def test_levels_are_those_of_logging_and_in_order() -> None:
+def test_log_levels_match_the_logging_module() -> None:
     assert [log.DEBUG, log.INFO, log.WARNING, log.ERROR] == [10, 20, 30, 40]
 
 
-def test_a_line_keeps_its_fields_beside_its_text() -> None:
+def test_a_log_line_keeps_its_structured_fields() -> None:
     broker = make_broker()
     broker.log(log.WARNING, "connection a -> b: late", connection="a -> b", channel=3)
     line = broker.turn.log_lines[0]

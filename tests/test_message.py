@@ -12,13 +12,13 @@ def _message() -> Message:
     return Message(7, b"\0\1q", MANDATORY | IMMEDIATE, b"header", b"body", True)
 
 
-def test_a_message_keeps_its_bytes_as_they_came() -> None:
+def test_a_message_stores_its_wire_fields_unchanged() -> None:
     made = _message()
     assert (made.channel, made.address, made.bits) == (7, b"\0\1q", 3)
     assert (made.header, made.body, made.persistent) == (b"header", b"body", True)
 
 
-def test_a_new_entry_was_never_journaled_nor_delivered() -> None:
+def test_a_new_entry_is_volatile_and_not_redelivered() -> None:
     made = _message()
     entry = Entry(made, 9, 2**40)
     assert entry.message is made
@@ -27,7 +27,7 @@ def test_a_new_entry_was_never_journaled_nor_delivered() -> None:
     assert not entry.redelivered
 
 
-def test_one_that_is_only_on_disk_has_a_size() -> None:
+def test_an_evicted_message_keeps_its_body_size() -> None:
     absent = message.evicted_message(70_000)
     assert absent.is_evicted()
     assert absent.body_bytes() == 70_000
@@ -36,13 +36,13 @@ def test_one_that_is_only_on_disk_has_a_size() -> None:
     assert _message().body_bytes() == 4
 
 
-def test_the_states_of_an_entry_differ() -> None:
+def test_the_entry_state_constants_are_distinct() -> None:
     states = {message.VOLATILE, message.PENDING, message.WRITTEN, message.SETTLED}
     assert len(states) == 4
 
 
 @pytest.mark.parametrize("kind", [Message, Entry])
-def test_there_is_one_for_each_message_so_it_has_no_dict(kind: type) -> None:
+def test_messages_and_entries_have_no_instance_dict(kind: type) -> None:
     made = _message()
     instance: object = made if kind is Message else Entry(made, 1, 0)
     assert not hasattr(instance, "__dict__")

@@ -25,13 +25,13 @@ PEER = PeerInfo("127.0.0.1", 40001, "127.0.0.1", 5672)
 
 @pytest.fixture
 def node() -> MemoryNode:
-    """A fresh node with an edge."""
+    """A new in-memory node."""
     return MemoryNode()
 
 
 @pytest.fixture
 def ch(node: MemoryNode) -> Channel:
-    """An open channel on a connection of its own."""
+    """An open channel on a new connection."""
     return node.channel()
 
 
@@ -40,7 +40,7 @@ def _node(seed: int = 1) -> Node:
 
 
 def _script() -> list[bytes]:
-    """What one client sends: a handshake, server-named things, and messages both ways."""
+    """Return one client's input: a handshake, declarations, a consumer and publishes."""
 
     def on(channel: int, *methods: base.Frame) -> bytes:
         return b"".join(frame.marshal(method, channel) for method in methods)
@@ -66,7 +66,7 @@ def _script() -> list[bytes]:
 
 
 def _play(node: Node, steps: list[bytes]) -> tuple[bytes, bytes, list[str]]:
-    """Output, journal and log of a client that sends these reads, one a turn."""
+    """Feed the node one read per turn, and return its output, journal and log."""
     output = b""
     journal = b""
     lines = []
@@ -96,8 +96,8 @@ def test_the_same_inputs_give_the_same_outputs() -> None:
 
 
 @pytest.mark.parametrize("size", [1, 7, 4096])
-def test_how_the_bytes_are_cut_makes_no_difference(size: int) -> None:
-    # Without the error at the end: what it finds undelivered it takes back.
+def test_the_output_is_independent_of_read_boundaries(size: int) -> None:
+    # Omit the final channel error, which requeues whatever is still undelivered.
     script = _script()[:-1]
     whole = b"".join(script[2:])
     cut = [whole[at : at + size] for at in range(0, len(whole), size)]
@@ -106,7 +106,7 @@ def test_how_the_bytes_are_cut_makes_no_difference(size: int) -> None:
 
 
 def _without_confirms(output: bytes) -> list[str]:
-    """The methods sent, but for confirms: those depend on what is settled together."""
+    """Return the sent methods except confirms, whose grouping depends on the batches."""
     found = []
     while output:
         used, channel, value = frame.unmarshal(output)
@@ -116,11 +116,11 @@ def _without_confirms(output: bytes) -> list[str]:
     return found
 
 
-def test_a_connection_has_its_name_from_both_ends() -> None:
+def test_a_connection_name_has_the_remote_and_local_address() -> None:
     assert str(PEER) == "127.0.0.1:40001 -> 127.0.0.1:5672"
 
 
-def test_an_edge_may_ask_about_connections_that_are_gone() -> None:
+def test_queries_about_an_unknown_connection_are_safe() -> None:
     node = _node()
     assert node.take_output(5) == []
     assert node.must_close(5)
@@ -129,7 +129,7 @@ def test_an_edge_may_ask_about_connections_that_are_gone() -> None:
     assert not node.awaits_large_frame(5)
 
 
-def test_outputs_are_named_once_and_not_again() -> None:
+def test_pending_output_is_reported_only_once() -> None:
     node = _node()
     node.client_connected(1, PEER, 0.0)
     node.client_received(1, PROTOCOL_HEADER, 0.0)
@@ -139,7 +139,7 @@ def test_outputs_are_named_once_and_not_again() -> None:
     assert node.take_output(1) == []
 
 
-def test_the_next_deadline_is_the_nearest_of_timers_and_journal(
+def test_the_next_deadline_is_the_earliest_timer_or_journal_flush(
     node: MemoryNode, ch: Channel
 ) -> None:
     assert node.node.next_deadline() is None
@@ -154,7 +154,9 @@ def test_the_next_deadline_is_the_nearest_of_timers_and_journal(
     assert node.node.next_deadline() == pytest.approx(node.now + 9.8)
 
 
-def test_confirms_wait_for_their_batch_and_not_for_the_next(node: MemoryNode, ch: Channel) -> None:
+def test_a_confirm_is_sent_as_soon_as_its_own_batch_is_synced(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
     node.disk_is_slow = True
@@ -173,7 +175,7 @@ def test_confirms_wait_for_their_batch_and_not_for_the_next(node: MemoryNode, ch
     assert (ack.delivery_tag, ack.multiple) == (1, False)
 
 
-def test_a_disk_that_fails_refuses_what_waits_for_it(node: MemoryNode, ch: Channel) -> None:
+def test_a_disk_failure_nacks_all_pending_publishes(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     ch.confirm()
     node.disk_is_slow = True
@@ -187,7 +189,7 @@ def test_a_disk_that_fails_refuses_what_waits_for_it(node: MemoryNode, ch: Chann
     assert node.node.take_batch(node.now) is None
 
 
-def test_the_last_words_of_a_stop_are_said_once_all_are_gone(node: MemoryNode, ch: Channel) -> None:
+def test_a_graceful_shutdown_persists_the_redelivered_flag(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"m", properties=PERSISTENT)
     ch.must_get("q")
@@ -204,7 +206,7 @@ def test_the_last_words_of_a_stop_are_said_once_all_are_gone(node: MemoryNode, c
     assert node.channel().must_get("q").redelivered
 
 
-def test_a_bug_of_the_brokers_ends_the_connection_with_541(node: MemoryNode, ch: Channel) -> None:
+def test_an_internal_error_closes_the_connection_with_541(node: MemoryNode, ch: Channel) -> None:
     client = node.core_client(ch.peer)
     node.node.client_failed(client.id, node.now)
     node.run()
@@ -214,7 +216,7 @@ def test_a_bug_of_the_brokers_ends_the_connection_with_541(node: MemoryNode, ch:
 
 
 @pytest.mark.parametrize("state", ["running", "closing"])
-def test_a_client_that_ends_its_side_is_owed_what_was_said(
+def test_a_half_closed_connection_stays_open_only_while_closing(
     node: MemoryNode, ch: Channel, state: str
 ) -> None:
     client = node.core_client(ch.peer)
@@ -223,7 +225,7 @@ def test_a_client_that_ends_its_side_is_owed_what_was_said(
     assert node.node.client_input_ended(client.id, node.now) == (state == "closing")
 
 
-def test_acks_are_written_as_late_as_the_configuration_says() -> None:
+def test_acks_are_journaled_after_the_configured_settle_delay() -> None:
     class Late(MemoryNode):
         @staticmethod
         def _config() -> Config:
@@ -244,7 +246,7 @@ def test_acks_are_written_as_late_as_the_configuration_says() -> None:
     assert journal.position > written
 
 
-def test_a_node_that_was_let_go_can_be_freed_with_its_messages() -> None:
+def test_a_released_node_and_its_queues_are_garbage_collected() -> None:
     node = MemoryNode()
     channel = node.channel()
     channel.declare_queue("waits here")
@@ -284,8 +286,8 @@ def test_a_publisher_yields_to_consumers_that_it_outruns(node: MemoryNode) -> No
     assert must_yield(node, publisher), "the consumer is at work"
 
 
-def test_a_publisher_yields_to_no_consumer_of_its_own(node: MemoryNode) -> None:
-    """It may read nothing while it writes, so that its consumer would wait for as long."""
+def test_a_publisher_does_not_yield_to_a_consumer_on_its_own_connection(node: MemoryNode) -> None:
+    """The client may not read while it writes, so pausing its input could deadlock."""
     worker, publisher = node.channel(), node.channel()
     worker.declare_queue("q")
     worker.fill("q", *[bytes(200_000)] * 5)
@@ -298,7 +300,7 @@ def test_a_publisher_yields_to_no_consumer_of_its_own(node: MemoryNode) -> None:
 
 
 def outrun(node: MemoryNode, publisher: Channel) -> None:
-    """More messages than a queue of consumers that keep up ever has, in one turn."""
+    """Publish enough messages in one turn for the queue to count as outpaced."""
     node.paused = True
     for _ in range(OUTPACED_BACKLOG_MIN + 20):
         publisher.publish(key="q")
@@ -307,6 +309,6 @@ def outrun(node: MemoryNode, publisher: Channel) -> None:
 
 
 def must_yield(node: MemoryNode, channel: Channel) -> bool:
-    """Whether the channel's connection lets others get ahead."""
+    """Return whether the channel's connection must yield to consumers."""
     assert isinstance(channel.peer.transport, NodeTransport)
     return node.node.must_yield(channel.peer.transport._id)

@@ -53,7 +53,7 @@ from amqbroker.patterns import _SIMPLE_PATTERN, Pattern, PatternError
         ("^\\h\\R?$", " ", "a"),
     ],
 )
-def test_a_pattern_is_read_as_rabbitmq_reads_it(pattern: str, found: str, not_found: str) -> None:
+def test_patterns_match_as_in_rabbitmq(pattern: str, found: str, not_found: str) -> None:
     compiled = Pattern(pattern)
     assert compiled.matches(found)
     assert not compiled.matches(not_found)
@@ -75,7 +75,9 @@ def test_patterns_match_unicode_characters() -> None:
         ("(" * 1000 + ")" * 1000, "too deeply nested", 251),
     ],
 )
-def test_what_is_no_pattern(pattern: str, reason: str, position: int) -> None:
+def test_an_invalid_pattern_is_reported_with_its_position(
+    pattern: str, reason: str, position: int
+) -> None:
     with pytest.raises(PatternError, match=re.escape(reason)) as caught:
         Pattern(pattern)
     assert caught.value.position == position
@@ -89,12 +91,12 @@ def test_catastrophic_backtracking_counts_as_no_match(pattern: str) -> None:
         assert not Pattern(pattern).matches(letter * 254 + "!")
 
 
-def test_a_name_that_is_no_unicode_is_searched_too() -> None:
+def test_a_name_with_invalid_unicode_can_be_matched() -> None:
     assert Pattern("^a.(b|c)$").matches("a\udcffb")
     assert not Pattern("^a.(b|c)$").matches("a\udcffd")
 
 
 @given(st.text("aB0_/: -.*^$\\\n", max_size=8), st.text("aB0_/: -.*^$\\\n", max_size=8))
-def test_plain_patterns_mean_the_same_to_both_engines(pattern: str, name: str) -> None:
+def test_the_fast_path_for_simple_patterns_agrees_with_pcre2(pattern: str, name: str) -> None:
     if _SIMPLE_PATTERN.fullmatch(pattern):
         assert Pattern(pattern).matches(name) == Pattern(f"(?:{pattern})").matches(name)

@@ -44,7 +44,7 @@ def run(program: str, url: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_the_programs_run_one_after_another_on_one_broker() -> None:
+def test_the_example_programs_print_the_expected_output() -> None:
     with broker() as running:
         for (name, printed), program in zip(PRINTED.items(), blocks(PAGE, "python"), strict=True):
             done = run(program, running.url)

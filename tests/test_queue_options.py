@@ -15,7 +15,7 @@ def test_the_reference_page_is_up_to_date():
     )
 
 
-def test_every_option_is_complete():
+def test_every_option_declaration_is_complete():
     for name, option in table.OPTIONS.items():
         assert option.argument_types or option.policy_noun, name
         assert option.policy_noun or not option.operator_merge_rule, name

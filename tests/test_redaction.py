@@ -21,13 +21,13 @@ from amqbroker.redaction import text_without_secrets, without_secrets
         ("the password is wrong: try again", "the password is wrong: try again"),
     ],
 )
-def test_text(text: str, shown: str | None) -> None:
+def test_passwords_in_uris_and_json_are_redacted(text: str, shown: str | None) -> None:
     hidden = text_without_secrets(text)
     assert "s3cret" not in hidden
     assert hidden == shown or (shown is None and "***" in hidden)
 
 
-def test_values_keep_their_shape() -> None:
+def test_redaction_preserves_the_structure_of_a_value() -> None:
     value = {"password": "a", "password_hash": None, "n": 1, "l": [{"u": "amqp://a:b@c"}, True]}
     assert without_secrets(value) == {
         "password": "***",

@@ -21,7 +21,7 @@ pytest_plugins = ["pytester"]
 
 
 def say_hello(url: str) -> bytes:
-    """Send a message through a queue, and what comes out."""
+    """Publish a message to a queue, fetch it, and return its body."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         channel.queue_declare("hello")
@@ -31,12 +31,12 @@ def say_hello(url: str) -> bytes:
         return body
 
 
-def test_a_client_can_use_it() -> None:
+def test_a_client_can_publish_and_get_a_message() -> None:
     with broker() as running:
         assert say_hello(running.url) == b"world"
 
 
-def test_it_is_gone_after_the_block() -> None:
+def test_leaving_the_block_stops_the_broker_and_removes_its_data() -> None:
     with broker() as running:
         folder = Path(running.config.data_dir)
         assert folder.is_dir()
@@ -45,14 +45,14 @@ def test_it_is_gone_after_the_block() -> None:
         socket.create_connection((running.host, running.port))
 
 
-def test_it_is_gone_after_an_error_too() -> None:
+def test_an_exception_in_the_block_stops_the_broker() -> None:
     with pytest.raises(ZeroDivisionError), broker() as running:
         raise ZeroDivisionError
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection((running.host, running.port))
 
 
-def test_two_do_not_meet() -> None:
+def test_two_brokers_run_side_by_side_on_different_ports() -> None:
     with broker() as one, broker() as other:
         assert one.port != other.port
         say_hello(one.url)
@@ -60,7 +60,7 @@ def test_two_do_not_meet() -> None:
 
 
 def send_and_get(url: str, octet: bytes) -> None:
-    """Messages of one octet, again and again, come out as they came in."""
+    """Publish many messages filled with one byte, and assert that they return intact."""
     body = octet * 100_000
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
@@ -71,7 +71,7 @@ def send_and_get(url: str, octet: bytes) -> None:
             assert channel.basic_get("many", auto_ack=True)[2] == body
 
 
-def test_two_that_read_at_once_do_not_mix() -> None:
+def test_concurrent_brokers_do_not_share_read_buffers() -> None:
     with broker() as one, broker() as other, ThreadPoolExecutor() as threads:
         sends = [threads.submit(send_and_get, one.url, b"1")]
         sends.append(threads.submit(send_and_get, other.url, b"2"))
@@ -79,7 +79,7 @@ def test_two_that_read_at_once_do_not_mix() -> None:
             send.result()
 
 
-def test_settings_are_those_of_the_file() -> None:
+def test_keyword_settings_use_the_configuration_file_keys() -> None:
     with broker(
         vhosts=[{"name": "/"}, {"name": "a/b"}],
         users=[
@@ -92,7 +92,7 @@ def test_settings_are_those_of_the_file() -> None:
 ALL = ("configure", "write", "read")
 
 
-def test_messages_outlive_it_in_a_folder_of_ones_own(tmp_path: Path) -> None:
+def test_messages_persist_across_brokers_with_the_same_data_dir(tmp_path: Path) -> None:
     with (
         broker(data_dir=str(tmp_path)) as running,
         pika.BlockingConnection(pika.URLParameters(running.url)) as connection,
@@ -110,7 +110,7 @@ def test_messages_outlive_it_in_a_folder_of_ones_own(tmp_path: Path) -> None:
 
 @contextmanager
 def forked_worker() -> Iterator[None]:
-    """A worker as many tests start it: a copy of this process, with all that is open here."""
+    """Fork a worker process, which inherits all open file descriptors."""
     worker = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
     worker.start()
     try:
@@ -121,7 +121,7 @@ def forked_worker() -> Iterator[None]:
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_forked_worker_keeps_nothing_of_a_broker_that_stopped(tmp_path: Path) -> None:
+def test_a_forked_worker_does_not_keep_the_brokers_sockets_or_lock(tmp_path: Path) -> None:
     with ExitStack() as stack:
         with broker(data_dir=str(tmp_path)) as running:
             client = socket.create_connection((running.host, running.port), timeout=5)
@@ -129,7 +129,7 @@ def test_a_forked_worker_keeps_nothing_of_a_broker_that_stopped(tmp_path: Path) 
                 client.sendall(b"AMQP\x00\x00\x09\x01")
                 assert client.recv(1) == b"\x01"
                 stack.enter_context(forked_worker())
-                # The broker goes on here, and not there.
+                # The broker keeps running in the parent process only.
                 say_hello(running.url)
                 client.sendall(b"no frame")
                 while client.recv(65_536):
@@ -141,7 +141,7 @@ def test_a_forked_worker_keeps_nothing_of_a_broker_that_stopped(tmp_path: Path) 
             assert say_hello(again.url) == b"world"
 
 
-def test_a_client_that_stays_open_does_not_hold_up_the_end() -> None:
+def test_an_open_connection_does_not_delay_shutdown() -> None:
     with broker() as running:
         connection = pika.BlockingConnection(pika.URLParameters(running.url))
         started_at = time.monotonic()
@@ -150,7 +150,7 @@ def test_a_client_that_stays_open_does_not_hold_up_the_end() -> None:
         connection.process_data_events()
 
 
-def test_a_wrong_setting_is_a_config_error() -> None:
+def test_an_unknown_setting_raises_config_error() -> None:
     with pytest.raises(ConfigError, match="did you mean 'limits'"), broker(limit={}):
         pass
 
@@ -164,7 +164,7 @@ def test_a_port_in_use_is_a_start_error() -> None:
         pass
 
 
-def test_the_url_is_written_for_any_client() -> None:
+def test_the_url_puts_an_ipv6_host_in_brackets() -> None:
     with broker(listeners=["[::1]:0"]) as running:
         assert running.url == f"amqp://guest:guest@[::1]:{running.port}/"
 
@@ -174,13 +174,13 @@ def test_the_fixture_takes_settings_from_the_marker(amqp_broker: Broker) -> None
     assert amqp_broker.config.server_properties.product == "Test"
 
 
-def test_the_fixture_is_there_by_installation(pytester: pytest.Pytester) -> None:
+def test_the_fixture_is_registered_by_installing_the_package(pytester: pytest.Pytester) -> None:
     pytester.makepyfile("def test_it(amqp_broker):\n    assert amqp_broker.url\n")
     pytester.runpytest_inprocess("-p", "no:cacheprovider").assert_outcomes(passed=1)
 
 
 def publish(running: Broker, *bodies: bytes, queue: str = "jobs", **properties: object) -> None:
-    """Persistent messages for a durable queue, which is declared if it is not there."""
+    """Declare a durable queue, and publish persistent messages to it."""
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -191,7 +191,7 @@ def publish(running: Broker, *bodies: bytes, queue: str = "jobs", **properties: 
             )
 
 
-def test_queues_and_messages_can_be_looked_at() -> None:
+def test_queues_and_messages_can_be_inspected_without_consuming() -> None:
     with broker() as running:
         assert running.queues() == {}
         publish(running, b"one", b"\xff", headers={"n": 1})
@@ -221,13 +221,13 @@ def test_a_restart_keeps_addresses_and_persistent_messages(is_killed: bool) -> N
         assert [message.body for message in running.messages("jobs")] == [b"one"]
 
 
-def test_a_killed_broker_goes_with_the_block() -> None:
+def test_a_killed_brokers_data_is_removed_after_the_block() -> None:
     with broker() as running:
         running.kill()
     assert not Path(running.config.data_dir).exists()
 
 
-def test_tests_can_share_a_broker() -> None:
+def test_reset_clears_the_broker_and_keeps_its_url() -> None:
     with broker() as running:
         url = running.url
         publish(running, b"one")
@@ -251,7 +251,7 @@ def test_publishers_can_be_blocked() -> None:
         assert say_hello(running.url) == b"world"
 
 
-def test_an_hour_can_pass_at_once() -> None:
+def test_pass_time_triggers_delayed_delivery_and_expiry() -> None:
     with (
         broker(limits={"heartbeat_s": 10}) as running,
         pika.BlockingConnection(pika.URLParameters(running.url)) as connection,
@@ -273,8 +273,8 @@ def test_an_hour_can_pass_at_once() -> None:
         assert channel.basic_get("jobs", auto_ack=True)[2] == b"in an hour"
 
 
-def test_a_test_that_freezes_time_does_not_stop_the_broker(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As freezegun does it."""
+def test_frozen_time_does_not_stop_the_brokers_timers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clocks are patched as freezegun patches them."""
     with broker() as running:
         for name in ("time", "monotonic"):
             stands_still = getattr(time, name)()

@@ -16,18 +16,18 @@ pytestmark = pytest.mark.skipif(
 
 
 class Log(TimerTarget):
-    """Keeps what fired."""
+    """Records the timers that fire."""
 
     def __init__(self) -> None:
         self.fired: list[tuple[int, float]] = []
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Note it."""
+        """Record the timer."""
         self.fired.append((kind, now))
 
 
 class Again(TimerTarget):
-    """Sets itself again, a given number of times."""
+    """Reschedules itself a given number of times."""
 
     def __init__(self, timers: Timers, delay: float, times: int) -> None:
         self.timers = timers
@@ -36,7 +36,7 @@ class Again(TimerTarget):
         self.fired: list[float] = []
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Fire and set the next one."""
+        """Record the time, and schedule the next timer."""
         self.fired.append(now)
         if len(self.fired) < self.times:
             self.timers.set(now + self.delay, self, kind)
@@ -53,7 +53,9 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_they_fire_in_order_of_deadline_then_age(steps: list[tuple[str, int]]) -> None:
+def test_timers_fire_in_order_of_deadline_and_then_of_creation(
+    steps: list[tuple[str, int]],
+) -> None:
     timers, log = Timers(), Log()
     made: list[Timer] = []
     waiting: list[tuple[float, int]] = []
@@ -86,7 +88,7 @@ def test_a_timer_set_while_firing_waits_for_its_own_deadline() -> None:
     assert again.fired == [1.5, 2.5, 9.0]
 
 
-def test_a_timer_set_while_firing_that_is_due_fires_too() -> None:
+def test_a_due_timer_set_while_firing_fires_in_the_same_pass() -> None:
     timers = Timers()
     again = Again(timers, 0.0, 3)
     timers.set(1.0, again, 0)
@@ -111,8 +113,8 @@ def test_a_timer_can_be_cancelled_by_one_that_fires_before_it() -> None:
     assert timers.next_deadline() is None
 
 
-def test_what_was_cancelled_is_let_go_of_before_its_time() -> None:
-    """A connection that is gone must not stay in memory until its next heartbeat."""
+def test_cancelled_timers_are_freed_before_their_deadline() -> None:
+    """A closed connection must not stay in memory until its next heartbeat."""
     timers, log = Timers(), Log()
     kept = [timers.set(1000.0 + number, log, number) for number in range(50)]
     for number in range(5000):
@@ -125,6 +127,6 @@ def test_what_was_cancelled_is_let_go_of_before_its_time() -> None:
     assert [kind for kind, _ in log.fired] == list(range(1, 50, 2))
 
 
-def test_a_target_must_say_what_it_does() -> None:
+def test_a_timer_target_must_implement_on_timer() -> None:
     with pytest.raises(NotImplementedError):
         TimerTarget().on_timer(0, 0.0)

@@ -3,7 +3,7 @@
 from amqbroker.traffic import BUCKET_BOUNDS_S, History, WaitHistogram
 
 
-def test_a_history_knows_what_was_at_each_moment():
+def test_a_history_returns_the_value_and_increase_at_each_sample():
     history = History()
     assert history.value_at(5, 0) == 0
     for moment, published in ((10, 3), (11, 7), (14, 9)):
@@ -13,7 +13,7 @@ def test_a_history_knows_what_was_at_each_moment():
     assert [history.increase_at(moment, 0) for moment in (10, 11, 12, 14)] == [0, 4, 0, 2]
 
 
-def test_a_history_of_nothing_takes_no_room_and_knows_how_it_began():
+def test_an_all_zero_history_shares_its_storage_until_a_value_changes():
     history, other = History(), History()
     for moment in range(10, 15):
         history.add(moment, [0, 0], 100)
@@ -26,7 +26,7 @@ def test_a_history_of_nothing_takes_no_room_and_knows_how_it_began():
     assert [history.value_at(moment, 0) for moment in (9, 29, 30)] == [29, 29, 30]
 
 
-def test_a_history_forgets_what_is_too_old_and_no_figure_that_still_holds():
+def test_a_history_drops_old_samples_but_keeps_the_current_value():
     history = History()
     for moment in range(100):
         history.add(moment, [moment // 50], 10)
@@ -38,7 +38,7 @@ def test_a_history_forgets_what_is_too_old_and_no_figure_that_still_holds():
     assert [history.value_at(moment, 0) for moment in (189, 190, 199)] == [189, 190, 199]
 
 
-def test_waits_are_counted_by_their_length():
+def test_wait_times_are_counted_in_histogram_buckets():
     waits = WaitHistogram()
     for seconds in (0.0, 0.001, 0.002, 7200.0):
         waits.add(seconds)

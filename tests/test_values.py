@@ -5,7 +5,7 @@ from __future__ import annotations
 from amqbroker.values import LateTimestamp
 
 
-def test_a_late_timestamp_equals_itself_and_no_number() -> None:
+def test_a_late_timestamp_compares_by_value_but_not_with_integers() -> None:
     late = LateTimestamp(1_700_000_000_000)
     assert late == LateTimestamp(1_700_000_000_000)
     assert late != LateTimestamp(1_700_000_000_001)
