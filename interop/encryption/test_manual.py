@@ -54,7 +54,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     subprocess.run(["umount", tmp_path], check=True)
 
 
-def test_the_examples_encrypt_rotate_and_retire(tmp_path: Path) -> None:
+def test_the_examples_encrypt_data_and_rotate_and_retire_keys(tmp_path: Path) -> None:
     fill_plain(tmp_path)
     for block in (CREATE, CONVERT):
         assert paste(block, tmp_path).returncode == 0

@@ -69,7 +69,7 @@ def test_exchange_link_declares_rabbitmqs_objects_upstream(local, remote):
     assert inner["arguments"] == {**expected, "x-internal-purpose": "federation"}
 
 
-def test_binding_is_upstream_while_any_queue_has_it(local, remote):
+def test_an_upstream_binding_exists_while_any_local_queue_has_it(local, remote):
     local.exchange()
     federate(local, remote)
     for name in ("a", "b"):
@@ -152,7 +152,7 @@ def test_upstream_exchange_drops_looping_messages_and_those_past_the_hop_limit(r
 
 
 @pytest.mark.parametrize("is_trusted", [False, True])
-def test_user_id_crosses_only_a_trusted_link(local, remote, is_trusted):
+def test_user_id_is_forwarded_only_over_a_trusted_link(local, remote, is_trusted):
     subscribe(local)
     federate(local, remote, trust_user_id=is_trusted)
     remote.publish("k", exchange="x", user_id=remote.address.user)
@@ -160,7 +160,9 @@ def test_user_id_crosses_only_a_trusted_link(local, remote, is_trusted):
 
 
 @pytest.mark.parametrize(("mode", "is_kept"), [("default", False), ("never", True)])
-def test_upstream_queue_is_deleted_with_the_policy(local, remote, mode, is_kept):
+def test_the_cleanup_mode_decides_whether_the_upstream_queue_is_deleted(
+    local, remote, mode, is_kept
+):
     subscribe(local)
     federate(local, remote, resource_cleanup_mode=mode)
     local.api("DELETE", f"policies/{local.vhost}/p")

@@ -15,7 +15,7 @@ def test_queue_fetches_messages_only_for_a_consumer(local, remote):
     until(lambda: remote.inspect("q").consumer_count == 0)
 
 
-def test_queue_link_status_and_headers(local, remote):
+def test_a_queue_link_has_rabbitmqs_status_fields_and_headers(local, remote):
     local.queue("q")
     remote.queue("other", bound_to="amq.topic", key="k")
     link = federate(local, remote, "^q$", "queues", queue="other")

@@ -1,4 +1,4 @@
-"""Who may create and inspect shovels, and which permissions a shovel has."""
+"""The permissions to create and inspect shovels, and the permissions of a shovel itself."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from interop.links.parameters import push, refusal, shovel_value
 from interop.links.sites import check
 
 
-def test_requires_tags_and_access_to_local_virtual_hosts(local, remote, middle):
+def test_a_shovel_needs_user_tags_and_access_to_its_local_vhosts(local, remote, middle):
     value = shovel_value(local, remote, dest_uri=middle.local_uri)
     manager, monitor = local.user("management"), local.user("monitoring")
     assert local.put("shovel", "s", value, manager).status == 401

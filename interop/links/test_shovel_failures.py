@@ -6,12 +6,12 @@ from interop.links.parameters import pull, push
 from interop.links.sites import check, numbers, until
 
 
-def test_tries_every_uri(local, remote, proxy):
+def test_a_shovel_falls_back_to_the_next_uri(local, remote, proxy):
     proxy.is_accepting = False
     assert push(local, remote, dest_uri=[proxy.uri, remote.uri])["dest_uri"] == remote.public_uri
 
 
-def test_duplicates_messages_whose_confirms_are_lost(local, remote, proxy):
+def test_a_shovel_resends_messages_whose_confirms_are_lost(local, remote, proxy):
     push(local, remote, dest_uri=proxy.uri)
     # amqbroker sends only as many messages at once as have been confirmed.
     local.publish("in", numbers(10))
@@ -24,14 +24,14 @@ def test_duplicates_messages_whose_confirms_are_lost(local, remote, proxy):
     assert remote.bodies("out", 10) == numbers(5) * 2
 
 
-def test_keeps_messages_that_a_full_queue_refuses(local, remote):
+def test_a_shovel_retries_messages_that_a_full_queue_rejects(local, remote):
     remote.queue("out", {"x-max-length": 2, "x-overflow": "reject-publish"})
     push(local, remote)
     local.publish("in", numbers(5))
     assert sorted(remote.bodies("out", 1)[0] for _ in range(5)) == numbers(5)
 
 
-def test_declares_a_deleted_source_again(local, remote):
+def test_a_shovel_redeclares_a_deleted_source(local, remote):
     pull(local, remote)
     remote.channel.queue_delete("in")
     until(lambda: remote.inspect("in"))
@@ -40,7 +40,7 @@ def test_declares_a_deleted_source_again(local, remote):
 
 
 @pytest.mark.amqbroker_only
-def test_declares_a_deleted_destination_again(local, remote):
+def test_a_shovel_redeclares_a_deleted_destination(local, remote):
     """RabbitMQ discards the messages, and reports the shovel as running."""
     push(local, remote)
     remote.channel.queue_delete("out")

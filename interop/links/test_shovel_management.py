@@ -34,7 +34,7 @@ def test_shovel_that_cannot_log_in_is_terminated_and_can_be_deleted(local, remot
     until(lambda: not local.has_shovel())
 
 
-def test_is_restarted_and_deleted_by_the_api(local, remote):
+def test_a_shovel_is_restarted_and_deleted_through_the_api(local, remote):
     push(local, remote)
     path = f"shovels/vhost/{local.vhost}"
     assert local.get(f"{path}/s")["name"] == "s"
@@ -47,7 +47,7 @@ def test_is_restarted_and_deleted_by_the_api(local, remote):
     assert not local.has_shovel()
 
 
-def test_follows_a_changed_parameter(local, remote):
+def test_a_shovel_applies_a_changed_parameter(local, remote):
     push(local, remote)
     assert local.put("shovel", "s", shovel_value(local, remote, dest_queue="other")).status == 204
     until(lambda: [each for each in local.shovels() if each.get("dest_queue") == "other"])
@@ -56,7 +56,7 @@ def test_follows_a_changed_parameter(local, remote):
     assert remote.settles_at("out", 0)
 
 
-def test_parameters_are_validated(local, remote):
+def test_shovel_parameters_are_validated(local, remote):
     invalid = [
         ({"src_uri": None}, 'Key "src-uri" not found'),
         ({"dest_uri": None}, 'Key "dest-uri" not found'),

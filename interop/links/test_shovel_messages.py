@@ -9,13 +9,13 @@ from interop.links.sites import numbers
 
 
 @pytest.mark.parametrize("mode", ["on-confirm", "on-publish", "no-ack"])
-def test_pushes_messages_in_order(local, remote, mode):
+def test_a_shovel_pushes_messages_in_order(local, remote, mode):
     push(local, remote, ack_mode=mode)
     local.publish("in", numbers(50))
     assert remote.bodies("out", 50) == numbers(50)
 
 
-def test_pulls_old_and_large_messages(local, remote):
+def test_a_shovel_pulls_existing_empty_and_large_messages(local, remote):
     bodies = ["", "x" * 300_000, "last"]
     remote.queue("in")
     remote.publish("in", bodies)
@@ -23,7 +23,7 @@ def test_pulls_old_and_large_messages(local, remote):
     assert local.bodies("out", 3) == bodies
 
 
-def test_keeps_properties_but_not_the_address(local, remote):
+def test_a_shovel_keeps_properties_but_replaces_the_exchange_and_key(local, remote):
     sent = {"content_type": "a/b", "delivery_mode": 2, "priority": 3, "correlation_id": "c"}
     sent |= {"reply_to": "r", "expiration": "60000", "message_id": "i", "timestamp": 7}
     sent |= {"type": "t", "app_id": "a", "headers": {"n": 1, "t": {"l": [True, "s"]}}}
@@ -44,7 +44,7 @@ def test_keeps_properties_but_not_the_address(local, remote):
     ],
     ids=["neither", "exchange", "both"],
 )
-def test_replaces_only_the_given_parts_of_the_address(local, remote, keys, address):
+def test_a_shovel_replaces_only_the_configured_exchange_or_key(local, remote, keys, address):
     local.queue("in", bound_to="amq.topic", key="k")
     remote.queue("out", bound_to=address[0], key=address[1])
     push(local, remote, dest_queue=None, **keys)
@@ -63,7 +63,7 @@ def test_exchange_source_binds_an_exclusive_queue(local, remote):
     assert queue["exclusive"]
 
 
-def test_adds_forward_headers_before_older_ones(local, remote):
+def test_a_shovel_prepends_its_entry_to_x_shovelled(local, remote):
     push(local, remote, dest_add_forward_headers=True, dest_add_timestamp_header=True)
     local.publish("in", headers={"x-shovelled": [{"shovel-name": "older"}]})
     headers = remote.take("out")[0][1].headers
@@ -78,7 +78,7 @@ def test_adds_forward_headers_before_older_ones(local, remote):
     assert abs(headers["x-shovelled-timestamp"] - time.time()) < 60
 
 
-def test_sets_properties_and_accepts_legacy_keys(local, remote):
+def test_a_shovel_overrides_properties_and_accepts_legacy_keys(local, remote):
     old = {"publish_properties": {"delivery_mode": 2, "app_id": "new"}, "add_forward_headers": True}
     push(local, remote, prefetch_count=5, delete_after="never", **old)
     local.publish("in", app_id="old", type="kept")

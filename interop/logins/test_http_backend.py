@@ -46,7 +46,7 @@ def server(product, shared_service, pytestconfig):
         yield running
 
 
-def test_the_requests_have_the_same_fields(server, service):
+def test_both_brokers_send_the_service_the_same_requests(server, service):
     name = "ann &=+"
     with server.connect(name, name) as connection:
         channel = connection.channel()
@@ -79,19 +79,19 @@ def test_the_requests_have_the_same_fields(server, service):
 
 
 @pytest.mark.parametrize("response", ["deny", (500, "allow")])
-def test_a_refused_login(server, service, response):
+def test_a_denial_or_service_error_refuses_the_login(server, service, response):
     service.respond = lambda kind, fields: response
     with pytest.raises(ProbableAuthenticationError):
         server.connect(f"bob {response}", "password")
 
 
-def test_a_refused_virtual_host(server, service):
+def test_a_denied_virtual_host_gets_530(server, service):
     service.respond = lambda kind, fields: "allow" if kind == "user" else "deny"
     with pytest.raises(ProbableAccessDeniedError, match="530"):
         server.connect("carol", "carol")
 
 
-def test_a_refused_queue_and_routing_key(server, service):
+def test_a_denied_queue_or_routing_key_gets_403(server, service):
     with server.connect("dave", "dave") as connection:
         with pytest.raises(ChannelClosedByBroker, match=r"403.*access to queue 'forbidden'"):
             connection.channel().queue_declare("forbidden", durable=True)
@@ -101,7 +101,7 @@ def test_a_refused_queue_and_routing_key(server, service):
             channel.basic_publish("amq.topic", "forbidden", b"")
 
 
-def test_the_http_api_uses_the_tags(server, service):
+def test_the_http_api_uses_the_tags_from_the_service(server, service):
     login = "Basic " + b64encode(b"erin:erin").decode()
     status, identity = server.get("whoami", login)
     assert (status, identity["name"], identity["tags"]) == (200, "erin", ["management"])
@@ -124,7 +124,7 @@ def test_only_rabbitmq_accepts_a_word_that_starts_with_allow(server, service):
             server.connect("frank", "frank")
 
 
-def test_the_challenge_and_a_bindings_location(server):
+def test_the_auth_challenge_and_binding_locations_match_rabbitmq(server):
     connection = HTTPConnection("127.0.0.1", server.http_port, timeout=20)
     with closing(connection):
         connection.request("GET", "/api/overview")

@@ -19,7 +19,7 @@ def example(language):
     return re.search(f"```{language}\n(.*?)```", section, re.DOTALL).group(1)
 
 
-def test_the_oauth_example():
+def test_the_oauth_example_logs_in_and_declares_a_queue():
     settings = yaml.safe_load(example("yaml"))
     with identity_provider() as provider:
         settings["auth"]["oauth"]["issuer"] = provider.issuer

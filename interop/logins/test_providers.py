@@ -185,7 +185,9 @@ def outcome(server, token):
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_the_same_logins_succeed_and_fail(product, name, pytestconfig, tmp_path):
+def test_both_brokers_accept_and_refuse_the_same_provider_tokens(
+    product, name, pytestconfig, tmp_path
+):
     if product == "reference" and not pytestconfig.getoption("rabbitmq"):
         pytest.skip("needs --rabbitmq with version 4.2, because 3.13 lacks some of the settings")
     example, ca_file = EXAMPLES[name], str(tmp_path / "ca.pem")

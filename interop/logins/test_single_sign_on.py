@@ -52,7 +52,7 @@ def test_a_login_returns_to_the_same_view_and_survives_a_reload(page):
     assert page.evaluate("sessionStorage.length") == 0
 
 
-def test_passwords_still_work(page):
+def test_password_login_works_alongside_single_sign_on(page):
     page.log_in()
     page.see("guest", "#user")
 
@@ -64,12 +64,12 @@ def test_a_cancelled_login_is_explained(page):
     page.see("The identity provider refused the login: cancelled")
 
 
-def test_an_internal_name_is_refused(page):
+def test_single_sign_on_with_an_internal_users_name_is_refused(page):
     sign_on(page, "guest")
     page.see("Login failed")
 
 
-def test_a_code_from_another_login_is_not_redeemed(page):
+def test_an_authorization_code_from_another_login_is_not_redeemed(page):
     page.press("Use single sign-on")
     page.field("Name")
     page.browser.get(f"{page.url}?code=planted&state=planted")

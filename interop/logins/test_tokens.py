@@ -69,7 +69,7 @@ def test_aio_pika_renews_its_token(server, provider):
     assert asyncio.run(run()) == b"m"
 
 
-def test_an_expired_token_is_useless(server, provider):
+def test_an_expired_token_is_refused_for_operations_and_logins(server, provider):
     token = provider.token(EVERYTHING, lifetime=SHORT_LIFETIME_S)
     connection = server.connect("", token)
     time.sleep(SHORT_LIFETIME_S + 1)
@@ -93,7 +93,7 @@ def test_a_renewal_can_take_permissions_away(server, provider):
             channel.basic_publish("amq.fanout", "key", b"")
 
 
-def test_a_bad_renewal_closes_the_connection(server, provider):
+def test_renewing_with_an_invalid_token_closes_the_connection(server, provider):
     connection = server.connect("", provider.token(EVERYTHING))
     with pytest.raises(ConnectionClosedByBroker, match=r"530.*New secret was refused"):
         connection.update_secret(provider.token(EVERYTHING, audience="other"), "renewal")
@@ -113,7 +113,9 @@ def test_a_bad_renewal_closes_the_connection(server, provider):
         ("write:*/*/{sub}.*", "amq.topic", "other.a", False),
     ],
 )
-def test_scopes(server, provider, scopes, exchange, key, is_allowed):
+def test_scopes_decide_where_a_client_may_publish(
+    server, provider, scopes, exchange, key, is_allowed
+):
     with server.connect("ignored", provider.token(scopes)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
