@@ -1,4 +1,4 @@
-"""The balance of the ledgers, which every in-memory node checks after each turn."""
+"""Checks that the message ledgers balance. In-memory nodes run this after each turn."""
 
 from amqbroker.queues import reasons
 from amqbroker.queues.placement import REMOTE_LEADER
@@ -9,7 +9,7 @@ QUEUES_CHECKED_PER_TURN_MAX = 50
 
 
 def check_balance(broker):
-    """Assert that every queue that the broker serves holds what its ledger says."""
+    """Assert that each queue served by this broker holds as many messages as its ledger says."""
     for queue in broker.all_queues():
         ledger = queue.ledger
         if queue.role != REMOTE_LEADER:

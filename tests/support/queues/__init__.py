@@ -1,1 +1,1 @@
-"""Steps that tests of queue features share."""
+"""Helpers for the tests of queue features."""

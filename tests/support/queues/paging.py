@@ -1,4 +1,4 @@
-"""Nodes that page every message out, and steps that fill and damage their segments."""
+"""Nodes that page out every message, and helpers that fill and damage their segments."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ def store_as_release_0_4(node, names=()):
 
 
 class Reader:
-    """A consumer that remembers all its deliveries."""
+    """A stream consumer that records all its deliveries."""
 
     def __init__(self, ch, offset="first", arguments=None, prefetch=1000, name="s"):
         self.ch = ch
