@@ -305,10 +305,10 @@ _TABLE: Final = [
         "Dead-letter strategy",
         DEAD_LETTERS,
         _one_of("at-most-once", "at-least-once", reason="invalid_dlx_strategy"),
-        "What happens to a dead letter that no queue accepts. If unset, it waits in this queue "
-        "while its target is full or unavailable, and is dropped if it has no target. With "
-        "`at-least-once`, it also waits until it has a target. With `at-most-once`, it never "
-        "waits.",
+        "What happens to a dead letter that no queue accepts. By default, it waits in this queue "
+        "while the dead-letter queue is full or unavailable, and is dropped if it is unroutable. "
+        "With `at-least-once`, it waits in both cases. With `at-most-once`, it is dropped in both "
+        "cases.",
         argument_types=(QUORUM,),
         policy_noun="dead letter strategy",
         affects_retention=True,
@@ -332,8 +332,8 @@ _TABLE: Final = [
         LIMITS,
         _integer(0, unit="bytes"),
         "The maximum total body size, in bytes, of the messages waiting for delivery. The "
-        "`overflow` option determines what happens when the queue is full. A stream removes its "
-        "oldest messages instead, and counts their headers too. Unlimited by default.",
+        "`overflow` option determines what happens when the queue is full. A stream counts headers "
+        "too, and always removes its oldest messages when it is full. Unlimited by default.",
         argument_types=ALL_TYPES,
         policy_noun="maximum length in bytes",
         merge=SMALLER,
@@ -428,9 +428,9 @@ _TABLE: Final = [
         "Queue type",
         GENERAL,
         _either(*ALL_TYPES, reason="\"unsupported queue type 'VALUE'\""),
-        "A `quorum` queue is durable, stores every message on disk and is replicated in a "
-        "cluster. A `stream` is too, and keeps its messages when they are consumed. The default is "
-        "the virtual host's default queue type, normally `classic`.",
+        "Quorum queues and streams are durable, store every message on disk and are replicated in "
+        "a cluster. A stream also keeps its messages when they are consumed. The default is the "
+        "virtual host's default queue type, normally `classic`.",
         argument_types=ALL_TYPES,
     ),
     Option(
@@ -446,8 +446,9 @@ _TABLE: Final = [
         "Maximum age",
         LIMITS,
         _AGE,
-        "Remove a stream's messages once they are older than this, such as `7D`. The units are "
-        "years, months, days, hours, minutes and seconds. Unlimited by default.",
+        "Remove a stream's messages once they are older than this age, such as `7D`. The units are "
+        "`Y` (years), `M` (months), `D` (days), `h` (hours), `m` (minutes) and `s` (seconds). "
+        "Unlimited by default.",
         argument_types=(STREAM,),
         policy_noun="max age",
         policy_types=(STREAM,),
@@ -526,8 +527,9 @@ _TABLE: Final = [
         "Consumer timeout",
         CONSUMERS,
         _duration_ms(1),
-        "Cancel a consumer and requeue its messages if it leaves a message unacknowledged for this "
-        "many milliseconds. Defaults to the value of the `limits.consumer_timeout_ms` setting.",
+        "If a consumer leaves a message unacknowledged for this many milliseconds, cancel the "
+        "consumer and requeue its messages. The default is the `limits.consumer_timeout_ms` "
+        "setting.",
         argument_types=ALL_TYPES,
         policy_noun="consumer timeout",
         merge=SMALLER,
@@ -540,8 +542,8 @@ _TABLE: Final = [
         RETRIES,
         _one_of("disabled", "all", "failed", "returned", reason="invalid_delayed_retry_type"),
         "Which redeliveries are delayed: `failed` (after `basic.reject`, the loss of a consumer or "
-        "a timeout), `returned` (after `basic.nack` or `basic.recover`), `all` or `disabled` (the "
-        "default). Delayed retries require `delayed-retry-min`.",
+        "a consumer timeout), `returned` (after `basic.nack` or `basic.recover`), `all` (both "
+        "kinds) or `disabled` (none, the default). Delayed retries require `delayed-retry-min`.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry type",
         merge=POLICY,
@@ -567,7 +569,7 @@ _TABLE: Final = [
         RETRIES,
         _duration_ms(1),
         "The longest delay in milliseconds before a redelivery. If unset, delays grow without "
-        "limit when a multiplier is set, and otherwise every delay equals `delayed-retry-min`.",
+        "limit with a multiplier; without a multiplier, every delay equals `delayed-retry-min`.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry maximum",
         merge=SMALLER,
@@ -592,8 +594,8 @@ _TABLE: Final = [
         "Deduplication",
         DEDUPLICATION,
         _BOOLEAN,
-        "Drop a message if the queue has recently accepted another with the same deduplication "
-        "id. Off by default.",
+        "Drop a message if the queue has recently accepted another message with the same "
+        "deduplication id. Off by default.",
         argument_types=ALL_TYPES,
         policy_noun="message deduplication value",
         affects_retention=True,
@@ -651,9 +653,9 @@ _TABLE: Final = [
         DEDUPLICATION,
         _BOOLEAN,
         "Give each message a hidden id, and drop a message that a shovel or federation link sends "
-        "twice. Set it on both the source and the destination queue. By default the queue "
-        f"remembers {LINK_ID_CACHE_SIZE:,} ids for a week. With deduplication enabled, its limits "
-        "apply instead. Off by default.",
+        "twice. Enable this option on both the source and the destination queue. `cache-size` and "
+        "`cache-ttl` limit the remembered ids. Unless `message-deduplication` is also enabled, "
+        f"their defaults change to {LINK_ID_CACHE_SIZE:,} ids and one week. Off by default.",
         argument_types=ALL_TYPES,
         policy_noun="link ids value",
         origin=AMQBROKER,
@@ -677,8 +679,8 @@ _TABLE: Final = [
         "In-flight limit per group",
         CONSUMERS,
         _integer(1, unit="messages"),
-        "The maximum number of messages per group that can be in flight at once. The default is 1. "
-        "A policy can lower the value set by the queue argument, but cannot raise it. Requires "
+        "The maximum number of unacknowledged messages per message group. The default is 1. A "
+        "policy can lower the value set by the queue argument, but cannot raise it. Requires "
         "`x-group-header`.",
         argument_types=QUEUE_TYPES,
         policy_noun="group limit",
@@ -704,9 +706,9 @@ _TABLE: Final = [
         "Relaxed redeclaration",
         GENERAL,
         _BOOLEAN,
-        "Let clients redeclare the queue with different arguments, which are ignored. When this "
-        "option is off (the default), such a redeclaration closes the channel with "
-        "`PRECONDITION_FAILED` (406).",
+        "Let clients redeclare the queue with different arguments; the queue keeps its existing "
+        "arguments. When this option is off (the default), such a redeclaration closes the channel "
+        "with `PRECONDITION_FAILED` (406).",
         policy_noun="value for relaxed checks on redeclaration",
         origin=AMQBROKER,
         since=3,
@@ -850,7 +852,7 @@ _TABLE: Final = [
         "Upstream set",
         FEDERATION,
         _STRING,
-        "Federate with every upstream in this set. The set `all` contains all upstreams.",
+        "Federate with every upstream in the named upstream set. The set `all` has every upstream.",
         policy_noun="federation upstream set name",
         since=4,
     ),
@@ -868,10 +870,10 @@ _TABLE: Final = [
         "Home clusters",
         FEDERATION,
         AllowedValues(STRING, "a cluster name, or a list of cluster names", accepts_list=True),
-        "Assign each partition to its home: the one cluster where consumers may read it. Partition "
-        "n belongs to the cluster at position n modulo the length of the list, and any other queue "
-        "to the first cluster. In other clusters, the queue only holds messages until its home "
-        "fetches them.",
+        "Assign each partition of a partitioned queue to a home cluster, the only cluster in which "
+        "it can be consumed. Partitions are assigned round-robin to the listed clusters. A queue "
+        "that is not a partition is assigned to the first cluster. The other clusters store the "
+        "messages that are published to them until the home cluster fetches those messages.",
         policy_noun="list of cluster names",
         origin=AMQBROKER,
         since=4,

@@ -29,41 +29,40 @@ channel.queue_declare("orders", durable=True, arguments={"x-max-length": 10_000}
 amqbroker ctl set_policy limits '^orders$' '{"max-length": 5000}'
 ```
 
-A declaration with an invalid value, or with an argument that belongs to another queue type, fails
-with 406. Unknown arguments are stored and ignored; unknown policy keys are rejected. `amqbroker ctl
-change_queue` changes the arguments of an existing queue.
+A declaration fails with `PRECONDITION_FAILED` (406) if an argument has an invalid value or belongs
+to another queue type. Unknown arguments are stored and ignored; unknown policy keys are rejected.
+`amqbroker ctl change_queue` changes the arguments of an existing queue.
 
-In the tables, **origin** says whether RabbitMQ has the option or whether it is an extension of
-amqbroker. Options apply to both classic and quorum queues unless a queue type is named in
-parentheses. If a policy contains a key that is limited to one queue type, the whole policy is
-ignored for queues of other types. Durations in arguments are limited to ten years; durations in
-policies have no such limit.
+In the tables, the column **origin** says whether an option comes from RabbitMQ or is an amqbroker
+extension. A queue option applies to the queue types in parentheses after its name, or to classic
+and quorum queues if no type is listed. If a policy contains a key that does not apply to a queue's
+type, that queue ignores the whole policy. Durations in arguments are limited to ten years;
+durations in policies have no such limit.
 
 ## How the three sources combine
 
-1. At most one policy and one operator policy apply to a queue. If several policies of the same
-   kind match, the policy with the highest priority applies, and ties are broken by name.
+1. At most one policy and one operator policy apply to a queue. If several policies (or several
+   operator policies) match, the one with the highest priority applies. If the priorities are equal,
+   the one whose name sorts first applies.
 2. The policy and the operator policy are merged. If both set a key, the column
    **policy vs. operator policy** says which value applies.
-   A dash means that operator policies do not accept the key.
+   A dash in that column means that operator policies do not accept the key.
 3. The merged policy is combined with the queue's arguments. If both set an option, the column
    **argument vs. policy** says which value applies.
 
-Where the smaller value applies, -1 (unlimited) counts as the largest value. For example, a
-queue with `x-max-length` 10000, a policy with `max-length` 5000 and an operator policy with
-`max-length` 8000 holds at most 5000 messages.
-
-Streams are an exception: a policy or an operator policy overrides their `x-max-length-bytes`,
-even with a larger value.
+For example, suppose that a queue's `x-max-length` is 10000, its policy sets `max-length` to 5000,
+and its operator policy sets `max-length` to 8000. The smallest value wins, so the queue holds at
+most 5000 messages. When values are compared, -1 (unlimited) counts as the largest value.
 """
 HEADER = (
     "| argument | policy key | values | description | argument vs. policy "
     "| policy vs. operator policy | origin |\n|---|---|---|---|---|---|---|"
 )
 NOTES = {
+    table.EXCHANGES: "This policy key applies to exchanges, not to queues.",
     table.REPLICATION: "These options have an effect only in a [cluster](CLUSTER.md).",
-    table.IGNORED: "These options are validated and stored so that RabbitMQ's applications and "
-    "definitions work unchanged.",
+    table.IGNORED: "These options are validated and stored so that applications and definitions "
+    "written for RabbitMQ work unchanged.",
 }
 WINNERS = {
     table.SMALLER: "smaller value wins",
@@ -99,10 +98,10 @@ def _row(option: Option) -> str:
     has_conflicts = is_argument and is_key and option.effect != table.NEVER
     cells = [
         _name(f"x-{option.name}", option.argument_types) if is_argument else NONE,
-        _name(option.name, option.policy_types) if is_key else NONE,
+        _policy_key(option) if is_key else NONE,
         _values(option.values),
         description,
-        WINNERS[option.merge_rule] if has_conflicts else NONE,
+        _argument_winner(option) if has_conflicts else NONE,
         _operator_winner(option),
         ORIGINS[option.origin],
     ]
@@ -112,6 +111,12 @@ def _row(option: Option) -> str:
 def _name(name: str, queue_types: tuple[str, ...]) -> str:
     suffix = "" if queue_types == table.QUEUE_TYPES else f" ({', '.join(queue_types)})"
     return f"`{name}`{suffix}"
+
+
+def _policy_key(option: Option) -> str:
+    if option.section == table.EXCHANGES:
+        return f"`{option.name}`"
+    return _name(option.name, option.policy_types)
 
 
 def _values(values: table.AllowedValues) -> str:
@@ -126,6 +131,14 @@ def _values(values: table.AllowedValues) -> str:
     if values.maximum == table.TIME_MS_MAX:
         return f"{values.minimum} ms to 10 years"
     return f"{values.minimum} to {values.maximum}"
+
+
+def _argument_winner(option: Option) -> str:
+    winner = WINNERS[option.merge_rule]
+    # `policies.effective_value` makes this exception for streams.
+    if option.name == "max-length-bytes":
+        return f"{winner} (classic, quorum), {WINNERS[table.POLICY]} (stream)"
+    return winner
 
 
 def _operator_winner(option: Option) -> str:
