@@ -23,7 +23,7 @@ def invoke(*args: str) -> Result:
     return CliRunner().invoke(cli.main, list(args), prog_name="amqbroker")
 
 
-def test_a_command_starts_without_the_broker_and_its_configuration(tmp_path: Path) -> None:
+def test_a_client_command_does_not_import_the_brokers_dependencies(tmp_path: Path) -> None:
     code = (
         "import sys\n"
         "from amqbroker.cli import main\n"
@@ -39,7 +39,9 @@ def test_a_command_starts_without_the_broker_and_its_configuration(tmp_path: Pat
 @pytest.mark.parametrize(
     "command", [("status",), ("backup", "copy"), ("ctl", "status"), ("ctl", "list_queues")]
 )
-def test_without_a_broker_it_says_so(tmp_path: Path, command: tuple[str, ...]) -> None:
+def test_a_missing_broker_is_reported_with_exit_code_69(
+    tmp_path: Path, command: tuple[str, ...]
+) -> None:
     result = invoke(*command, "--data-dir", str(tmp_path))
     assert result.exit_code == 69
     assert result.stderr == (
@@ -56,7 +58,7 @@ def test_without_a_broker_it_says_so(tmp_path: Path, command: tuple[str, ...]) -
 
 
 class Impostor:
-    """Listens where a broker would, takes one request, answers with this and hangs up."""
+    """A fake control socket that answers one request with fixed bytes and disconnects."""
 
     def __init__(self, folder: Path, answer: bytes) -> None:
         self.requests: list[bytes] = []
@@ -74,13 +76,13 @@ class Impostor:
             connection.sendall(self._answer)
 
     def close(self) -> None:
-        """The end."""
+        """Wait for the request to be served, and close the socket."""
         self._thread.join()
         self._listening.close()
 
 
 @pytest.mark.parametrize("answer", [b"", b"nonsense\n", b"[]\n"])
-def test_an_answer_that_makes_no_sense(tmp_path: Path, answer: bytes) -> None:
+def test_a_malformed_response_exits_with_69(tmp_path: Path, answer: bytes) -> None:
     impostor = Impostor(tmp_path, answer)
     result = invoke("status", "--data-dir", str(tmp_path))
     impostor.close()
@@ -99,7 +101,9 @@ def test_an_answer_that_makes_no_sense(tmp_path: Path, answer: bytes) -> None:
         ("failed", 70),
     ],
 )
-def test_an_error_is_its_text(tmp_path: Path, code: str, exit_code: int) -> None:
+def test_an_error_response_is_printed_and_mapped_to_an_exit_code(
+    tmp_path: Path, code: str, exit_code: int
+) -> None:
     error = {"version": 1, "id": 1, "error": {"code": code, "text": "no way"}}
     impostor = Impostor(tmp_path, json.dumps(error).encode() + b"\n")
     result = invoke("backup", "--data-dir", str(tmp_path), "/copy")
@@ -113,7 +117,7 @@ def test_an_error_is_its_text(tmp_path: Path, code: str, exit_code: int) -> None
     }
 
 
-def test_a_broker_that_is_silent_is_not_waited_for_for_ever(
+def test_an_unresponsive_broker_times_out_with_75(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client, "RESPONSE_TIMEOUT_S", 0.05)
@@ -156,7 +160,7 @@ def test_ctrl_c_cancels_the_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert asked == ["backup", "cancel-backup"]
 
 
-def test_the_folder_may_be_named_before_or_behind_and_the_last_one_counts(tmp_path: Path) -> None:
+def test_data_dir_may_precede_or_follow_the_command_and_the_last_wins(tmp_path: Path) -> None:
     found: list[Path] = []
 
     @click.group()

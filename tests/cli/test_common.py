@@ -21,11 +21,11 @@ from amqbroker.cli.common import fail, format_count, format_size, print_json
         (5000 * 1024**4, "5000.0 TiB"),
     ],
 )
-def test_sizes(size: int, text: str) -> None:
+def test_sizes_are_formatted_with_binary_units(size: int, text: str) -> None:
     assert format_size(size) == text
 
 
-def test_counts() -> None:
+def test_counts_are_formatted_with_separators_and_plurals() -> None:
     assert [format_count(count, "message") for count in (0, 1, 2000)] == [
         "0 messages",
         "1 message",
@@ -33,7 +33,7 @@ def test_counts() -> None:
     ]
 
 
-def test_json_is_a_line_an_object(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_has_one_object_per_line(capsys: pytest.CaptureFixture[str]) -> None:
     print_json("a", name="é\n", other=[1])
     print_json("b", value=b"x")
     first, second = capsys.readouterr().out.splitlines()
@@ -41,7 +41,7 @@ def test_json_is_a_line_an_object(capsys: pytest.CaptureFixture[str]) -> None:
     assert json.loads(second) == {"kind": "b", "value": "b'x'"}
 
 
-def test_a_failure_is_a_line_for_each_reason(capsys: pytest.CaptureFixture[str]) -> None:
+def test_fail_prints_one_line_per_reason(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         fail(2, "one", "two")
     assert caught.value.code == 2

@@ -19,7 +19,7 @@ def invoke(*args: str) -> Result:
     return CliRunner().invoke(cli.main, list(args), prog_name="amqbroker")
 
 
-def test_status_for_people(running: Broker) -> None:
+def test_status_prints_a_readable_summary(running: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         connection.channel().queue_declare("q")
         connection.channel().basic_publish("", "q", b"hello")
@@ -35,12 +35,12 @@ def test_status_for_people(running: Broker) -> None:
     assert "alarm" not in rows
 
 
-def test_status_for_programs(running: Broker) -> None:
+def test_status_can_print_json(running: Broker) -> None:
     result = invoke("status", "--json", "--data-dir", running.config.data_dir)
     assert json.loads(result.stdout)["pid"] == os.getpid()
 
 
-def test_alarms_and_backups_are_rows_of_their_own() -> None:
+def test_status_has_rows_for_an_alarm_and_a_running_backup() -> None:
     answer: dict[str, object] = {"alarm": "low on disk", "backup_running": True}
     rows = dict(status_rows(answer))
     assert rows["alarm"] == "low on disk: publishers are blocked"
@@ -49,12 +49,12 @@ def test_alarms_and_backups_are_rows_of_their_own() -> None:
     assert rows["memory"] == "0 bytes accounted for"
 
 
-def test_durations() -> None:
+def test_durations_are_formatted_with_at_most_two_units() -> None:
     shown = [format_duration(seconds) for seconds in (0, 59, 60, 3661, 86_400 + 7200)]
     assert shown == ["0 s", "59 s", "1 min 0 s", "1 h 1 min", "1 d 2 h"]
 
 
-def test_a_backup_is_a_folder_to_start_on(running: Broker, tmp_path: Path) -> None:
+def test_a_broker_starts_from_a_backup(running: Broker, tmp_path: Path) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -63,7 +63,7 @@ def test_a_backup_is_a_folder_to_start_on(running: Broker, tmp_path: Path) -> No
     copy = tmp_path / "copy"
     result = invoke("backup", "--data-dir", running.config.data_dir, str(copy))
     assert result.exit_code == 0
-    # The journal's file, and its mark.
+    # The two files are the journal file and the mark.
     assert result.stdout.startswith(f"{copy}: 2 files (0 hard links), ")
     again = invoke("backup", "--data-dir", running.config.data_dir, str(copy))
     assert again.exit_code == 70
@@ -78,7 +78,7 @@ def test_a_backup_is_a_folder_to_start_on(running: Broker, tmp_path: Path) -> No
         assert connection.channel().basic_get("q")[2] == b"kept"
 
 
-def test_a_destination_is_meant_from_here(
+def test_a_relative_backup_path_is_resolved_in_the_clients_directory(
     running: Broker, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -87,14 +87,14 @@ def test_a_destination_is_meant_from_here(
     assert (tmp_path / "copy").is_dir()
 
 
-def test_a_ping_is_answered(running: Broker) -> None:
+def test_ping_reports_that_the_broker_is_responding(running: Broker) -> None:
     result = invoke("ctl", "ping", "--data-dir", running.config.data_dir)
     assert result.stdout == f"amqbroker {__version__} is responding\n"
     quiet = invoke("ctl", "-q", "ping", "--data-dir", running.config.data_dir)
     assert (quiet.exit_code, quiet.stdout) == (0, "")
 
 
-def test_the_environment_is_the_configuration_without_passwords(running: Broker) -> None:
+def test_environment_prints_the_effective_configuration(running: Broker) -> None:
     result = invoke("ctl", "--data-dir", running.config.data_dir, "environment")
     rows = dict(line.split(maxsplit=1) for line in result.stdout.splitlines() if " " in line)
     assert rows["data_dir"] == running.config.data_dir
@@ -105,6 +105,6 @@ def test_the_environment_is_the_configuration_without_passwords(running: Broker)
 
 
 @pytest.mark.parametrize("seconds", ["infinity", "1e300", "10000000"])
-def test_a_very_long_timeout_is_one(running: Broker, seconds: str) -> None:
+def test_an_infinite_or_huge_timeout_is_accepted(running: Broker, seconds: str) -> None:
     result = invoke("ctl", "--data-dir", running.config.data_dir, "ping", "--timeout", seconds)
     assert (result.exit_code, result.stderr) == (0, "")

@@ -45,7 +45,7 @@ def plain(tmp_path: Path) -> Path:
     return tmp_path / "plain"
 
 
-def test_encrypt_retire_a_key_and_decrypt(plain: Path, tmp_path: Path) -> None:
+def test_convert_encrypts_rekeys_and_decrypts_a_directory(plain: Path, tmp_path: Path) -> None:
     one, two, back = tmp_path / "one", tmp_path / "two", tmp_path / "back"
     before = files_in(plain)
     result = journal("convert", "--data-dir", plain, "--to", one, keys=(1,))
@@ -117,7 +117,9 @@ def test_bad_arguments_change_nothing(
     assert sorted(tmp_path.iterdir()) == [tmp_path / "empty", plain]
 
 
-def test_a_conversion_does_not_take_its_source_for_a_leftover(plain: Path, tmp_path: Path) -> None:
+def test_a_source_named_like_the_temporary_directory_is_not_deleted(
+    plain: Path, tmp_path: Path
+) -> None:
     source = plain.rename(tmp_path / "copy.converting")
     before = files_in(source)
     result = journal("convert", "--data-dir", source, "--to", tmp_path / "copy", keys=(1,))

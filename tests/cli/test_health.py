@@ -7,7 +7,7 @@ import socket
 from amqbroker.cli.health import is_reachable
 
 
-def test_who_listens_everywhere_is_reached_here() -> None:
+def test_a_wildcard_listener_is_reachable_on_loopback() -> None:
     with socket.create_server(("0.0.0.0", 0)) as listening:
         port = listening.getsockname()[1]
         assert is_reachable("127.0.0.1", port)

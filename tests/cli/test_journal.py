@@ -23,18 +23,18 @@ def invoke(*args: str) -> Result:
 
 
 def objects(result: Result) -> list[dict[str, object]]:
-    """The JSON lines."""
+    """Parse the output's JSON lines."""
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def of_kind(result: Result, kind: str) -> list[dict[str, object]]:
-    """The JSON lines of one kind."""
+    """Return the output's JSON objects of one kind."""
     return [found for found in objects(result) if found["kind"] == kind]
 
 
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A stopped broker's folder, with messages in the journal and in a segment."""
+    """A stopped broker's data directory, with messages in the journal and in a segment."""
     path = tmp_path_factory.mktemp("made")
     with (
         broker(data_dir=str(path), memory={"queue_bytes_max": 1_048_576}) as amqp,
@@ -58,11 +58,11 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def folder(made: Path, tmp_path: Path) -> Path:
-    """A copy to be damaged."""
+    """A copy of that directory, which the test may damage."""
     return shutil.copytree(made, tmp_path / "data")
 
 
-def test_a_sound_folder(folder: Path) -> None:
+def test_verify_summarizes_an_intact_directory(folder: Path) -> None:
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 0, result.output
     lines = result.stdout.splitlines()
@@ -76,7 +76,7 @@ def test_a_sound_folder(folder: Path) -> None:
     assert " in the journal" in big
 
 
-def test_a_sound_folder_as_json(folder: Path) -> None:
+def test_verify_summarizes_an_intact_directory_as_json(folder: Path) -> None:
     result = invoke("verify", "--json", "--data-dir", str(folder))
     assert result.exit_code == 0
     (summary,) = of_kind(result, "summary")
@@ -99,7 +99,7 @@ def test_a_sound_folder_as_json(folder: Path) -> None:
 
 @pytest.mark.parametrize("pattern", ["journal-*", "queues/*.seg"])
 @pytest.mark.parametrize("where", [0, 1 / 3, 2 / 3])
-def test_a_flipped_bit_is_broken(folder: Path, pattern: str, where: float) -> None:
+def test_verify_reports_a_flipped_bit_as_damage(folder: Path, pattern: str, where: float) -> None:
     file = sorted(folder.glob(pattern))[0]
     content = bytearray(file.read_bytes())
     place = int(len(content) * where)
@@ -116,16 +116,16 @@ def test_a_flipped_bit_is_broken(folder: Path, pattern: str, where: float) -> No
     assert problem["file"] == name
     assert 0 <= int(str(problem["offset"])) <= place
     assert of_kind(as_json, "summary")[0]["sound"] is False
-    # What is sound can be read all the same.
+    # The intact records can still be dumped.
     dumped = invoke("dump", "--data-dir", str(folder))
     assert dumped.exception is None or isinstance(dumped.exception, SystemExit)
     assert "queue: vhost '/', name 'tasks'" in dumped.stdout or dumped.exit_code == 1
 
 
-def test_a_torn_end_is_a_note(folder: Path) -> None:
+def test_a_torn_tail_is_damage_only_after_a_clean_shutdown(folder: Path) -> None:
     last = sorted(folder.glob("journal-*"))[-1]
     last.write_bytes(last.read_bytes()[:-3])
-    # With the mark of the clean stop it is no crash.
+    # The mark records a clean shutdown, so the truncation cannot be a torn write.
     assert invoke("verify", "--data-dir", str(folder)).exit_code == 1
     (folder / "journal.last").unlink()
     result = invoke("verify", "--data-dir", str(folder))
@@ -135,7 +135,7 @@ def test_a_torn_end_is_a_note(folder: Path) -> None:
     assert result.stdout.splitlines()[-1] == "No damage found."
 
 
-def test_a_folder_that_would_not_start(folder: Path) -> None:
+def test_verify_reports_that_a_node_would_refuse_to_start(folder: Path) -> None:
     (folder / "definitions").write_bytes(b"AMQBDEFS")
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 1
@@ -170,7 +170,7 @@ def test_dump_prints_definitions_and_messages(folder: Path) -> None:
     assert not lines[at + 4].endswith("redelivered")
 
 
-def test_dump_of_one_queue_as_json(folder: Path) -> None:
+def test_dump_prints_one_queue_as_json(folder: Path) -> None:
     result = invoke("dump", "--data-dir", str(folder), "--json", "--queue", "tasks", "--bodies")
     messages = objects(result)
     assert [message["kind"] for message in messages] == ["message"] * 3
@@ -193,7 +193,7 @@ def test_dump_reads_segments_in_order(folder: Path) -> None:
     assert any(str(message["file"]).startswith("queues/") for message in messages)
 
 
-def test_dump_without_a_segment_prints_the_rest(folder: Path) -> None:
+def test_dump_continues_after_a_missing_segment(folder: Path) -> None:
     (segment, *_) = sorted((folder / "queues").iterdir())
     segment.unlink()
     result = invoke("dump", "--data-dir", str(folder), "--json", "--queue", "big")
@@ -202,7 +202,7 @@ def test_dump_without_a_segment_prints_the_rest(folder: Path) -> None:
     assert f"queues/{segment.name}, offset 0: cannot read" in result.stderr
 
 
-def test_dump_of_a_queue_or_vhost_that_is_not_there(folder: Path) -> None:
+def test_dump_of_an_unknown_queue_or_vhost_exits_with_2(folder: Path) -> None:
     result = invoke("dump", "--data-dir", str(folder), "--queue", "none")
     assert result.exit_code == 2
     assert result.stderr == f"amqbroker: {folder} has no durable queue 'none'\n"
@@ -212,7 +212,7 @@ def test_dump_of_a_queue_or_vhost_that_is_not_there(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["verify", "dump"])
-def test_a_folder_in_use_is_refused(folder: Path, command: str) -> None:
+def test_a_locked_directory_is_refused_without_force(folder: Path, command: str) -> None:
     lock = DirectoryLock(folder)
     holder = (folder / "lock").read_text().strip()
     result = invoke(command, "--data-dir", str(folder))
@@ -225,7 +225,7 @@ def test_a_folder_in_use_is_refused(folder: Path, command: str) -> None:
     assert invoke(command, "--data-dir", str(folder)).exit_code == 0
 
 
-def test_a_folder_that_is_taken_meanwhile_tells_nothing(
+def test_verify_fails_if_a_broker_opens_the_directory_meanwhile(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     users = ["", "4711"]
@@ -235,7 +235,7 @@ def test_a_folder_that_is_taken_meanwhile_tells_nothing(
     assert "process 4711 opened" in result.stderr
 
 
-def test_nothing_is_changed(folder: Path) -> None:
+def test_verify_and_dump_modify_no_file(folder: Path) -> None:
     def state() -> dict[str, tuple[int, int]]:
         return {
             str(file): (file.stat().st_mtime_ns, file.stat().st_size) for file in folder.rglob("*")
@@ -247,7 +247,7 @@ def test_nothing_is_changed(folder: Path) -> None:
     assert state() == before
 
 
-def test_wrong_options(tmp_path: Path) -> None:
+def test_an_invalid_option_or_path_is_reported(tmp_path: Path) -> None:
     missing = invoke("verify", "--data-dir", str(tmp_path / "none"))
     assert missing.exit_code == 2
     assert missing.stderr == f"amqbroker: no such directory: {tmp_path / 'none'}\n"
@@ -258,7 +258,7 @@ def test_wrong_options(tmp_path: Path) -> None:
     assert long.stderr.endswith(": File name too long\n")
 
 
-def test_an_empty_folder_is_sound(tmp_path: Path) -> None:
+def test_an_empty_directory_has_no_damage(tmp_path: Path) -> None:
     result = invoke("verify", "--data-dir", str(tmp_path))
     assert (result.exit_code, result.stdout.splitlines()[-1]) == (0, "No damage found.")
     assert invoke("dump", "--data-dir", str(tmp_path)).output == ""
@@ -266,7 +266,7 @@ def test_an_empty_folder_is_sound(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def with_priorities(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A stopped broker's folder with messages of three priorities."""
+    """A stopped broker's data directory with messages of three priorities."""
     path = tmp_path_factory.mktemp("priorities")
     with (
         broker(data_dir=str(path)) as amqp,
@@ -296,8 +296,8 @@ def test_dump_prints_all_priorities_in_the_order_of_their_delivery(with_prioriti
     assert bodies == ["high", "also high", "middle", "low"]
 
 
-def test_names_that_are_no_utf8(tmp_path: Path) -> None:
-    """Of files and of queues, on a terminal that takes UTF-8 only."""
+def test_non_utf_8_names_are_printed_with_replacement_characters(tmp_path: Path) -> None:
+    """This covers both file names and queue names."""
     folder = open_data_directory(tmp_path)
     journal = folder.journal
     name = b"\xfe"
@@ -315,7 +315,7 @@ def test_names_that_are_no_utf8(tmp_path: Path) -> None:
             assert "\ufffd" in result.output
 
 
-def test_the_folder_is_found_as_serve_finds_it(
+def test_the_data_directory_can_come_from_the_configuration_or_environment(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = tmp_path / "a.yaml"
@@ -336,7 +336,7 @@ def test_the_folder_is_found_as_serve_finds_it(
         (definitions.BINDING_KIND + b"\x01/", b""),
     ],
 )
-def test_a_definition_that_makes_no_sense_is_named(
+def test_a_malformed_definition_is_reported(
     tmp_path: Path, command: str, key: bytes, value: bytes
 ) -> None:
     folder = open_data_directory(tmp_path)
@@ -350,7 +350,7 @@ def test_a_definition_that_makes_no_sense_is_named(
     assert f"the definition {key!r} is malformed" in result.output
 
 
-def test_a_fresh_backup_is_not_called_unclean(running, tmp_path: Path) -> None:
+def test_a_fresh_backup_is_not_reported_as_an_unclean_shutdown(running, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
     CliRunner().invoke(cli.main, ["backup", "--data-dir", running.config.data_dir, backup])
     first, *_, last = invoke("verify", "--data-dir", backup).stdout.splitlines()

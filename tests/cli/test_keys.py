@@ -78,7 +78,7 @@ def test_changes_keep_the_link_mode_and_comments_of_the_key_file(tmp_path: Path,
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-def test_root_leaves_the_key_file_to_the_user_of_the_broker(tmp_path: Path) -> None:
+def test_a_key_file_created_by_root_belongs_to_the_brokers_user(tmp_path: Path) -> None:
     node = NodeFiles(tmp_path)
     node.data.mkdir()
     os.chown(node.data, 5672, 5673)
@@ -147,7 +147,7 @@ def test_the_wrong_data_directory_retires_nothing(tmp_path: Path, state: str) ->
 
 
 @pytest.mark.parametrize("command", ["create", "rotate", "retire"])
-def test_other_key_sources_get_advice(tmp_path: Path, command: str) -> None:
+def test_key_commands_refuse_a_key_source_that_is_not_a_file(tmp_path: Path, command: str) -> None:
     environment = {"AMQBROKER_ENCRYPTION_KEYS": make_key(1).hex()}
     arguments = ["keys", command, "--data-dir", str(tmp_path)]
     result = CliRunner().invoke(cli.main, arguments, env=environment)

@@ -10,7 +10,7 @@ COLUMNS = ["name", "durable", "arguments"]
 ROWS: list[list[object]] = [["a b", True, {}], ["007\t", False, {"x-expires": 5}]]
 
 
-def test_a_table_for_people() -> None:
+def test_a_table_is_aligned_and_escapes_control_characters() -> None:
     assert format_rows(COLUMNS, ROWS, "table").splitlines() == [
         "name     durable    arguments",
         "-------  ---------  ----------------",
@@ -21,7 +21,7 @@ def test_a_table_for_people() -> None:
     assert format_rows(COLUMNS, [], "table", False) == ""
 
 
-def test_json_for_programs() -> None:
+def test_json_output_has_one_object_per_row() -> None:
     text = format_rows(COLUMNS, ROWS, "json")
     assert json.loads(text) == [
         {"name": "a b", "durable": True, "arguments": {}},
@@ -30,7 +30,7 @@ def test_json_for_programs() -> None:
     assert json.loads(format_rows(COLUMNS, [], "json")) == []
 
 
-def test_csv_and_tabs() -> None:
+def test_csv_and_tsv_output_escape_their_separators() -> None:
     assert format_rows(COLUMNS, ROWS, "csv").splitlines() == [
         "name,durable,arguments",
         "a b,true,{}",
@@ -42,7 +42,7 @@ def test_csv_and_tabs() -> None:
     ]
 
 
-def test_values_in_cells() -> None:
+def test_cells_show_none_as_empty_and_containers_as_json() -> None:
     assert [format_cell(value) for value in (None, "é", 1.5, ["a"], {"b": "é"})] == [
         "",
         "é",

@@ -7,7 +7,7 @@ import pytest
 from amqbroker.cli import rabbitmqadmin
 from amqbroker.testing import broker
 
-# What is typed, and what is said.
+# Each step's command line and expected output.
 STEPS = (
     ("declare vhost name=tool", "vhost declared"),
     ("-V tool declare exchange name=x type=topic", "exchange declared"),
@@ -47,12 +47,12 @@ def url():
         yield running.management_url.replace("guest:guest@", "")
 
 
-def test_the_broker_gives_the_program_to_those_who_download_it(url):
+def test_the_broker_serves_the_script_for_download(url):
     with urllib.request.urlopen(f"{url}/cli/rabbitmqadmin", timeout=5) as answer:
         assert answer.read().startswith(b"#!/usr/bin/env python3\n")
 
 
-def test_its_commands(url, tmp_path, capsys):
+def test_each_command_prints_the_expected_output(url, tmp_path, capsys):
     for typed, said in STEPS:
         words = typed.replace("{folder}", str(tmp_path)).split(" ")
         code = rabbitmqadmin.main(["--base-uri", url, "--config", "", *words])
@@ -62,7 +62,7 @@ def test_its_commands(url, tmp_path, capsys):
     assert (tmp_path / "m").read_bytes() == b"hello"
 
 
-def test_options_of_a_configuration_file(tmp_path):
+def test_options_are_read_from_a_configuration_file(tmp_path):
     file = tmp_path / "conf"
     file.write_text("[east]\nhostname = east\nport = 15671\nssl = True\nusername = ann\n")
     found = rabbitmqadmin.read_options(

@@ -13,14 +13,14 @@ from amqbroker.config import environment_variables
 KNOWN = Path(__file__).parent / "rabbitmq" / "known.txt"
 
 
-def test_every_command_of_rabbitmq_is_there_or_has_a_replacement() -> None:
+def test_every_rabbitmq_command_exists_or_has_a_replacement_hint() -> None:
     known = KNOWN.read_text(encoding="utf-8").split()
     there = {*rabbitmqctl.commands, *ctl.commands, *REPLACEMENTS}
     assert [name for name in known if name not in there] == []
     assert [name for name in REPLACEMENTS if name not in known] == []
 
 
-def test_what_does_the_work_of_other_commands_is_there() -> None:
+def test_replacement_hints_name_only_existing_commands_and_settings() -> None:
     settings = set(environment_variables().values())
     for name, instead in REPLACEMENTS.items():
         assert name not in ctl.commands

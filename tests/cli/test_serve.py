@@ -26,7 +26,7 @@ from amqbroker.server import startup
 
 
 class FakeServer:
-    """Stands for the server: keeps the configuration that it was started with."""
+    """Replaces the server, and records the configuration that it was started with."""
 
     def __init__(self) -> None:
         self.config = Config()
@@ -89,7 +89,7 @@ def test_options_win_over_the_environment_and_the_file(
     assert server.config.limits.heartbeat_s == 7
 
 
-def test_the_exit_code_is_the_servers(server: FakeServer) -> None:
+def test_the_servers_exit_code_is_passed_on(server: FakeServer) -> None:
     server.exit_code = 1
     assert invoke().exit_code == 1
 
@@ -102,13 +102,17 @@ def test_the_exit_code_is_the_servers(server: FakeServer) -> None:
         (PermissionError(13, "Permission denied", "/x"), "[Errno 13] Permission denied: '/x'"),
     ],
 )
-def test_a_failed_start_is_a_line_a_reason(server: FakeServer, error: Exception, line: str) -> None:
+def test_a_failed_start_prints_one_line_per_reason(
+    server: FakeServer, error: Exception, line: str
+) -> None:
     server.error = error
     result = invoke()
     assert (result.exit_code, result.stderr) == (1, f"amqbroker: {line}\n")
 
 
-def test_a_bad_configuration_is_a_line_a_mistake(server: FakeServer, tmp_path: Path) -> None:
+def test_an_invalid_configuration_prints_one_line_per_error(
+    server: FakeServer, tmp_path: Path
+) -> None:
     file = tmp_path / "a.yaml"
     file.write_text("a: 1\nlog: {level: infoo}\n")
     for args in (["check-config", str(file)], ["--config", str(file)]):
@@ -119,7 +123,7 @@ def test_a_bad_configuration_is_a_line_a_mistake(server: FakeServer, tmp_path: P
         assert second.startswith(f"amqbroker: {file}:2: log.level: expected one of ")
 
 
-def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:
+def test_an_unreadable_configuration_file_is_reported_in_one_line(tmp_path: Path) -> None:
     file = tmp_path / "a.yaml"
     missing = invoke("check-config", str(file))
     assert (missing.exit_code, missing.stderr) == (
@@ -135,7 +139,7 @@ def test_a_file_that_cannot_be_read_is_one_line(tmp_path: Path) -> None:
     )
 
 
-def test_output_that_cannot_be_written_is_one_line() -> None:
+def test_a_failure_to_write_the_output_is_reported_in_one_line() -> None:
     with open("/dev/full", "w") as full:
         result = subprocess.run(
             [sys.executable, "-m", "amqbroker", "check-config", "config/amqbroker.yaml"],
@@ -151,7 +155,7 @@ def test_output_that_cannot_be_written_is_one_line() -> None:
     )
 
 
-def test_check_config_says_ok(tmp_path: Path) -> None:
+def test_check_config_prints_ok_for_a_valid_file(tmp_path: Path) -> None:
     file = tmp_path / "a.yaml"
     file.write_text("log: {level: debug}\n")
     result = invoke("check-config", str(file))
@@ -170,7 +174,7 @@ def test_the_sample_configuration_is_valid_and_changes_nothing(
     assert from_file == server.config
 
 
-def test_variables_without_an_effect_are_named(
+def test_unknown_variables_cause_a_warning(
     server: FakeServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     file = tmp_path / "a.yaml"
@@ -209,13 +213,13 @@ def test_definitions_are_checked_with_the_configuration(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "args", [["--bind", ":1"], ["--bnd", "a"], ["--log-level", "loud"], ["nonsense"]]
 )
-def test_a_wrong_option_is_exit_code_2(server: FakeServer, args: list[str]) -> None:
+def test_an_invalid_option_exits_with_2(server: FakeServer, args: list[str]) -> None:
     result = invoke(*args)
     assert result.exit_code == 2
     assert "Error: " in result.stderr
 
 
-def test_the_data_folder_is_the_systems_if_it_is_writable(
+def test_the_system_data_directory_is_the_default_if_it_is_writable(
     server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     invoke()
@@ -225,7 +229,7 @@ def test_the_data_folder_is_the_systems_if_it_is_writable(
     assert server.config.data_dir == str(tmp_path)
 
 
-def test_a_relative_state_folder_is_ignored(
+def test_a_relative_xdg_state_home_is_ignored(
     server: FakeServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", "state")
@@ -234,10 +238,10 @@ def test_a_relative_state_folder_is_ignored(
     assert server.config.data_dir == str(tmp_path / ".local" / "state" / "amqbroker")
 
 
-def test_a_user_without_a_home_needs_a_data_folder(
+def test_a_user_without_a_home_directory_must_give_data_dir(
     server: FakeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As in a container that runs as a number which nobody has."""
+    """This happens in a container that runs with an arbitrary user id."""
     monkeypatch.delenv("XDG_STATE_HOME")
     monkeypatch.delenv("HOME", raising=False)
 
@@ -257,7 +261,7 @@ def test_a_user_without_a_home_needs_a_data_folder(
     assert invoke("--data-dir", "/o").exit_code == 0
 
 
-def test_the_module_is_the_command_and_help_does_not_import_the_broker() -> None:
+def test_python_m_prints_help_without_importing_the_broker() -> None:
     help_code = (
         "import sys, runpy\n"
         "sys.argv = ['amqbroker', '--help']\n"
@@ -274,7 +278,7 @@ def test_the_module_is_the_command_and_help_does_not_import_the_broker() -> None
 
 
 def test_a_configuration_may_come_from_a_pipe(server: FakeServer, tmp_path: Path) -> None:
-    """Which can be read once only."""
+    """A pipe can be read only once."""
     reader, writer = os.pipe()
     os.write(writer, b"log: {level: debug}")
     os.close(writer)
@@ -283,7 +287,7 @@ def test_a_configuration_may_come_from_a_pipe(server: FakeServer, tmp_path: Path
     os.close(reader)
 
 
-def test_the_version_and_the_build_are_told() -> None:
+def test_version_prints_the_release_and_whether_it_is_compiled() -> None:
     is_compiled = not errors.__file__.endswith(".py")
     first, *others = invoke("--version").output.splitlines()
     assert first == f"amqbroker {__version__} ({'compiled' if is_compiled else 'interpreted'})"
@@ -307,7 +311,9 @@ def test_tls_files_are_checked_with_the_configuration(server: FakeServer, tmp_pa
         ]
 
 
-def test_tls_addresses_are_options_too(server: FakeServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bind_tls_sets_the_tls_listeners(
+    server: FakeServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("amqbroker.server.tls.make_context", lambda tls: None)
     result = invoke("--bind-tls", "[::1]", env={"AMQBROKER_TLS_CERTIFICATE": "a.pem"})
     assert (result.exit_code, result.output) == (0, "")
@@ -319,7 +325,9 @@ def test_tls_addresses_are_options_too(server: FakeServer, monkeypatch: pytest.M
     assert "':1' is not a valid address; use the form 0.0.0.0:5671 or [::]:5671" in wrong.stderr
 
 
-def test_a_file_is_read_again_and_a_pipe_is_not(server: FakeServer, tmp_path: Path) -> None:
+def test_a_reload_rereads_the_file_and_keeps_the_options(
+    server: FakeServer, tmp_path: Path
+) -> None:
     file = tmp_path / "amqbroker.yaml"
     file.write_text("log: {level: error}")
     invoke("--config", str(file), "--bind", "127.0.0.1:1")
@@ -338,6 +346,8 @@ def test_a_file_is_read_again_and_a_pipe_is_not(server: FakeServer, tmp_path: Pa
 
 
 @pytest.mark.parametrize("args", [(), ("--config", "/dev/null")])
-def test_what_is_no_file_is_not_read_again(server: FakeServer, args: tuple[str, ...]) -> None:
+def test_a_configuration_without_a_regular_file_is_not_reread(
+    server: FakeServer, args: tuple[str, ...]
+) -> None:
     invoke(*args)
     assert server.reread is None

@@ -16,7 +16,7 @@ from tests.support.admin.ctl import invoke
 
 
 def table(running: Broker, command: str, *args: str) -> list[dict[str, object]]:
-    """A list."""
+    """Run a list command, and return its rows as parsed JSON."""
     result = invoke(running, "--json", command, *args)
     assert result.exit_code == 0, result.stderr
     found = json.loads(result.stdout)
@@ -39,7 +39,7 @@ def test_a_user_is_added_and_logs_in(running: Broker) -> None:
     assert table(running, "list_vhosts", "name", "tags")[1] == {"name": "v", "tags": ["a", "b"]}
 
 
-def test_passwords_come_from_standard_input_too(running: Broker) -> None:
+def test_passwords_can_be_piped_or_pre_hashed(running: Broker) -> None:
     assert invoke(running, "add_user", "ann", stdin="one two\n").exit_code == 0
     assert invoke(running, "authenticate_user", "ann", stdin="one two\n").exit_code == 0
     wrong = invoke(running, "authenticate_user", "ann", "one")
@@ -57,7 +57,7 @@ def test_passwords_come_from_standard_input_too(running: Broker) -> None:
     assert invoke(running, "add_user", "bob", stdin="").exit_code == 64
 
 
-def test_unknown_users_have_an_exit_code_of_their_own(running: Broker) -> None:
+def test_commands_on_an_unknown_user_exit_with_67(running: Broker) -> None:
     for command in (
         ("delete_user", "ann"),
         ("clear_password", "ann"),
@@ -74,7 +74,7 @@ def test_unknown_users_have_an_exit_code_of_their_own(running: Broker) -> None:
         ), command
 
 
-def test_limits_tags_and_topics(running: Broker) -> None:
+def test_limits_tags_and_topic_permissions_are_set_listed_and_cleared(running: Broker) -> None:
     for command in (
         ("add_user", "ann", "x"),
         ("set_user_tags", "ann", "monitoring", "policymaker"),
@@ -101,7 +101,7 @@ def test_limits_tags_and_topics(running: Broker) -> None:
     assert table(running, "list_user_limits") == []
 
 
-def test_policies_and_parameters(running: Broker) -> None:
+def test_policies_and_parameters_are_set_listed_and_cleared(running: Broker) -> None:
     policy = ("p", "^q", '{"max-length": 5}', "--priority", "2", "--apply-to", "queues")
     assert invoke(running, "set_policy", *policy).stdout == "policy 'p' set in vhost '/'\n"
     invoke(running, "set_operator_policy", "o", "^q", '{"max-length": 3}')
@@ -150,7 +150,7 @@ def test_policies_and_parameters(running: Broker) -> None:
         (("set_parameter", "nothing", "n", "1"), "component nothing not found"),
     ],
 )
-def test_wrong_values_are_64_and_named(
+def test_an_invalid_value_exits_with_64_and_is_named(
     running: Broker, command: tuple[str, ...], text: str
 ) -> None:
     result = invoke(running, *command)
@@ -158,7 +158,7 @@ def test_wrong_values_are_64_and_named(
     assert text in result.stderr
 
 
-def test_a_change_that_does_not_last_is_said_on_standard_error(tmp_path: Path) -> None:
+def test_changing_a_configured_user_prints_a_warning(tmp_path: Path) -> None:
     users = [{"name": "ann", "password": "a"}]
     with broker(data_dir=str(tmp_path / "data"), users=users) as running:
         result = invoke(running, "set_user_tags", "ann", "x")
@@ -166,7 +166,7 @@ def test_a_change_that_does_not_last_is_said_on_standard_error(tmp_path: Path) -
     assert result.stderr.startswith("amqbroker: user 'ann' is set in the configuration")
 
 
-def test_a_shell_completes_the_names_of_users(running: Broker) -> None:
+def test_shell_completion_offers_user_names(running: Broker) -> None:
     invoke(running, "add_user", "ann", "x")
     command = ctl.commands["delete_user"]
     context = click.Context(command, parent=click.Context(ctl))
@@ -175,7 +175,7 @@ def test_a_shell_completes_the_names_of_users(running: Broker) -> None:
         assert complete_user(context, command.params[0], "a") == ["ann"]
 
 
-def test_the_metadata_of_virtual_hosts(running: Broker) -> None:
+def test_vhost_metadata_is_set_and_updated(running: Broker) -> None:
     assert invoke(running, "add_vhost", "v", "--description", "d", "--tags", "a,b").exit_code == 0
     assert invoke(running, "set_vhost_tags", "v", "c", "d").stdout == (
         "tags of vhost 'v' set to ['c', 'd']\n"
@@ -201,7 +201,7 @@ def test_the_metadata_of_virtual_hosts(running: Broker) -> None:
         )
 
 
-def test_limits_of_one_user_or_of_all(running: Broker) -> None:
+def test_user_limits_are_listed_for_one_user_or_all(running: Broker) -> None:
     for name in ("ann", "bob"):
         invoke(running, "add_user", name, "x")
     invoke(running, "set_user_limits", "ann", '{"max-connections": 5}')
@@ -213,7 +213,7 @@ def test_limits_of_one_user_or_of_all(running: Broker) -> None:
     assert invoke(running, "list_user_limits", "--user", "carl").exit_code == 67
 
 
-def test_a_hash_of_a_password_is_one(running: Broker) -> None:
+def test_hash_password_prints_a_hash_that_add_user_accepts(running: Broker) -> None:
     stored = invoke(running, "hash_password", "s3cret").stdout.strip()
     assert stored.startswith("$argon2id$")
     assert invoke(running, "add_user", "ann", "--pre-hashed-password", stored).exit_code == 0
@@ -227,5 +227,5 @@ def test_an_invalid_shovel_is_refused(running: Broker) -> None:
     assert 'Unrecognised terms ["a"] in s' in result.stderr
 
 
-def test_names_with_braces_are_names(running: Broker) -> None:
+def test_braces_in_a_name_are_printed_literally(running: Broker) -> None:
     assert invoke(running, "add_user", "{tags}", "x").stdout.startswith("user '{tags}' added")

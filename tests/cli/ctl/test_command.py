@@ -4,7 +4,7 @@ from amqbroker.cli.ctl.command import COMMANDS
 from amqbroker.cli.ctl.group import ctl
 
 
-def test_each_declared_command_is_in_the_group_under_a_name_of_its_own():
+def test_every_declared_command_is_registered_under_a_unique_name():
     assert sorted(command.name for command in COMMANDS) == sorted(ctl.commands)
 
 

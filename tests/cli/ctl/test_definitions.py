@@ -12,7 +12,7 @@ from amqbroker.testing import Broker, broker
 from tests.support.admin.ctl import invoke
 
 
-def test_out_of_one_broker_and_into_another(running: Broker, tmp_path: Path) -> None:
+def test_exported_definitions_import_into_another_broker(running: Broker, tmp_path: Path) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         connection.channel().queue_declare("q", durable=True)
         connection.channel().queue_bind("q", "amq.topic", "a.#")
@@ -38,7 +38,7 @@ def test_out_of_one_broker_and_into_another(running: Broker, tmp_path: Path) -> 
         assert json.loads(again.stdout)["imported"]["users"] == 2
 
 
-def test_what_is_not_honoured_is_on_standard_error(running: Broker) -> None:
+def test_unsupported_entries_are_reported_on_stderr(running: Broker) -> None:
     document = {"queues": [{"name": "s", "arguments": {"x-queue-type": "log"}}]}
     result = invoke(running, "import_definitions", "-p", "/", stdin=json.dumps(document))
     assert (result.exit_code, result.stdout) == (0, "imported: nothing new\n")
@@ -67,7 +67,7 @@ def test_export_reports_or_omits_settings_that_rabbitmq_rejects(running: Broker)
         assert invoke(running, "export_definitions", "--for-rabbitmq", version).exit_code == 64
 
 
-def test_a_file_that_powershell_wrote(running: Broker, tmp_path: Path) -> None:
+def test_a_utf_16_file_from_powershell_is_imported(running: Broker, tmp_path: Path) -> None:
     file = tmp_path / "definitions.json"
     file.write_text('{"vhosts": [{"name": "größe"}]}\r\n', encoding="utf-16")
     for result in (
@@ -78,7 +78,9 @@ def test_a_file_that_powershell_wrote(running: Broker, tmp_path: Path) -> None:
     assert "größe" in invoke(running, "list_vhosts").stdout
 
 
-def test_mistakes_are_lines_and_65(running: Broker, tmp_path: Path) -> None:
+def test_invalid_definitions_exit_with_65_and_one_line_per_error(
+    running: Broker, tmp_path: Path
+) -> None:
     document = {"queues": [{"name": "q"}, 7]}
     result = invoke(running, "import_definitions", stdin=json.dumps(document))
     assert (result.exit_code, result.stderr) == (

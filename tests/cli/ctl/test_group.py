@@ -38,7 +38,7 @@ def invoke(*args: str) -> Result:
         (("ping", "--config", "/nonexistent"), "/nonexistent: cannot be read: No such file"),
     ],
 )
-def test_wrong_use_is_64_and_says_what_is_right(
+def test_a_usage_error_exits_with_64_and_gives_a_hint(
     tmp_path: Path, args: tuple[str, ...], text: str
 ) -> None:
     result = invoke(*args)
@@ -46,10 +46,10 @@ def test_wrong_use_is_64_and_says_what_is_right(
     assert text in result.stderr.replace("\n", " ")
 
 
-def test_an_unknown_option_is_named() -> None:
+def test_an_unknown_option_is_named_in_the_error() -> None:
     result = invoke("--colour")
     assert result.exit_code == 64
-    # What is between the two depends on click's version.
+    # The text between the two depends on click's version.
     assert "No such option" in result.stderr
     assert "--colour" in result.stderr
 
@@ -62,14 +62,14 @@ def test_an_unknown_option_is_named() -> None:
         (("import_definitions",), "standard input is closed: specify a FILE"),
     ],
 )
-def test_a_closed_standard_input_is_named(command: tuple[str, ...], text: str) -> None:
+def test_a_closed_standard_input_is_a_usage_error(command: tuple[str, ...], text: str) -> None:
     program = ["sh", "-c", 'exec "$@" <&-', "sh", sys.executable, "-m", "amqbroker", "ctl"]
     ended = subprocess.run([*program, *command], capture_output=True, text=True, check=False)
     assert ended.returncode == 64
     assert text in ended.stderr
 
 
-def test_hyphens_do_as_well(tmp_path: Path) -> None:
+def test_command_names_may_use_hyphens(tmp_path: Path) -> None:
     assert "list_queues" in invoke("list_queues", "--help").output
     assert invoke("list-queues", "--help").exit_code == 0
     result = invoke("list-queues", "--data-dir", str(tmp_path))
@@ -79,7 +79,7 @@ def test_hyphens_do_as_well(tmp_path: Path) -> None:
     )
 
 
-def test_help_has_a_command_too() -> None:
+def test_the_help_command_equals_the_help_option() -> None:
     assert invoke("help", "list_queues").output == invoke("list_queues", "--help").output
     assert invoke("help").output == invoke("--help").output
     assert invoke("help", "nonsense").exit_code == 64
@@ -87,7 +87,7 @@ def test_help_has_a_command_too() -> None:
 
 
 @pytest.mark.parametrize("command", ["status", "backup"])
-def test_what_is_there_without_ctl_has_the_same_exit_codes(command: str) -> None:
+def test_top_level_status_and_backup_use_the_exit_codes_of_ctl(command: str) -> None:
     for args in (("--nonsense",), ("--config", "/nonexistent", *["copy"][: command == "backup"])):
         assert CliRunner().invoke(cli.main, [command, *args]).exit_code == 64
 
@@ -115,7 +115,9 @@ def test_no_error_shows_a_password(args: tuple[str, ...]) -> None:
         "users: [",
     ],
 )
-def test_a_mistake_in_the_configuration_hides_no_broker(tmp_path: Path, mistake: str) -> None:
+def test_ctl_finds_the_data_directory_despite_configuration_errors(
+    tmp_path: Path, mistake: str
+) -> None:
     file = tmp_path / "amqbroker.yaml"
     file.write_text(f"data_dir: {tmp_path}\n{mistake}\n")
     result = invoke("--config", str(file), "ping")
@@ -125,14 +127,13 @@ def test_a_mistake_in_the_configuration_hides_no_broker(tmp_path: Path, mistake:
     )
 
 
-def test_every_command_takes_the_options_of_all() -> None:
-    """As rabbitmqctl's do."""
+def test_every_command_accepts_the_common_options() -> None:
     for name, command in ctl.commands.items():
         options = {each for parameter in command.params for each in parameter.opts}
         assert {"--formatter", "--silent", "--quiet", "--timeout", "--data-dir"} <= options, name
 
 
-def test_a_node_and_a_virtual_host_may_stand_anywhere(running: Broker) -> None:
+def test_node_and_vhost_options_may_precede_or_follow_the_command(running: Broker) -> None:
     of_folder = ("--data-dir", running.config.data_dir, "-q")
     assert invoke(*of_folder, "add_vhost", "app").exit_code == 0
     assert invoke(*of_folder, "set_permissions", "-p", "app", "guest", "a", "b", "c").exit_code == 0
@@ -147,14 +148,14 @@ def test_a_node_and_a_virtual_host_may_stand_anywhere(running: Broker) -> None:
         assert invoke(*of_folder, *args).exit_code == 0
 
 
-def test_every_command_says_what_it_does() -> None:
+def test_every_command_has_help_text() -> None:
     for name, command in ctl.commands.items():
         assert command.help, name
         assert "-" not in name
 
 
 def test_no_argument_has_the_name_of_an_option() -> None:
-    """One of them would get the value of the other."""
+    """Click would pass the value of one to the other."""
     for name, command in ctl.commands.items():
         names = [parameter.name for parameter in command.params]
         assert len(set(names)) == len(names), name

@@ -18,7 +18,7 @@ def invoke(folder: str, *args: str) -> Result:
     return CliRunner().invoke(cli.main, ["ctl", "--data-dir", folder, *args])
 
 
-def test_a_start_is_waited_for(tmp_path: Path) -> None:
+def test_await_startup_waits_for_the_broker_or_times_out(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     late = invoke(folder, "await_startup", "--timeout", "0.1")
     assert late.exit_code == 75
@@ -35,7 +35,7 @@ def test_a_start_is_waited_for(tmp_path: Path) -> None:
     assert invoke(folder, "check_running").exit_code == 69
 
 
-def test_what_is_no_list_may_be_json_too(running: Broker) -> None:
+def test_a_plain_message_can_be_formatted_as_json(running: Broker) -> None:
     folder = running.config.data_dir
     result = invoke(folder, "check_running", "--formatter", "json")
     assert json.loads(result.stdout) == {"message": "the broker is running"}
@@ -43,7 +43,7 @@ def test_what_is_no_list_may_be_json_too(running: Broker) -> None:
     assert invoke(folder, "--json", "check_running", "-q").stdout == ""
 
 
-def test_listeners(running: Broker) -> None:
+def test_listeners_are_listed_and_checked_by_port(running: Broker) -> None:
     folder = running.config.data_dir
     listed = invoke(folder, "listeners", "--json")
     assert json.loads(listed.stdout) == [
@@ -60,7 +60,7 @@ def test_listeners(running: Broker) -> None:
     assert f"{running.host}:{running.port} (amqp)" in invoke(folder, "status").stdout
 
 
-def test_alarms(tmp_path: Path) -> None:
+def test_check_local_alarms_fails_during_an_alarm(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     with broker(data_dir=folder):
         assert invoke(folder, "check_local_alarms").stdout == "no alarm\n"
@@ -72,7 +72,7 @@ def test_alarms(tmp_path: Path) -> None:
         assert low.stderr.endswith(": publishers are blocked\n")
 
 
-def test_a_report_has_everything_but_passwords(tmp_path: Path) -> None:
+def test_the_report_includes_every_listing_but_no_passwords(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     everything = {"configure": ".*", "write": ".*", "read": ".*"}
     user = {"name": "ann", "password": "s3cret", "permissions": {"/": everything}}
@@ -98,7 +98,7 @@ def test_a_report_has_everything_but_passwords(tmp_path: Path) -> None:
     assert "s3cret" not in json.dumps(document)
 
 
-def test_a_broker_is_stopped(tmp_path: Path) -> None:
+def test_shutdown_stops_the_broker_with_or_without_waiting(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     with broker(data_dir=folder):
         assert invoke(folder, "shutdown").stdout == "the broker has stopped\n"

@@ -20,7 +20,7 @@ def running(running):
     return running
 
 
-def test_a_queue_shows_where_its_messages_went(running):
+def test_the_ledger_of_a_queue_shows_entered_held_and_removed_messages(running):
     lines = [line.split()[:3] for line in invoke(running, "ledger", "q").output.splitlines()]
     assert lines[-3:] == [["in", "entered", "3"], ["held", "held", "1"], ["out", "overflow", "2"]]
     assert json.loads(invoke(running, "ledger", "q", "--json").stdout)["removed"] == {"overflow": 2}

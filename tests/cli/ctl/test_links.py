@@ -17,7 +17,7 @@ def test_a_federation_link_is_listed_restarted_and_paused(linked):
     wait_until(lambda: "paused" in invoke(linked, "federation_status").stdout, "the link pauses")
 
 
-def test_unknown_names_are_errors(linked):
+def test_an_unknown_link_or_vhost_exits_with_69(linked):
     for command, text in (
         (("restart_shovel", "other"), "no shovel 'other' in vhost '/'"),
         (("restart_federation_link", "0"), "no federation link with the id '0'"),

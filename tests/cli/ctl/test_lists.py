@@ -25,7 +25,7 @@ def running(tmp_path: Path) -> Iterator[Broker]:
         yield amqp
 
 
-def test_columns_of_ones_choice(running: Broker) -> None:
+def test_list_commands_print_the_selected_columns_in_each_format(running: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q", durable=True)
@@ -56,8 +56,8 @@ def test_columns_of_ones_choice(running: Broker) -> None:
         assert invoke(running, "list_bindings", "--formatter", "tsv", "-s", "routing_key").stdout
 
 
-def test_all_queues_are_on_this_node(running: Broker) -> None:
-    """rabbitmqctl's scripts may ask for those of some nodes only."""
+def test_list_queues_accepts_online_local_and_offline(running: Broker) -> None:
+    """Scripts written for rabbitmqctl use these filters."""
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         connection.channel().queue_declare("q")
     for nodes in (["--online"], ["--local"], ["--online", "--offline"], ["--local", "--offline"]):
@@ -66,7 +66,7 @@ def test_all_queues_are_on_this_node(running: Broker) -> None:
     assert invoke(running, "list_queues", "nam", "--offline").exit_code == 64
 
 
-def test_a_mistake_is_named(running: Broker) -> None:
+def test_an_unknown_column_or_vhost_is_reported(running: Broker) -> None:
     result = invoke(running, "list_queues", "nam")
     assert result.exit_code == 64
     assert result.stderr.startswith("amqbroker: queues have no column 'nam' (did you mean name?)")
@@ -77,7 +77,7 @@ def test_a_mistake_is_named(running: Broker) -> None:
     )
 
 
-def test_a_shell_completes_the_names_of_queues(running: Broker) -> None:
+def test_shell_completion_offers_queue_vhost_and_user_names(running: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         for name in ("orders", "invoices", "orders.dead"):
             connection.channel().queue_declare(name)
@@ -92,12 +92,12 @@ def test_a_shell_completes_the_names_of_queues(running: Broker) -> None:
     "words",
     ["--data-dir /nowhere purge_queue q", "--config /nowhere purge_queue q", "stop_app q"],
 )
-def test_nothing_to_complete_is_no_mistake(words: str) -> None:
+def test_shell_completion_is_silent_without_a_broker(words: str) -> None:
     assert completed(words) == []
 
 
 def completed(words: str) -> list[str]:
-    """What bash is told about the last word behind `amqbroker ctl`."""
+    """Return bash's completions for the last word of an `amqbroker ctl` command line."""
     variables = {
         "_AMQBROKER_COMPLETE": "bash_complete",
         "COMP_WORDS": f"amqbroker ctl {words}",
@@ -108,7 +108,9 @@ def completed(words: str) -> list[str]:
     return [line.removeprefix("plain,") for line in result.stdout.split()]
 
 
-def test_a_character_that_the_terminal_does_not_have_is_a_question_mark(running: Broker) -> None:
+def test_a_character_that_stdout_cannot_encode_is_printed_as_a_question_mark(
+    running: Broker,
+) -> None:
     assert invoke(running, "add_vhost", "\u65e5\xf6").exit_code == 0
     command = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", running.config.data_dir]
     environment = {**os.environ, "PYTHONIOENCODING": "latin-1"}

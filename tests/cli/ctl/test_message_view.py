@@ -58,6 +58,6 @@ def test_bodies_are_escaped_and_truncated(running: Broker, channel) -> None:
     assert "5,000 bytes, first 100 shown" in output
 
 
-def test_an_empty_queue_says_so(running: Broker, channel) -> None:
+def test_peeking_an_empty_queue_prints_no_messages_on_stderr(running: Broker, channel) -> None:
     result = invoke(running, "peek", "q")
     assert (result.stdout, result.stderr) == ("", "no messages\n")

@@ -28,7 +28,7 @@ def messages(running: Broker, command: str, *args: str) -> list[dict[str, object
     return found
 
 
-def test_publish_peek_and_get(running: Broker, tmp_path: Path) -> None:
+def test_published_messages_are_shown_by_peek_and_get(running: Broker, tmp_path: Path) -> None:
     assert invoke(running, "publish", "q", "one", "--persistent", "--confirm").stdout == (
         "published and confirmed\n"
     )
@@ -54,7 +54,7 @@ def test_publish_peek_and_get(running: Broker, tmp_path: Path) -> None:
     assert messages(running, "peek") == []
 
 
-def test_a_message_that_nobody_gets_is_an_error(running: Broker) -> None:
+def test_an_unroutable_or_invalid_publish_fails(running: Broker) -> None:
     result = invoke(running, "publish", "nothing", "m")
     assert result.exit_code == 69
     assert result.stderr == "amqbroker: the message was unroutable and has been dropped\n"
@@ -69,7 +69,7 @@ def test_a_message_that_nobody_gets_is_an_error(running: Broker) -> None:
     )
 
 
-def test_a_number_of_very_many_digits_is_refused(running: Broker) -> None:
+def test_a_timestamp_with_thousands_of_digits_is_refused(running: Broker) -> None:
     result = invoke(running, "publish", "q", "m", "--property", "timestamp=" + "9" * 5000)
     assert result.exit_code == 64
     assert "the property timestamp must be an integer from 0 to" in result.stderr

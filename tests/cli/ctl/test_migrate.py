@@ -93,7 +93,9 @@ def link_states(node, command):
     ]
 
 
-def test_definitions_and_messages_arrive_with_their_addresses(running, source, channel):
+def test_migration_copies_definitions_and_keeps_exchanges_and_routing_keys(
+    running, source, channel
+):
     names = ["a", "b", "c" * 255]
     for name, queue_type in zip(names, ("quorum", "classic", "quorum"), strict=True):
         fill(channel, name, arguments={"x-queue-type": queue_type})
@@ -118,7 +120,7 @@ def test_a_dry_run_changes_nothing(running, source, channel):
     assert (running.queues(), source.queues()) == ({}, {"q": 3, "temporary": 3})
 
 
-def test_messages_that_are_left_fail_the_command_until_it_is_repeated(running, source, channel):
+def test_remaining_messages_fail_the_migration_and_a_rerun_moves_them(running, source, channel):
     fill(channel, "held")
     fill(channel, "expiring", arguments={"x-expires": 600_000})
     held = channel.basic_get("held")[0]
@@ -132,7 +134,7 @@ def test_messages_that_are_left_fail_the_command_until_it_is_repeated(running, s
     assert running.queues() == {"held": 3, "expiring": 3}
 
 
-def test_a_failing_shovel_makes_way_for_other_queues(running, source, channel):
+def test_a_failing_shovel_does_not_block_other_queues(running, source, channel):
     for name in "ab":
         fill(channel, name)
     channel.basic_qos(prefetch_count=1)
@@ -188,7 +190,7 @@ def test_shovels_of_a_killed_run_are_repaired_or_deleted(running, source, channe
     assert (running.queues()["q"], parameters(running)) == (3, [])
 
 
-def test_links_of_the_source_arrive_paused(running, source):
+def test_links_of_the_source_are_imported_paused(running, source):
     value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": source.url, "dest-queue": "b"}
     invoke(source, "set_parameter", "shovel", "theirs", json.dumps(value))
     assert migrate(running, source)[0].exit_code == 0
@@ -285,7 +287,7 @@ def test_a_growing_stream_is_copied_past_its_initial_end(running, source, channe
     assert [int(each.body) for each in running.messages("events")] == list(range(total))
 
 
-def test_follow_leaves_a_queue_to_its_consumers_until_they_switch(
+def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
     running, source, channel, monkeypatch
 ):
     fill(channel, "consumed")
@@ -330,7 +332,9 @@ def test_an_auto_delete_queue_is_not_imported(running, source, channel):
     assert "queue 'subscriber'" in result.stderr
 
 
-def test_interruptions_stop_before_the_delivery_limit(running, source, channel, monkeypatch):
+def test_migration_stops_before_reconnects_exceed_the_delivery_limit(
+    running, source, channel, monkeypatch
+):
     fill(channel, "q", 0, arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
     channel.connection.close()
     closed = []

@@ -15,7 +15,7 @@ DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 @pytest.fixture
 def running(running: Broker) -> Broker:
-    """With two queues, and messages that died in both."""
+    """A broker whose queue `dead` holds dead letters from `first` and `second`."""
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("dead")
@@ -32,7 +32,7 @@ def count(running: Broker, queue: str) -> int:
     return next(int(each["messages"]) for each in found if each["name"] == queue)
 
 
-def test_dead_letters_go_back(running: Broker) -> None:
+def test_move_messages_back_returns_dead_letters_to_their_queues(running: Broker) -> None:
     select = ["--header", "tenant=a", "--died-in", "first", "--reason", "expired"]
     done = invoke(running, "move_messages", "dead", "--back", *select, "--routing-key", "first")
     assert done.stdout == "1 message moved\n", done.stderr
@@ -64,7 +64,9 @@ def test_a_move_in_the_background_is_listed_and_cancelled(running: Broker) -> No
 
 
 @pytest.mark.parametrize("arguments", [["dead"], ["dead", "first", "--back"]])
-def test_one_target_must_be_named(running: Broker, arguments: list[str]) -> None:
+def test_move_messages_needs_either_a_destination_or_back(
+    running: Broker, arguments: list[str]
+) -> None:
     refused = invoke(running, "move_messages", *arguments)
     assert refused.exit_code == 64
     assert "either a DESTINATION or --back" in refused.stderr

@@ -38,7 +38,7 @@ def invoke(folder: object, *args: str) -> Result:
         ),
     ],
 )
-def test_limits(
+def test_memory_and_disk_limits_raise_and_clear_alarms(
     running: Broker, tight: tuple[str, ...], loose: tuple[str, ...], reason: str
 ) -> None:
     folder = running.config.data_dir
@@ -52,13 +52,13 @@ def test_limits(
     assert invoke(folder, "check_local_alarms").exit_code == 0
 
 
-def test_a_limit_that_is_none(running: Broker) -> None:
+def test_an_invalid_disk_limit_exits_with_64(running: Broker) -> None:
     for args in (("much",), ("absolute", "1GB"), ("1GB", "2GB", "3GB"), ()):
         wrong = invoke(running.config.data_dir, "set_disk_free_limit", *args)
         assert wrong.exit_code == 64, args
 
 
-def test_a_broker_is_stopped_and_started_in_its_process(tmp_path: Path) -> None:
+def test_stop_app_and_start_app_stop_and_restart_the_broker(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     with broker_process(folder, listeners=[f"127.0.0.1:{free_port()}"]) as process:
         assert invoke(folder, "stop_app").exit_code == 0

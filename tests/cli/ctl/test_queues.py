@@ -19,7 +19,7 @@ def running(running: Broker) -> Broker:
     return running
 
 
-def test_a_queue_in_use_is_paused_and_changed(running: Broker) -> None:
+def test_a_queue_is_paused_changed_and_resumed(running: Broker) -> None:
     def listed() -> list[object]:
         columns = ("list_queues", "state", "arguments", "--json")
         (row,) = json.loads(invoke(running, *columns).stdout)
@@ -48,7 +48,7 @@ def test_cluster_status_says_that_a_single_broker_is_in_no_cluster(running: Brok
     assert json.loads(invoke(running, "cluster_status", "--json").stdout) == []
 
 
-def test_purge_and_delete(running: Broker) -> None:
+def test_purge_and_delete_report_their_message_counts(running: Broker) -> None:
     invoke(running, "publish", "q", "m")
     refusal = invoke(running, "delete_queue", "q", "--if-empty")
     assert refusal.exit_code == 69
@@ -60,7 +60,7 @@ def test_purge_and_delete(running: Broker) -> None:
     assert invoke(running, "purge_queue", "q").exit_code == 69
 
 
-def test_connections_are_closed(running: Broker) -> None:
+def test_close_commands_disconnect_clients_with_a_reason(running: Broker) -> None:
     first = pika.BlockingConnection(pika.URLParameters(running.url))
     pid = invoke(running, "list_connections", "-s", "pid").stdout.strip()
     assert invoke(running, "close_connection", pid, "because").stdout == "connection closed\n"

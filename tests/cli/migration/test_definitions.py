@@ -4,7 +4,7 @@ from amqbroker.cli.migration.definitions import select_definitions, with_actual_
 from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 
-def test_one_virtual_host_brings_only_its_users():
+def test_selecting_one_virtual_host_copies_only_its_users():
     document = {
         "rabbit_version": "4.2.5",
         "vhosts": [{"name": "a"}, {"name": "b"}],

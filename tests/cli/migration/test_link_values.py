@@ -1,4 +1,4 @@
-"""The settings of a link that mean something else in the other broker."""
+"""Link settings that must be rewritten when a link moves to another broker."""
 
 import pytest
 
@@ -31,6 +31,6 @@ def test_remote_addresses_contain_no_credentials():
     assert remote_addresses(links) == ["east:5671"]
 
 
-def test_only_a_shovel_from_a_stream_has_a_start():
+def test_only_a_stream_shovel_has_a_start_offset():
     assert stream_start({"value": {"src-consumer-args": {"x-stream-offset": 0}}}) == 0
     assert stream_start({"value": {"src-queue": "q"}}) is None

@@ -50,7 +50,7 @@ def plan(
         ({"policy": {"max-length-bytes": 60}, "here": 2}, "length limit", True),
     ],
 )
-def test_queues_that_are_not_moved(options, reason, is_forcible):
+def test_an_unmovable_queue_has_a_reason_and_may_be_forcible(options, reason, is_forcible):
     assert reason in plan(**options).obstacle(KEY)
     assert (plan(**options, force=True).obstacle(KEY) == "") == is_forcible
 
@@ -66,11 +66,11 @@ def test_queues_that_are_not_moved(options, reason, is_forcible):
     ],
     ids=["within the limit", "rejects instead of dropping", "external user", "PCRE only"],
 )
-def test_queues_that_are_moved(options):
+def test_a_movable_queue_has_no_obstacle(options):
     assert plan(**options).obstacle(KEY) == ""
 
 
-def test_warnings():
+def test_the_plan_warns_about_exclusive_queues_limits_ttls_and_streams():
     assert plan().warnings() == []
     [exclusive] = plan(QueueState(is_exclusive=True)).warnings()
     assert "subscribers miss messages" in exclusive

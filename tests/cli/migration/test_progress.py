@@ -17,7 +17,7 @@ def queue(name="orders", **fields):
     return QueueProgress(QueueKey("/", name), source, moved=1000, has_shovel=True, **fields)
 
 
-def test_a_terminal_gets_bars_that_replace_each_other():
+def test_progress_bars_are_redrawn_in_place_on_a_terminal():
     output = Terminal()
     display = ProgressDisplay(output)
     display.show([queue()], 0, 4000, 10.0)

@@ -35,7 +35,7 @@ def outcome(seen, moved, source, *destinations, was_interrupted=True):
         (QueueState(arguments=TTL), (0, 1)),
     ],
 )
-def test_messages_that_vanish_at_the_source_need_an_explanation(source, expected):
+def test_messages_that_vanish_at_the_source_count_as_lost_or_unverified(source, expected):
     assert outcome(5, 3, source, here(), here(3, held=3)) == expected
 
 
@@ -73,12 +73,12 @@ def test_a_consumer_that_is_reported_late_turns_a_recent_drop_into_a_loss(delay_
 
 
 @pytest.mark.parametrize(("recovered", "lost"), [(5, 0), (1, 4)])
-def test_after_a_restart_the_ledger_counts_instead_of_the_shovel(recovered, lost):
+def test_after_a_restart_losses_are_counted_from_the_ledger(recovered, lost):
     restarted = here(since=2, at_start=recovered, held=recovered)
     assert outcome(5, 3, QueueState(), here(), here(3, held=3), restarted) == (lost, 0)
 
 
-def test_drops_while_the_command_was_dead_are_judged_by_the_next_run():
+def test_drops_between_two_runs_are_counted_by_the_second():
     account = Account({}, here().ledger)
     account.update(0, QueueState(consumers=1), here(3, held=1, removed={"expired": 2}), 0)
     assert account.losses.total() == 2
@@ -93,7 +93,7 @@ def test_drops_while_the_command_was_dead_are_judged_by_the_next_run():
         (QueueState(messages=1, arguments=TTL), (2, 0)),
     ],
 )
-def test_without_a_ledger_the_length_is_compared(after, expected):
+def test_without_a_ledger_losses_are_inferred_from_the_queue_length(after, expected):
     assert outcome(3, 3, QueueState(), QueueState(), after) == expected
 
 

@@ -52,7 +52,7 @@ def server(*responses, tls=None):
         "http://a:1/s3cret@h",
     ],
 )
-def test_a_malformed_url_is_not_quoted(text):
+def test_a_malformed_url_is_refused_without_revealing_its_password(text):
     with pytest.raises(BrokerError, match="URL must have the form") as raised:
         split_url(text, ("http", "https"), "URL")
     assert "s3cret" not in str(raised.value)
@@ -93,7 +93,7 @@ def test_a_queue_that_is_down_is_not_empty(totals):
         ("amqp://other@h?password_file=/f", "amqp://other@h?password_file=/f"),
     ],
 )
-def test_the_amqp_uri_borrows_missing_credentials(given, expected):
+def test_the_amqp_uri_inherits_missing_credentials_from_the_http_url(given, expected):
     source = RabbitMQ(urlsplit("http://admin@127.0.0.1"), "p/")
     assert source.amqp_url(urlsplit(given)).geturl() == expected
 

@@ -20,7 +20,7 @@ from tests.support.process import broker_process
         (("set_disk_free_limit", "1", "2"), 64, "expected a size, or 'mem_relative'"),
     ],
 )
-def test_what_is_no_limit(
+def test_an_invalid_memory_or_disk_limit_is_refused(
     running: Broker, args: tuple[str, ...], exit_code: int, text: str
 ) -> None:
     wrong = invoke(running, *args)

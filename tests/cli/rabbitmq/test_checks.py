@@ -8,7 +8,7 @@ from amqbroker.testing import Broker, broker
 from tests.support.admin.rabbitmqctl import invoke
 
 
-def test_listeners(running: Broker) -> None:
+def test_listener_checks_pass_until_the_node_is_drained(running: Broker) -> None:
     port = str(running.port)
     assert invoke(running, "-q", "check_port_listener", port).stdout == (
         f"A listener for port {port} is running on node rabbit@localhost.\n"
@@ -24,7 +24,7 @@ def test_listeners(running: Broker) -> None:
     assert closed.stderr.endswith(line)
 
 
-def test_listeners_of_the_http_api(tmp_path: Path) -> None:
+def test_listeners_include_the_http_and_metrics_ports(tmp_path: Path) -> None:
     pages = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
     with broker(data_dir=str(tmp_path), management=pages) as running:
         shown = invoke(running, "-q", "listeners").stdout
@@ -33,7 +33,7 @@ def test_listeners_of_the_http_api(tmp_path: Path) -> None:
         assert invoke(running, "status").exit_code == 0
 
 
-def test_alarms(tmp_path: Path) -> None:
+def test_alarm_checks_fail_during_a_disk_alarm(tmp_path: Path) -> None:
     with broker(data_dir=str(tmp_path), disk={"free_limit": 100.0}) as running:
         result = invoke(running, "-q", "check_alarms")
         while result.exit_code == 0:

@@ -20,7 +20,7 @@ from tests.support.admin.rabbitmqctl import invoke
         'rabbit_auth_backend_internal:check_user_login(<<"guest">>, [{password, <<"%s">>}]).',
     ],
 )
-def test_a_password_is_checked(running: Broker, expression: str) -> None:
+def test_eval_of_a_login_check_verifies_the_password(running: Broker, expression: str) -> None:
     right = invoke(running, "eval", expression % "guest")
     assert (right.exit_code, right.stdout) == (0, '{ok,{user,<<"guest">>,[],[]}}\n')
     wrong = invoke(running, "eval", expression % 'no"t')
@@ -29,7 +29,7 @@ def test_a_password_is_checked(running: Broker, expression: str) -> None:
     assert "invalid credentials" in wrong.stdout
 
 
-def test_there_is_no_erlang(running: Broker) -> None:
+def test_an_arbitrary_erlang_expression_is_refused(running: Broker) -> None:
     result = invoke(running, "eval", "1 + 1.")
     assert (result.exit_code, result.stderr) == (
         69,
@@ -37,7 +37,7 @@ def test_there_is_no_erlang(running: Broker) -> None:
     )
 
 
-def test_alarms_are_raised_and_cleared_one_by_one() -> None:
+def test_eval_raises_and_clears_each_alarm_separately() -> None:
     raising = "rabbit_alarm:set_alarm({{resource_limit, %s, node()}, []})."
     clearing = "rabbit_alarm:clear_alarm({resource_limit, %s, node()})."
     with broker() as own, ControlClient(Path(own.config.data_dir)) as control:
@@ -55,7 +55,7 @@ def test_alarms_are_raised_and_cleared_one_by_one() -> None:
         assert refusal["text"] == "unknown resource 'luck': use memory or disk"
 
 
-def test_new_connections_get_another_channel_limit() -> None:
+def test_eval_sets_channel_max_for_new_connections() -> None:
     expression = "application:set_env(rabbit, channel_max, %d)."
     with broker() as own:
         assert invoke(own, "eval", expression % 2).stdout == "ok\n"

@@ -15,12 +15,12 @@ KINDS = {
 }
 
 
-def test_what_is_counted_is_shown() -> None:
+def test_no_untracked_column_shadows_a_real_one() -> None:
     for name, columns in UNTRACKED_COLUMNS.items():
         assert not set(columns) & set(KINDS[name].columns), name
 
 
-def test_what_is_not_counted_is_empty(running: Broker) -> None:
+def test_an_untracked_column_is_printed_empty(running: Broker) -> None:
     assert invoke(running, "list_vhosts", "cluster_state", "name", "-q").stdout == (
         "cluster_state\tname\n\t/\n"
     )
@@ -29,7 +29,7 @@ def test_what_is_not_counted_is_empty(running: Broker) -> None:
     assert json.loads(listed) == [{"name": "/", "cluster_state": ""}]
 
 
-def test_limits_of_a_virtual_host_are_shown_together(running: Broker) -> None:
+def test_list_vhost_limits_always_shows_both_limits(running: Broker) -> None:
     """Ansible sets both and compares both."""
     assert invoke(running, "set_vhost_limits", '{"max-queues": 5}').exit_code == 0
     assert json.loads(invoke(running, "-q", "list_vhost_limits").stdout) == {

@@ -9,16 +9,16 @@ from pathlib import Path
 from amqbroker.testing import Broker
 from tests.support.admin.rabbitmqctl import invoke
 
-# What RabbitMQ 3.10 has and this broker has too.
+# The status fields of RabbitMQ 3.10 that amqbroker also has.
 STATUS = """active_plugins alarms data_directory disk_free disk_free_limit enabled_plugin_file
     is_under_maintenance listeners memory pid product_name product_version rabbitmq_version totals
     uptime vm_memory_high_watermark_limit"""
 
 
-def test_status(running: Broker) -> None:
+def test_status_has_rabbitmqs_text_and_json_fields(running: Broker) -> None:
     text = invoke(running, "status").stdout
     assert text.startswith("Status of node rabbit@localhost ...\nRuntime\n\nOS PID: ")
-    # As Ansible and Puppet look for it.
+    # Ansible and Puppet search for the version with these patterns.
     for pattern in (r"RabbitMQ version: (?P<version>.*)", r"RabbitMQ.*?([\d\.]+)"):
         found = re.search(pattern, text)
         assert found is not None
@@ -30,7 +30,7 @@ def test_status(running: Broker) -> None:
     assert [each["port"] for each in value["listeners"]] == [running.port]
 
 
-def test_cluster_status(running: Broker) -> None:
+def test_cluster_status_lists_a_single_broker_as_the_running_node(running: Broker) -> None:
     text = invoke(running, "-q", "cluster_status").stdout
     assert "Cluster name: amqbroker\n" in text
     assert "Running Nodes\n\nrabbit@localhost\n" in text
@@ -45,12 +45,12 @@ def test_environment_has_no_passwords(running: Broker) -> None:
     assert value["amqbroker"]["first_start"]["password"] == "***"
 
 
-def test_the_versions_are_those_that_clients_are_told(running: Broker) -> None:
+def test_version_commands_print_the_advertised_rabbitmq_version(running: Broker) -> None:
     assert invoke(running, "version").stdout == "3.13.7\n"
     assert invoke(running, "-q", "server_version").stdout == "3.13.7\n"
 
 
-def test_a_start_and_an_end_are_waited_for(running: Broker, tmp_path: Path) -> None:
+def test_wait_commands_succeed_or_time_out_with_75(running: Broker, tmp_path: Path) -> None:
     for command in (("await_startup",), ("wait", "/run/pid"), ("await_online_nodes", "1")):
         assert invoke(running, *command).exit_code == 0
         assert invoke(str(tmp_path), "-t", "0.01", *command).exit_code == 75
@@ -59,6 +59,6 @@ def test_a_start_and_an_end_are_waited_for(running: Broker, tmp_path: Path) -> N
     assert invoke(running, "-q", "ping").exit_code == 69
 
 
-def test_an_unknown_feature_flag(running: Broker) -> None:
+def test_enabling_an_unknown_feature_flag_fails(running: Broker) -> None:
     assert "quorum_queue\tenabled\n" in invoke(running, "-q", "list_feature_flags").stdout
     assert invoke(running, "enable_feature_flag", "nonsense").exit_code != 0

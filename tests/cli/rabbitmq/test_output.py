@@ -39,17 +39,17 @@ ROWS = Rows(["name", "arguments", "tags", "limits"], [["q", ARGUMENTS, ["a", "b"
         ),
     ],
 )
-def test_a_row(form: str, text: str) -> None:
+def test_a_row_is_formatted_as_in_rabbitmq(form: str, text: str) -> None:
     assert rows_text(ROWS, form, has_headers=True) == text
 
 
-def test_an_empty_list_is_an_empty_line_or_nothing() -> None:
+def test_an_empty_listing_is_formatted_as_in_rabbitmq() -> None:
     for form in FORMATS:
         once = rows_text(Rows(["name"], []), form, has_headers=True)
         streamed = rows_text(Rows(["name"], [], streamed=True), form, has_headers=True)
         assert (once, streamed) == (("[]", "[\n]") if form == "json" else ("", None))
 
 
-def test_a_table_for_people_is_that_of_ctl() -> None:
+def test_pretty_table_uses_the_layout_of_ctl() -> None:
     text = rows_text(Rows(["name", "n"], [["q", 1]]), "pretty_table", has_headers=True)
     assert text == "name    n\n------  ---\nq       1"

@@ -16,7 +16,7 @@ def explicit(running: Broker | str) -> list[str]:
     return invoke(running, "-q", "list", "-E", "-m").stdout.split()
 
 
-def test_what_was_enabled_is_kept(tmp_path: Path) -> None:
+def test_enabled_plugins_persist_across_restarts(tmp_path: Path) -> None:
     folder = str(tmp_path / "data")
     with broker(data_dir=folder) as running:
         assert explicit(running) == []
@@ -31,7 +31,7 @@ def test_what_was_enabled_is_kept(tmp_path: Path) -> None:
         assert status["active_plugins"] == [HASH]
 
 
-def test_a_broker_that_never_ran_has_all_that_is_built_in(tmp_path: Path) -> None:
+def test_built_in_plugins_are_enabled_without_a_data_directory(tmp_path: Path) -> None:
     folder = tmp_path / "none"
     assert invoke(str(folder), "enable", "--offline", HASH).exit_code == 0
     assert not folder.exists()
@@ -39,7 +39,7 @@ def test_a_broker_that_never_ran_has_all_that_is_built_in(tmp_path: Path) -> Non
     assert invoke(str(folder), "is_enabled", HASH).exit_code == 0
 
 
-def test_a_file_that_cannot_be_written_is_named(running: Broker) -> None:
+def test_an_unwritable_enabled_plugins_file_is_reported(running: Broker) -> None:
     file = Path(running.config.data_dir) / "enabled_plugins"
     file.mkdir()
     result = invoke(running, "-q", "enable", HASH)
@@ -49,7 +49,7 @@ def test_a_file_that_cannot_be_written_is_named(running: Broker) -> None:
     )
 
 
-def test_others_are_not_found(running: Broker) -> None:
+def test_an_unsupported_plugin_cannot_be_enabled(running: Broker) -> None:
     result = invoke(running, "-q", "enable", "rabbitmq_mqtt")
     assert (result.exit_code, result.stderr) == (
         70,
@@ -59,7 +59,7 @@ def test_others_are_not_found(running: Broker) -> None:
     assert invoke(running, "is_enabled", "rabbitmq_mqtt").exit_code == 69
 
 
-def test_the_list_for_people(running: Broker) -> None:
+def test_the_plugin_list_marks_explicit_and_implicit_plugins(running: Broker) -> None:
     invoke(running, "enable", HASH)
     lines = invoke(running, "list", "exchange").stdout.splitlines()
     assert f"[E*] {HASH}" in lines[4]

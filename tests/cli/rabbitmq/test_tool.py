@@ -20,7 +20,7 @@ FOLDER = Path(__file__).parent
 
 
 class Step:
-    """A command, and what RabbitMQ's tool of that name printed."""
+    """A command, with the output and exit code of RabbitMQ's own tool."""
 
     def __init__(self, command: str) -> None:
         self.command = command
@@ -29,7 +29,7 @@ class Step:
 
 
 def recorded() -> Iterator[Step]:
-    """What `python -m interop.rabbitmqctl.record` wrote."""
+    """Yield the steps that `python -m interop.rabbitmqctl.record` recorded."""
     step = Step("")
     for line in (FOLDER / "recorded.txt").read_text(encoding="utf-8").splitlines(keepends=True):
         if line.startswith("$ "):
@@ -42,19 +42,21 @@ def recorded() -> Iterator[Step]:
 
 
 def comparable(output: str) -> object:
-    """Neither tool promises an order of rows."""
+    """Normalize output for comparison. Neither tool guarantees the order of rows."""
     if output.startswith(("[", "{")):
         found = json.loads(output)
         return sorted(map(json.dumps, found)) if isinstance(found, list) else found
     return sorted(output.splitlines())
 
 
-# This one is finished when it says so, and says what it has done.
+# Commands whose output differs: our import is synchronous and reports its result.
 OTHERWISE = ("rabbitmqctl import_definitions definitions.json",)
 WRONG_USE = 64
 
 
-def test_it_is_what_rabbitmq_prints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_and_exit_codes_match_the_rabbitmq_recording(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(FOLDER)
     wrong = []
     with broker_process(tmp_path / "data"):
@@ -82,21 +84,21 @@ def test_it_is_what_rabbitmq_prints(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         (("list_queues", "nonsense"), "queues have no column 'nonsense'"),
     ],
 )
-def test_wrong_use_is_64(running: Broker, args: tuple[str, ...], text: str) -> None:
+def test_a_usage_error_exits_with_64(running: Broker, args: tuple[str, ...], text: str) -> None:
     result = invoke(running, *args)
     assert result.exit_code == 64
     assert text in result.stderr
     assert "s3cret" not in result.output
 
 
-def test_without_a_command_it_is_64_and_says_which_there_are() -> None:
+def test_a_missing_command_prints_the_help_and_exits_with_64() -> None:
     result = CliRunner().invoke(cli.main, ["rabbitmqctl"])
     assert result.exit_code == 64
     assert result.stderr == CliRunner().invoke(cli.main, ["rabbitmqctl", "-?"]).stdout
     assert CliRunner().invoke(cli.main, ["rabbitmqctl", "--version"]).stdout == "3.13.7\n"
 
 
-def test_without_a_broker_it_is_69(tmp_path: Path) -> None:
+def test_a_missing_broker_exits_with_69(tmp_path: Path) -> None:
     result = invoke(str(tmp_path), "-q", "list_users")
     assert (result.exit_code, result.stdout) == (69, "")
     assert result.stderr.startswith(
@@ -104,7 +106,7 @@ def test_without_a_broker_it_is_69(tmp_path: Path) -> None:
     )
 
 
-def test_options_may_stand_before_the_command(running: Broker) -> None:
+def test_options_may_precede_the_command(running: Broker) -> None:
     assert invoke(running, "add_vhost", "a").exit_code == 0
     for args in (
         ("-p", "a", "--priority", "3", "set_policy", "p", ".*", '{"expires": 9}'),
@@ -118,20 +120,20 @@ def test_options_may_stand_before_the_command(running: Broker) -> None:
     ]
 
 
-def test_a_refusal_is_in_the_words_of_rabbitmq(running: Broker) -> None:
+def test_a_validation_error_uses_rabbitmqs_text(running: Broker) -> None:
     result = invoke(running, "set_policy", "p", ".*", '{"max-lenght": 9}')
     assert result.stderr.endswith(
         'Validation failed\n\n[{<<"max-lenght">>,9}] are not recognised policy settings\n'
     )
 
 
-def test_what_rabbitmq_does_not_have_is_that_of_ctl(running: Broker, tmp_path: Path) -> None:
+def test_the_extra_commands_of_ctl_are_available(running: Broker, tmp_path: Path) -> None:
     assert invoke(running, "backup", str(tmp_path / "copy")).exit_code == 0
     assert "Show a queue's messages" in invoke(running, "help", "peek").stdout
     assert "list_queues" in invoke(running, "help").stdout
 
 
-def test_passwords_come_from_standard_input_or_are_hashes(running: Broker) -> None:
+def test_passwords_can_be_piped_or_pre_hashed(running: Broker) -> None:
     assert invoke(running, "add_user", "ann", stdin="s3cret\n").exit_code == 0
     assert invoke(running, "authenticate_user", "ann", stdin="s3cret\n").exit_code == 0
     hashed = rabbit_hash(b"s3cret", b"salt")
@@ -143,7 +145,7 @@ def test_passwords_come_from_standard_input_or_are_hashes(running: Broker) -> No
     assert invoke(running, "add_user", "eve").exit_code == 65
 
 
-def test_no_first_line_shows_a_password(running: Broker) -> None:
+def test_the_progress_line_does_not_show_a_password(running: Broker) -> None:
     shovel = '{"src-uri": "amqp://ann:s3cret@localhost"}'
     result = invoke(running, "set_parameter", "federation", "s", shovel)
     assert result.exit_code == 0

@@ -5,7 +5,7 @@ import pytest
 from tests.cli.translation.examples import MUTUAL_TLS, OAUTH
 
 
-def test_a_term_replaces_all_keys_of_its_setting(translate):
+def test_an_erlang_term_overrides_the_conf_keys_of_its_setting(translate):
     terms = '[{rabbit, [{consumer_timeout, undefined}, {loopback_users, [<<"a.b">>]}]}].'
     lines = ("consumer_timeout = 5", "loopback_users.ann = true")
     config = translate(*lines, files={"advanced.config": terms}).config
@@ -26,7 +26,7 @@ def test_scope_aliases(translate):
     assert oauth.scope_aliases == {"api://a.b": ("r.read:*/*", "r.tag:management")}
 
 
-def test_the_older_format_is_preferred_as_in_rabbitmq(translate):
+def test_rabbitmq_config_takes_precedence_over_rabbitmq_conf(translate):
     terms = """[{rabbit, [
         {tcp_listeners, [{"127.0.0.1", 5673}]}, {ssl_listeners, [5671]},
         {ssl_options, [{certfile, "b.pem"}, {cacertfile, "ca.pem"}, {verify, verify_peer},

@@ -32,12 +32,12 @@ def test_the_cache_never_lasts_longer_than_rabbitmqs(translate, lines, seconds):
         (["auth_backends.2.authn = http", "auth_backends.2.authz = internal"], None),
     ],
 )
-def test_a_service_that_rabbitmq_does_not_trust_alone_is_not_used(translate, lines, plugins):
+def test_an_http_service_is_used_only_if_it_is_a_complete_back_end(translate, lines, plugins):
     outcome = translate("auth_backends.1 = internal", URL, *lines, plugins=plugins)
     assert outcome.config.auth.http.user_path == ""
 
 
-def test_ldap_is_left_out(translate):
+def test_ldap_is_reported_as_unsupported(translate):
     outcome = translate("auth_backends.1 = internal", "auth_backends.2 = ldap")
     assert (outcome.code, outcome.keys("unsupported")) == (0, ["auth_backends.2"])
 

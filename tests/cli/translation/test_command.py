@@ -54,7 +54,7 @@ def test_an_invalid_line_cannot_be_accepted(translate, line, reason):
     assert reason in outcome.messages
 
 
-def test_the_loaders_objection_names_the_original_line(translate):
+def test_a_validation_error_names_the_original_line(translate):
     outcome = translate("auth_backends.1 = http", "auth_http.user_path = ftp://a.test")
     assert outcome.code == 2
     assert "rabbitmq.conf:2: invalid: auth_http.user_path: " in outcome.messages

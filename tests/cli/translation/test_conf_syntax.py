@@ -19,7 +19,7 @@ from amqbroker.cli.translation.conf_syntax import Assignment, BadLine, Include, 
         ("a = '''\nb\nc\n'''", "b\nc"),
     ],
 )
-def test_values(text, value):
+def test_values_are_parsed_with_rabbitmqs_quoting_and_comment_rules(text, value):
     assert list(parse_conf(text)) == [Assignment(1, "a", value)]
 
 

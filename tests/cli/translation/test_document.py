@@ -6,7 +6,7 @@ import pytest
 @pytest.mark.parametrize(
     "password", ["null", "007", "a: [b", '"\\', "a\nloopback_users: []", "\x7f\x85\u2028\t", "é😀"]
 )
-def test_a_value_survives_unchanged(translate, password):
+def test_special_characters_in_a_value_survive_yaml_quoting(translate, password):
     config = translate(f"default_pass = '{password}'").config
     assert (config.first_start.password, config.loopback_users) == (password, ("guest",))
 

@@ -13,7 +13,7 @@ def test_scalars_lose_their_quotes_and_keep_their_lines():
     ]
 
 
-def test_nested_terms():
+def test_tuples_lists_and_maps_nest():
     assert parse_list("[{a, []}, #{b => 1}].") == (
         Term(1, "{", items=(Term(1, text="a"), Term(1, "["))),
         Term(1, "#{", items=(Term(1, text="b"), Term(1, text="1"))),
@@ -21,7 +21,7 @@ def test_nested_terms():
 
 
 @pytest.mark.parametrize("text", ["", "% nothing\n", "[]."])
-def test_an_empty_file(text):
+def test_an_empty_file_has_no_terms(text):
     assert parse_list(text) == ()
 
 

@@ -47,7 +47,7 @@ def test_a_variable_without_a_value_is_invalid(translate, value):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_from_windows(translate, encoding):
+def test_files_with_a_bom_and_crlf_line_endings_are_read(translate, encoding):
     content = "default_user = zoë\r\nheartbeat = 5\r\n".encode(encoding)
     assert translate(files={"rabbitmq.conf": content}).config.first_start.user == "zoë"
 

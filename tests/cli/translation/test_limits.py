@@ -37,9 +37,9 @@ MEMORY = "vm_memory_high_watermark"
         ("log.console.formatter = json", "log.format", "json"),
     ],
 )
-def test_values(translate, text, path, value):
+def test_limit_keys_translate_to_their_settings(translate, text, path, value):
     assert attrgetter(path)(translate(text).config) == value
 
 
-def test_a_limit_of_no_connections_does_not_become_unlimited(translate):
+def test_connection_max_zero_does_not_become_unlimited(translate):
     assert translate("connection_max = 0").keys("invalid") == ["connection_max"]

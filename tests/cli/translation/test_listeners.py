@@ -16,7 +16,7 @@ BOTH = ("auth_mechanisms.2 = PLAIN", "auth_mechanisms.1 = EXTERNAL")
         (["listeners.tcp.a = 1", "listeners.tcp = none"], []),
     ],
 )
-def test_addresses(translate, lines, addresses):
+def test_tcp_listener_addresses_are_translated(translate, lines, addresses):
     assert list(map(str, translate(*lines).config.listeners)) == addresses
 
 
@@ -25,7 +25,7 @@ def test_a_bad_address_is_invalid(translate, address):
     assert translate(f"listeners.tcp.a = {address}").keys("invalid") == ["listeners.tcp.a"]
 
 
-def test_only_external_closes_every_listener_to_passwords(translate):
+def test_external_as_the_only_mechanism_disables_password_logins(translate):
     optional = "ssl_options.fail_if_no_peer_cert = false"
     config = translate(*MUTUAL_TLS, optional, "auth_mechanisms.1 = EXTERNAL").config
     assert config.listeners == ()
@@ -33,7 +33,7 @@ def test_only_external_closes_every_listener_to_passwords(translate):
     assert config.tls.certificate_name == "distinguished_name"
 
 
-def test_each_listener_offers_the_mechanisms_that_it_can(translate):
+def test_only_tls_listeners_offer_external(translate):
     name = ("ssl_cert_login_from = subject_alternative_name", "ssl_cert_login_san_type = email")
     config = translate(*MUTUAL_TLS, *BOTH, *name).config
     assert config.listeners[0].mechanisms == ("PLAIN",)
@@ -52,7 +52,7 @@ def test_each_listener_offers_the_mechanisms_that_it_can(translate):
         ),
     ],
 )
-def test_external_is_off_unless_it_names_the_same_user(translate, lines, plugins):
+def test_external_is_dropped_unless_it_would_select_the_same_user(translate, lines, plugins):
     config = translate(*lines, *BOTH, plugins=plugins).config
     assert config.tls_listeners[0].mechanisms == ("PLAIN",)
 

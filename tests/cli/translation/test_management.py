@@ -22,13 +22,15 @@ LEGACY_HTTPS = ("management.listener.ssl = true", "management.listener.ssl_opts.
         (["management.disable_basic_auth = true"], None, [], []),
     ],
 )
-def test_only_rabbitmqs_listeners_are_opened(translate, lines, plugins, plain, secure):
+def test_management_listeners_are_opened_only_where_rabbitmq_had_them(
+    translate, lines, plugins, plain, secure
+):
     management = translate(*lines, plugins=plugins).config.management
     assert list(map(str, management.listeners)) == plain
     assert list(map(str, management.tls_listeners)) == secure
 
 
-def test_https_does_not_inherit_the_check_of_amqp_clients(translate):
+def test_https_does_not_inherit_amqps_client_certificate_checks(translate):
     https = translate(*MUTUAL_TLS, HTTPS).config.https()
     assert (https.certificate, https.client_certificates) == ("web.pem", "none")
 
@@ -47,6 +49,8 @@ def test_passwords_can_be_refused_while_tokens_are_accepted(translate):
         (["prometheus.authentication.enabled = true", "prometheus.tcp.port = 1"], None, []),
     ],
 )
-def test_metrics_are_public_only_if_they_were(translate, lines, plugins, addresses):
+def test_metrics_are_served_only_if_rabbitmq_served_them_without_a_login(
+    translate, lines, plugins, addresses
+):
     management = translate(*lines, plugins=plugins).config.management
     assert list(map(str, management.metrics_listeners)) == addresses

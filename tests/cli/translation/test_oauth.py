@@ -9,7 +9,7 @@ def prefixed(*lines):
     return [f"auth_oauth2.{line}" for line in lines]
 
 
-def test_one_provider(translate):
+def test_the_settings_of_a_single_provider_are_translated(translate):
     lines = prefixed(
         *("scope_prefix = ''", "verify_aud = false", "additional_scopes_key = roles a.b"),
         *("preferred_username_claims.1 = name", "https.cacertfile = ca.pem"),
@@ -57,7 +57,7 @@ def test_single_sign_on_already_requests_the_audience(translate):
     assert "has a password form" in outcome.messages
 
 
-def test_another_resource_server_is_accepted_only_if_its_tokens_mean_the_same(translate):
+def test_a_second_resource_server_is_accepted_only_with_the_same_settings(translate):
     lines = prefixed(
         *("scope_prefix = p.", "resource_servers.1.id = same", "resource_servers.2.id = other"),
         *("resource_servers.2.scope_prefix = q.", "resource_servers.foreign.oauth_provider_id = b"),
@@ -68,7 +68,7 @@ def test_another_resource_server_is_accepted_only_if_its_tokens_mean_the_same(tr
     assert len(outcome.keys("unsupported")) == 3
 
 
-def test_a_named_provider(translate):
+def test_a_resource_server_selects_its_named_provider(translate):
     lines = prefixed(
         *("resource_servers.shop.oauth_provider_id = b", "resource_servers.shop.scope_prefix = p."),
         *(

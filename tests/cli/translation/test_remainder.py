@@ -17,7 +17,7 @@ import pytest
         ("vhost_max = 5", "unsupported"),
     ],
 )
-def test_keys(translate, line, verdict):
+def test_a_key_without_a_counterpart_is_ignored_unsupported_or_unsafe(translate, line, verdict):
     outcome = translate(line, "management.ssl.certfile = web.pem")
     reported = {
         name: outcome.keys(name) for name in ("unsafe", "unsupported") if outcome.keys(name)
@@ -25,7 +25,7 @@ def test_keys(translate, line, verdict):
     assert reported == ({verdict: [line.split()[0]]} if verdict else {})
 
 
-def test_plugins(translate):
+def test_unavailable_plugins_are_unsupported_or_unsafe(translate):
     assert "built-in deduplication" in translate(plugins=["message_deduplication"]).messages
     outcome = translate(plugins=["shovel", "mqtt", "trust_store", "firewall"])
     assert outcome.keys("unsupported") == ["rabbitmq_mqtt"]

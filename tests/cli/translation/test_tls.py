@@ -13,7 +13,7 @@ from tests.cli.translation.examples import MUTUAL_TLS, TLS
         ((*MUTUAL_TLS, "ssl_options.fail_if_no_peer_cert = false"), "optional"),
     ],
 )
-def test_client_certificates(translate, lines, mode):
+def test_verify_options_select_the_client_certificate_mode(translate, lines, mode):
     assert translate(*lines).config.tls.client_certificates == mode
 
 
@@ -22,7 +22,7 @@ def test_the_length_of_a_clients_chain_stays_limited(translate, lines, limit):
     assert translate(*MUTUAL_TLS, *lines).config.tls.intermediates_max == limit
 
 
-def test_a_check_of_clients_that_would_be_lost_is_unsafe(translate):
+def test_an_untranslatable_client_certificate_check_is_unsafe(translate):
     line = "ssl_options.crl_check = peer"
     assert translate(*MUTUAL_TLS, line).keys("unsafe") == [line.split()[0]]
     assert translate(*TLS, line).code == 0

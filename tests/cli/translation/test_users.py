@@ -14,7 +14,7 @@ from amqbroker.config import FirstStart, Permission
         (["default_user = ann"], ("guest",)),
     ],
 )
-def test_loopback_users(translate, lines, names):
+def test_loopback_users_are_translated_with_a_warning_about_guest(translate, lines, names):
     outcome = translate(*lines)
     assert outcome.config.loopback_users == names
     assert "can log in from any host with the password 'guest'" in outcome.messages
@@ -33,7 +33,7 @@ def test_the_default_user_gets_no_more_rights_than_in_rabbitmq(translate):
 @pytest.mark.parametrize(
     "key", ["load_definitions", "management.load_definitions", "definitions.local.path"]
 )
-def test_a_definitions_file(translate, key):
+def test_every_definitions_key_sets_the_definitions_file(translate, key):
     assert translate(f"{key} = all.json").config.definitions.file == "all.json"
 
 
