@@ -19,7 +19,7 @@ from tests.support.queues.paging import PagingNode
 
 
 class Lender:
-    """Leases of the queue `q`, and how often somebody was told that messages came."""
+    """Opens leases on the queue `q`, and counts their wake-up callbacks in `heard`."""
 
     def __init__(self, node: MemoryNode) -> None:
         self.node = node
@@ -27,14 +27,14 @@ class Lender:
         self.heard = 0
 
     def open(self, name: str = "a", count: int = 10) -> Lease:
-        """Take messages, or wait for some."""
+        """Open a lease, which takes ready messages or waits for some."""
         queue = self.node.queue("q")
         lease = self.leases.open(name, self.node.vhost(), queue, count, self._hear)
         self.node.run()
         return lease
 
     def settle(self, name: str, number: int, outcome: int) -> bool:
-        """Settle messages of the queue."""
+        """Settle leased messages, and return whether they were known."""
         is_known = self.leases.settle(self.node.queue("q"), name, number, outcome)
         self.node.run()
         return is_known
@@ -52,7 +52,9 @@ def bodies(lease: Lease) -> list[bytes]:
     return [lent.message.body for lent in lease.received_messages]
 
 
-def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, node: MemoryNode) -> None:
+def test_a_lease_takes_ready_messages_at_once_and_settles_each_only_once(
+    ch: Channel, lender: Lender, node: MemoryNode
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2", b"3")
     lease = lender.open(count=2)
@@ -82,7 +84,7 @@ def test_what_is_there_comes_at_once(ch: Channel, lender: Lender, node: MemoryNo
     assert node.broker.timers.next_deadline() is None
 
 
-def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None:
+def test_an_ended_lease_receives_no_messages(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q")
     lender.open().end(REQUEUE)
     assert (lender.heard, lender.leases.waiting_count) == (1, 0)
@@ -90,7 +92,7 @@ def test_one_who_waits_no_more_gets_nothing(ch: Channel, lender: Lender) -> None
     assert ch.get_bodies("q") == [b"1"]
 
 
-def test_one_who_waits_hears_once_of_all_that_a_turn_has(
+def test_a_waiting_lease_is_woken_once_with_all_messages_of_a_turn(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
@@ -108,7 +110,7 @@ def test_one_who_waits_hears_once_of_all_that_a_turn_has(
     assert lender.leases.waiting_count == 0
 
 
-def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
+def test_a_lease_requeued_before_its_response_returns_no_messages(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
@@ -119,7 +121,7 @@ def test_a_lease_that_is_settled_while_it_waits_gives_nothing(
     assert node.queue("q").ready_count() == 2
 
 
-def test_a_lease_that_has_ended_leaves_the_next_one_of_its_name_alone(
+def test_an_ended_lease_does_not_affect_a_new_one_with_the_same_name(
     ch: Channel, lender: Lender
 ) -> None:
     ch.declare_queue("q")
@@ -132,7 +134,7 @@ def test_a_lease_that_has_ended_leaves_the_next_one_of_its_name_alone(
     assert lender.settle("a", 0, REQUEUE)
 
 
-def test_a_queue_knows_how_many_more_a_lease_takes(ch: Channel, lender: Lender) -> None:
+def test_a_lease_takes_no_more_than_its_count(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     lease = lender.open(count=3)
@@ -145,7 +147,7 @@ def test_a_queue_knows_how_many_more_a_lease_takes(ch: Channel, lender: Lender) 
     lease.end(ACK)
 
 
-def test_a_lease_without_messages_awaits_the_disk_and_no_other_consumer() -> None:
+def test_an_empty_lease_awaits_a_page_in_only_as_the_active_consumer() -> None:
     node = PagingNode()
     ch, lender = node.channel(), Lender(node)
     ch.declare_queue("q", durable=True, arguments={"x-single-active-consumer": True})
@@ -163,7 +165,7 @@ def test_a_lease_without_messages_awaits_the_disk_and_no_other_consumer() -> Non
     assert (bodies(lease), lease.is_awaiting_page_in()) == ([b"2", b"3"], False)
 
 
-def test_consumers_and_waiting_leases_take_turns(
+def test_consumers_and_waiting_leases_share_messages_round_robin(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     node.is_unfinished = True
@@ -180,7 +182,7 @@ def test_consumers_and_waiting_leases_take_turns(
     assert len(first.received_messages) == len(second.received_messages) == 1
 
 
-def test_what_is_not_settled_in_time_goes_back_to_its_place(
+def test_an_expired_lease_requeues_its_unsettled_messages_in_order(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
@@ -194,10 +196,10 @@ def test_what_is_not_settled_in_time_goes_back_to_its_place(
     assert ch.get_bodies("q") == [b"1", b"3"]
 
 
-def test_only_messages_that_were_not_settled_in_time_have_failed(
+def test_lease_expiry_counts_as_a_failed_delivery_but_a_requeue_does_not(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
-    """Their queue lets those wait for their next attempt."""
+    """With the retry type `failed`, only the expired message is delayed."""
     waits = {"x-delayed-retry-type": "failed", "x-delayed-retry-min": 60_000}
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum", **waits})
     ch.fill("q", b"1", b"2")
@@ -210,7 +212,7 @@ def test_only_messages_that_were_not_settled_in_time_have_failed(
     assert ch.get_bodies("q") == [b"2"]
 
 
-def test_rejected_messages_are_dead_letters(ch: Channel, lender: Lender) -> None:
+def test_rejected_lease_messages_are_dead_lettered(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("dead")
     ch.declare_queue(
         "q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -221,7 +223,7 @@ def test_rejected_messages_are_dead_letters(ch: Channel, lender: Lender) -> None
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
 
-def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender) -> None:
+def test_settling_a_lease_counts_towards_the_turns_work(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[b"m"] * 50)
     lender.open(count=50).start_expiry(10)
@@ -231,8 +233,8 @@ def test_what_a_lease_settles_is_a_part_of_the_turn(ch: Channel, lender: Lender)
     assert turn.work >= before + 50
 
 
-def test_a_wait_that_ends_leaves_an_auto_delete_queue_alone(ch: Channel, lender: Lender) -> None:
-    """Only real consumers count: their last one takes the queue with it."""
+def test_a_lease_alone_does_not_trigger_auto_delete(ch: Channel, lender: Lender) -> None:
+    """The queue is deleted only once it has had a real consumer."""
     ch.declare_queue("q", auto_delete=True)
     lender.open().start_expiry(10)
     ch.consume("q", "c")
@@ -243,7 +245,9 @@ def test_a_wait_that_ends_leaves_an_auto_delete_queue_alone(ch: Channel, lender:
     assert not ch.queue_exists("q")
 
 
-def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, node: MemoryNode) -> None:
+def test_deleting_the_queue_wakes_a_waiting_lease(
+    ch: Channel, lender: Lender, node: MemoryNode
+) -> None:
     ch.declare_queue("q")
     ch.fill("q", b"1")
     lender.open("a", 1).start_expiry(10)
@@ -255,7 +259,7 @@ def test_a_queue_that_goes_ends_the_wait(ch: Channel, lender: Lender, node: Memo
     assert (lender.leases.leased_count, lender.leases.held_entries()) == (0, [])
 
 
-def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, node: MemoryNode) -> None:
+def test_a_lease_is_limited_in_bytes(ch: Channel, lender: Lender, node: MemoryNode) -> None:
     node.is_unfinished = True
     ch.declare_queue("q")
     large = bytes(LEASE_BYTES_MAX // 2)
@@ -263,7 +267,7 @@ def test_one_lease_does_not_take_all_memory(ch: Channel, lender: Lender, node: M
     assert len(lender.open().received_messages) == 2
 
 
-def test_only_the_leader_of_a_queue_lends_its_messages() -> None:
+def test_a_lease_on_a_remote_queue_is_redirected_to_the_leader() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
     vhost = broker(cluster, "c").vhosts["/"]
@@ -271,7 +275,7 @@ def test_only_the_leader_of_a_queue_lends_its_messages() -> None:
         Leases(broker(cluster, "c")).open("a", vhost, vhost.queues["q"], 1, lambda: None)
 
 
-def test_who_may_not_consume_gets_nothing(ch: Channel, lender: Lender) -> None:
+def test_an_exclusive_queue_or_consumer_prevents_a_lease(ch: Channel, lender: Lender) -> None:
     ch.declare_queue("q", exclusive=True)
     with pytest.raises(AmqpError, match="locked"):
         lender.open()
@@ -283,7 +287,9 @@ def test_who_may_not_consume_gets_nothing(ch: Channel, lender: Lender) -> None:
     assert lender.leases.waiting_count == 0
 
 
-def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, node: MemoryNode) -> None:
+def test_lease_deliveries_are_counted_and_traced(
+    ch: Channel, lender: Lender, node: MemoryNode
+) -> None:
     ch.declare_queue("q")
     ch.declare_queue("copies")
     ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")
@@ -299,8 +305,10 @@ def test_deliveries_are_counted_and_traced(ch: Channel, lender: Lender, node: Me
         assert (traffic.gets - traffic.gets_no_ack, traffic.acknowledged) == (1, 1)
 
 
-def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, node: MemoryNode) -> None:
-    """It moves messages out of old journal files, wherever they are."""
+def test_leased_messages_are_registered_with_the_brokers_holders(
+    ch: Channel, lender: Lender, node: MemoryNode
+) -> None:
+    """Compaction needs this to copy them out of old journal files."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1")
     lender.open().start_expiry(10)
@@ -308,7 +316,7 @@ def test_the_node_knows_what_is_out(ch: Channel, lender: Lender, node: MemoryNod
     assert [entry.message.body for entry in lender.leases.held_entries()] == [b"1"]
 
 
-def test_a_queue_that_another_node_leads_ends_its_leases(
+def test_a_leader_change_ends_the_queues_leases(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")
@@ -331,7 +339,7 @@ def test_a_queue_that_another_node_leads_ends_its_leases(
     assert node.broker.timers.next_deadline() is None
 
 
-def test_messages_that_are_out_go_to_disk_if_memory_is_short(
+def test_leased_messages_are_evicted_under_memory_pressure(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
     ch.declare_queue("q")

@@ -19,15 +19,15 @@ from tests.support.queues.moves import begin, carry_out
 from tests.support.queues.paging import PagingNode
 
 
-def kill(ch: Channel, *bodies: bytes, queue: str = "q") -> None:
-    """Let messages die in a queue."""
+def dead_letter(ch: Channel, *bodies: bytes, queue: str = "q") -> None:
+    """Publish messages to a queue, and reject them so that they are dead-lettered."""
     ch.fill(queue, *bodies, properties=PERSISTENT)
     for _ in bodies:
         ch.reject(ch.must_get(queue).tag, requeue=False)
     ch.sync()
 
 
-def test_messages_keep_their_order(ch: Channel, node: MemoryNode) -> None:
+def test_a_move_preserves_message_order(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
@@ -40,7 +40,7 @@ def test_messages_keep_their_order(ch: Channel, node: MemoryNode) -> None:
     assert ch.get_bodies("q") == []
 
 
-def test_a_moved_message_is_counted_and_keeps_its_secrets(ch: Channel, node: MemoryNode) -> None:
+def test_a_moved_message_is_counted_and_has_no_bcc_header(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     node.advance(1)
@@ -68,7 +68,7 @@ def test_a_moved_message_expires_in_its_new_queue(ch: Channel, node: MemoryNode)
     assert node.queue("other").ready_count() == 1
 
 
-def test_messages_move_from_disk() -> None:
+def test_paged_out_messages_can_be_moved() -> None:
     node = PagingNode()
     ch = node.channel()
     for name in ("q", "other"):
@@ -84,18 +84,18 @@ def test_messages_move_from_disk() -> None:
     assert (move.is_done, move.moved_count, ch.get_bodies("other")) == (True, 3, [b"1", b"2", b"3"])
 
 
-def test_a_message_that_died_in_its_own_queue_stays_there(ch: Channel, node: MemoryNode) -> None:
+def test_a_move_back_skips_a_message_already_in_its_original_queue(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", arguments={**TO_DEAD, "x-dead-letter-routing-key": "q"})
-    kill(ch, b"1")
+    dead_letter(ch, b"1")
     move = begin(node, "q")
     carry_out(node, move)
     move.end()
     assert (move.moved_count, move.skipped_count, ch.get_bodies("q")) == (0, 1, [b"1"])
 
 
-def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
-    ch: Channel, node: MemoryNode
-) -> None:
+def test_skipped_messages_are_evicted_under_memory_pressure(ch: Channel, node: MemoryNode) -> None:
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
     move = begin(node, "q", routing_key="none")
@@ -111,7 +111,7 @@ def test_messages_that_a_move_holds_go_to_disk_if_memory_is_short(
     assert ch.get_bodies("q") == [bytes(1000)] * 5
 
 
-def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
+def test_a_move_back_delivers_a_dead_letter_only_to_its_original_queue(
     ch: Channel, node: MemoryNode
 ) -> None:
     for name in ("q", "twin", "dead"):
@@ -130,7 +130,7 @@ def test_dead_letters_go_back_to_where_they_died_and_nowhere_else(
     assert (back.method.exchange, back.method.routing_key) == ("amq.fanout", "k")
     assert not back.method.redelivered
     assert back.properties.headers["x-death"][0]["count"] == 1
-    # Its history goes on.
+    # The x-death count continues.
     ch.reject(back.tag, requeue=False)
     assert ch.must_get("dead").properties.headers["x-death"][0]["count"] == 2
 
@@ -151,10 +151,12 @@ def test_a_dead_letter_from_another_broker_returns_if_its_history_is_trusted(
     assert ch.get_bodies("q") == moved
 
 
-def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, node: MemoryNode) -> None:
+def test_a_move_back_skips_messages_without_an_original_queue(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", arguments=TO_DEAD)
     ch.declare_queue("dead", durable=True)
-    kill(ch, b"1")
+    dead_letter(ch, b"1")
     ch.fill("dead", b"2")
     ch.delete_queue("q")
     move = begin(node, "dead")
@@ -164,7 +166,9 @@ def test_without_a_queue_to_return_to_a_message_stays(ch: Channel, node: MemoryN
     assert ch.get_bodies("dead") == [b"1", b"2"]
 
 
-def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, node: MemoryNode) -> None:
+def test_messages_that_do_not_match_the_filter_are_requeued_unchanged(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     ch.declare_queue("other")
     ch.fill("q", b"again")
@@ -188,7 +192,9 @@ def test_messages_that_are_not_meant_return_as_they_were(ch: Channel, node: Memo
     assert found[1].properties.headers is None
 
 
-def test_what_a_full_queue_refuses_returns_to_its_place(ch: Channel, node: MemoryNode) -> None:
+def test_messages_that_a_full_destination_rejects_are_requeued_in_order(
+    ch: Channel, node: MemoryNode
+) -> None:
     limits = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch.declare_queue("q", durable=True)
     ch.declare_queue("full", durable=True, arguments=limits)
@@ -201,7 +207,9 @@ def test_what_a_full_queue_refuses_returns_to_its_place(ch: Channel, node: Memor
     assert (ch.get_bodies("full"), ch.get_bodies("q")) == ([b"2"], [b"3"])
 
 
-def test_messages_stay_if_their_target_is_deleted(ch: Channel, node: MemoryNode) -> None:
+def test_messages_stay_in_the_source_if_the_destination_is_deleted(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
@@ -212,7 +220,9 @@ def test_messages_stay_if_their_target_is_deleted(ch: Channel, node: MemoryNode)
     assert (move.moved_count, node.queue("q").ready_count()) == (0, 2)
 
 
-def test_a_message_leaves_when_the_disk_has_it(ch: Channel, node: MemoryNode) -> None:
+def test_a_message_leaves_the_source_only_once_its_copy_is_durable(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", properties=PERSISTENT)
@@ -228,7 +238,9 @@ def test_a_message_leaves_when_the_disk_has_it(ch: Channel, node: MemoryNode) ->
     assert (move.moved_count, ch.get_bodies("other"), ch.get_bodies("q")) == (1, [b"1"], [])
 
 
-def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, node: MemoryNode) -> None:
+def test_a_move_that_ends_early_requeues_unconfirmed_messages(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True)
     ch.declare_queue("other", durable=True)
     ch.fill("q", b"1", properties=PERSISTENT)
@@ -242,7 +254,7 @@ def test_a_move_that_ends_early_returns_what_may_be_nowhere(ch: Channel, node: M
 
 
 def waiting_for_the_disk() -> tuple[PagingNode, Move]:
-    """A move whose messages are to be read."""
+    """Return a node and a move that is waiting for a page-in."""
     node = PagingNode()
     ch = node.channel()
     ch.declare_queue("q", durable=True)
@@ -253,7 +265,7 @@ def waiting_for_the_disk() -> tuple[PagingNode, Move]:
     return node, move
 
 
-def test_a_move_does_not_wait_for_the_disk_if_another_node_leads() -> None:
+def test_a_leader_change_aborts_a_move_that_waits_for_a_page_in() -> None:
     node, move = waiting_for_the_disk()
     release_queue(node.broker, node.queue("q"))
     assert (move.is_waiting, move.is_aborted()) == (False, True)
@@ -268,7 +280,7 @@ def test_a_move_that_ends_while_it_waits_for_the_disk_takes_nothing() -> None:
 
 
 @needs_interpreted
-def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
+def test_a_move_aborts_after_too_many_skips_or_when_its_source_is_deleted(
     ch: Channel, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(moves, "SKIPPED_MAX", 2)
@@ -289,7 +301,9 @@ def test_a_move_ends_with_its_queue_and_with_too_much_to_hold(
 
 
 @pytest.mark.parametrize("key", ["none", "q"])
-def test_another_leader_gets_all_that_the_move_has(ch: Channel, node: MemoryNode, key: str) -> None:
+def test_a_leader_change_releases_the_messages_that_a_move_holds(
+    ch: Channel, node: MemoryNode, key: str
+) -> None:
     ch.declare_queue("q")
     ch.declare_queue("other")
     ch.fill("q", b"1", b"2")
@@ -338,7 +352,7 @@ def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, node: Memo
         ({"x-message-ttl": 0}, 0, "queue 'other' has a time to live of 0"),
     ],
 )
-def test_a_move_says_when_its_target_drops_messages(
+def test_a_move_warns_when_its_destination_drops_messages(
     ch: Channel, node: MemoryNode, arguments: dict[str, object], dropped: int, warning: str
 ) -> None:
     ch.declare_queue("q")
@@ -353,9 +367,7 @@ def test_a_move_says_when_its_target_drops_messages(
     assert bool(move.warning()) == bool(warning)
 
 
-def test_a_move_also_counts_the_drops_that_its_target_has_yet_to_make(
-    ch: Channel, node: MemoryNode
-) -> None:
+def test_a_move_counts_pending_drops_at_its_destination(ch: Channel, node: MemoryNode) -> None:
     arguments = {"x-max-length-bytes": 1, "x-message-deduplication": True}
     ch.declare_queue("q")
     ch.declare_queue("other", durable=True, arguments=arguments)
@@ -384,7 +396,9 @@ def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, node: MemoryNode)
     assert ch.get_bodies("parked") == [b"m"]
 
 
-def test_a_move_warns_of_the_dead_letters_that_it_leaves(ch: Channel, node: MemoryNode) -> None:
+def test_a_move_warns_about_pending_dead_letters_that_it_cannot_move(
+    ch: Channel, node: MemoryNode
+) -> None:
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     ch.declare_queue("other")
     reject(ch, BODIES)

@@ -37,11 +37,11 @@ def has(fields, message):
         ({"other": None}, False),
     ],
 )
-def test_all_headers_must_agree(headers, expected):
+def test_a_header_filter_requires_every_header_to_match(headers, expected):
     assert has({"headers": headers}, message_with({"tenant": "a", "x-try": 2})) is expected
 
 
-def test_a_message_without_headers_agrees_with_none():
+def test_a_message_without_headers_matches_no_header_filter():
     assert has({}, message_with({}))
     assert not has({"headers": {"a": 1}}, message_with({}))
 
@@ -50,13 +50,13 @@ def test_a_message_without_headers_agrees_with_none():
     ("pattern", "expected"),
     [("orders.new", True), ("orders.*", True), ("#", True), ("orders", False), ("", False)],
 )
-def test_a_routing_key_is_a_pattern_of_the_first_key(pattern, expected):
+def test_a_routing_key_filter_is_a_topic_pattern_on_the_original_key(pattern, expected):
     message = message_with({})
     assert has({"routing_key": pattern}, message) is expected
     assert has({"routing_key": pattern}, dead(message)) is expected
 
 
-def test_the_last_death_counts():
+def test_death_filters_match_only_the_latest_death():
     message = dead(dead(message_with({}), "first", "expired"), "second")
     assert has({"died_in": "second", "reason": "rejected"}, message)
     assert not has({"died_in": "first"}, message)
@@ -79,6 +79,6 @@ def test_an_untrusted_publisher_cannot_forge_an_origin():
         ({"died_in": None}, "'died_in' must be a string"),
     ],
 )
-def test_what_cannot_be_meant_is_said(fields, why):
+def test_an_invalid_filter_is_refused_with_a_reason(fields, why):
     with pytest.raises(AmqpError, match=why):
         Selection(fields)

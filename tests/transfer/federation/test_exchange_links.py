@@ -45,7 +45,7 @@ def sites():
     return sites
 
 
-def test_only_matching_messages_cross_and_they_say_where_they_came_from(sites):
+def test_only_matching_messages_are_forwarded_with_x_received_from(sites):
     sites.publish("east", [b"unwanted"], "x", "other")
     sites.publish("east", [b"wanted"], "x", "k")
     sites.run()
@@ -56,7 +56,7 @@ def test_only_matching_messages_cross_and_they_say_where_they_came_from(sites):
     assert [status.forwarded for status in sites.statuses("west")] == [1]
 
 
-def test_a_binding_is_upstream_while_any_queue_has_it(sites):
+def test_an_upstream_binding_exists_while_any_local_queue_has_it(sites):
     ch = sites.channel("west")
     ch.declare_queue("other")
     keys = ["k", *map(str, range(250))]
@@ -159,7 +159,7 @@ def restart_both(sites):
         restart_both,
     ],
 )
-def test_the_backlog_survives_as_long_as_the_definitions_ask_for_it(sites, change):
+def test_the_upstream_backlog_survives_definition_changes_and_restarts(sites, change):
     # A consumer with a higher priority holds the messages, as if they were a backlog.
     holder = sites.channel("east")
     holder.call(m.BasicConsume(queue=BUFFER, arguments={"x-priority": 9}), commands.Basic.ConsumeOk)
@@ -181,7 +181,9 @@ def test_the_upstream_objects_are_deleted_with_the_policy(sites, mode, remains):
 
 
 @pytest.mark.parametrize("is_cleared_first", [False, True])
-def test_a_queue_with_a_suffix_is_emptied_and_deleted_when_the_suffix_goes(sites, is_cleared_first):
+def test_a_suffixed_upstream_queue_is_drained_and_deleted_when_the_suffix_is_removed(
+    sites, is_cleared_first
+):
     sites.add_upstream("west", "east", queue_suffix=" (bridge)")
     sites.settle()
     [wire] = sites.wires
@@ -238,7 +240,7 @@ def test_an_upstream_with_the_same_cluster_name_is_refused(sites):
     assert "the upstream is also called 'west'" in status.reason
 
 
-def test_without_the_special_exchange_type_the_link_stops_loops_itself():
+def test_the_link_drops_loops_itself_if_the_upstream_lacks_the_federation_type():
     east = MemoryCluster()
     run_version(east, "b", "0.3.0")
     sites = Sites(east=east, west=NodeBroker())
@@ -252,7 +254,7 @@ def test_without_the_special_exchange_type_the_link_stops_loops_itself():
     assert sites.drain("west") == [b"north"]
 
 
-def test_a_connection_error_for_the_special_type_selects_fanout_for_the_next_connection(sites):
+def test_the_link_falls_back_to_fanout_after_an_unknown_exchange_type_error(sites):
     """RabbitMQ 3 without the federation plugin closes the connection with 503."""
     [spec] = sites.sites["west"].node.relay.specs()
     driver = spec.create_driver(controller_of(sites.sites["west"]))

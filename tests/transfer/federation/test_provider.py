@@ -1,4 +1,4 @@
-"""Which links the definitions ask for."""
+"""The federation links that policies and upstreams create."""
 
 import re
 
@@ -40,7 +40,7 @@ def test_default_internal_and_exclusive_objects_are_not_federated(node):
     assert list(links(node, "^(x.*|)$", ALL)) == ["exchange x from up", "queue x from up"]
 
 
-def test_only_partitions_at_home_have_links_and_their_exchange_has_none(node):
+def test_only_home_partitions_get_links(node):
     node.channel().declare_exchange("p", "x-consistent-hash", arguments={"x-partitions": 3})
     found = links(node, "^p", {**ALL, "partition-homes": ["east", "west"]})
     assert list(found) == ["queue p-0 from up", "queue p-2 from up"]

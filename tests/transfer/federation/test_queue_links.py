@@ -112,7 +112,7 @@ def test_the_link_follows_the_leader_of_a_quorum_queue():
             sites.advance(6.0)
 
 
-# Homes.
+# Queues and partitions with a home cluster.
 
 ORDERS = {"x-partitions": 2, "x-partition-arguments": {"x-single-active-consumer": True}}
 KEYS = [f"key{number}" for number in range(8)]
@@ -162,7 +162,7 @@ def test_messages_published_anywhere_arrive_unchanged_at_the_home_of_their_key()
         assert message.body.startswith(message.routing_key.encode())
 
 
-def test_publishers_get_confirms_while_the_home_is_away():
+def test_publishers_get_confirms_while_the_home_cluster_is_unreachable():
     sites = with_homes(NodeBroker(), NodeBroker())
     sites.unreachable.update(sites.sites)
     sites.cut()
@@ -173,7 +173,7 @@ def test_publishers_get_confirms_while_the_home_is_away():
     assert by_stream(sites.drain("east", "orders-0") + sites.drain("west", "orders-1")) == sent
 
 
-def test_clusters_that_disagree_move_nothing_until_both_have_the_new_list():
+def test_clusters_that_disagree_on_partition_homes_move_nothing_until_they_agree():
     sites = with_homes(NodeBroker(), NodeBroker())
     old_worker = sites.channel("west")
     old_worker.qos(1)
@@ -203,7 +203,7 @@ def test_clusters_with_different_numbers_of_partitions_report_an_error():
         assert "inequivalent arg 'x-partitions'" in status.reason
 
 
-def test_a_whole_queue_has_a_home_and_its_link_declares_the_outbox():
+def test_an_unpartitioned_queue_can_have_a_home_cluster():
     sites = Sites(east=NodeBroker(), west=NodeBroker())
     sites.channel("east").declare_queue("orders", durable=True)
     sites.add_upstream("east", "west")

@@ -95,7 +95,7 @@ def test_an_unusable_visit_count_starts_again(count):
         (queue_rewriter(), None),
     ],
 )
-def test_user_id_crosses_only_a_trusted_link(rewriter, user_id):
+def test_user_id_is_forwarded_only_over_a_trusted_link(rewriter, user_id):
     message = delivery(user_id="ann", app_id="shop")
     rewriter.rewrite(message)
     properties = decode_properties(message.header)

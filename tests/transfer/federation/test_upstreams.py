@@ -133,7 +133,9 @@ EXTERNAL_ADMINISTRATOR = "oauth" + SOURCE_SEPARATOR + '["ann", ["administrator"]
         ("eve", EXTERNAL_ADMINISTRATOR, {"queue": "other"}, True),
     ],
 )
-def test_a_set_neither_borrows_nor_lends_rights(upstream_author, set_author, overrides, is_allowed):
+def test_an_upstream_set_cannot_override_another_authors_upstream(
+    upstream_author, set_author, overrides, is_allowed
+):
     parameters = {
         (UPSTREAM, "up"): stored({"uri": URI}, author=upstream_author),
         (UPSTREAM_SET, "some"): stored([{"upstream": "up", **overrides}], author=set_author),

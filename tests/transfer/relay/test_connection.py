@@ -58,7 +58,7 @@ def test_garbage_fails_the_connection(data, reason):
         (OPENED, "it did not reply to queue.declare within 30 s"),
     ],
 )
-def test_silence_fails_the_connection(data, reason):
+def test_an_unresponsive_server_times_out(data, reason):
     connection = connection_that_received(data, "?heartbeat=0")
     if connection.is_idle:
         connection.run(check_queue("q"))
@@ -82,7 +82,7 @@ def test_a_refused_login_does_not_quote_the_server(code, reason):
     assert "s3cret" not in error
 
 
-def test_a_word_that_equals_the_password_is_not_blanked():
+def test_a_close_reason_after_login_is_reported_unchanged():
     text = "access to queue 's3cret' refused"
     closed = encode_method(0, m.ConnectionClose(530, text, 0, 0))
     assert connection_that_received(OPENED + closed).error == text

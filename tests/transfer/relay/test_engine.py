@@ -94,7 +94,7 @@ def test_pausing_an_unknown_link_names_it(sites):
         set_paused(sites.sites["here"].node.broker, "/", "shovel", "typo", True)
 
 
-def test_a_link_follows_the_leader_through_a_failover_and_duplicates_nothing():
+def test_a_link_follows_the_leader_through_a_failover_without_duplicates():
     cluster = MemoryCluster()
     sites = Sites(here=cluster)
     for broker in (cluster.administered, sites.sites["far"].node.broker):
@@ -112,7 +112,7 @@ def test_a_link_follows_the_leader_through_a_failover_and_duplicates_nothing():
     assert sites.far.get_bodies("out") == [*numbers(3), b"last"]
 
 
-def test_links_wait_until_every_node_can_run_them():
+def test_links_stay_paused_until_every_node_supports_them():
     cluster = MemoryCluster()
     sites = Sites(here=cluster)
     run_version(cluster, "b", "0.3.0")

@@ -1,4 +1,4 @@
-"""A link costs its source no delivery attempt, and keeps the order of its messages."""
+"""A link uses up no delivery attempts at its source, and preserves message order."""
 
 import pytest
 
@@ -22,7 +22,7 @@ def collect(sites, rounds):
     return received
 
 
-def test_broken_connections_are_not_delivery_attempts(sites):
+def test_broken_connections_do_not_count_as_delivery_attempts(sites):
     fill_source(sites, 6)
     sites.here.declare_queue("out", arguments=FULL)
     sites.pull()
@@ -32,7 +32,7 @@ def test_broken_connections_are_not_delivery_attempts(sites):
     assert collect(sites, 6) == numbers(6)
 
 
-def test_the_deliveries_of_other_consumers_still_count(sites):
+def test_deliveries_to_ordinary_consumers_still_count_as_attempts(sites):
     source = fill_source(sites, 2)
     sites.far.consume("in", arguments={"x-link": "mine"})
     sites.far.peer.drop()
@@ -58,7 +58,7 @@ def test_a_link_waits_until_the_source_has_noticed_a_broken_connection(sites, is
     assert sites.here.get_bodies("out") == numbers(5)
 
 
-def test_only_what_fits_is_fetched_from_rabbitmq(sites):
+def test_a_link_fetches_from_rabbitmq_only_as_much_as_the_destination_accepts(sites):
     imitate_rabbitmq(sites.sites["far"])
     source = fill_source(sites, 20)
     sites.here.declare_queue("out", arguments={**FULL, "x-max-length": 7})
@@ -74,7 +74,7 @@ def test_only_what_fits_is_fetched_from_rabbitmq(sites):
     assert collect(sites, 6) == numbers(20)
 
 
-def test_an_auto_delete_queue_keeps_its_consumer(sites):
+def test_a_blocked_link_keeps_its_consumer_on_an_auto_delete_queue(sites):
     imitate_rabbitmq(sites.sites["far"])
     fill_source(sites, 6, auto_delete=True)
     sites.here.declare_queue("out", arguments=FULL)
@@ -82,7 +82,7 @@ def test_an_auto_delete_queue_keeps_its_consumer(sites):
     assert collect(sites, 7) == numbers(6)
 
 
-def test_a_limit_fetches_no_surplus_from_rabbitmq(sites):
+def test_delete_after_fetches_no_extra_messages_from_rabbitmq(sites):
     imitate_rabbitmq(sites.sites["far"])
     fill_source(sites, 20)
     sites.pull(src_delete_after=7, src_prefetch_count=3)
@@ -91,7 +91,7 @@ def test_a_limit_fetches_no_surplus_from_rabbitmq(sites):
     assert sites.far.get_bodies("in") == numbers(20)[7:]
 
 
-def test_a_pause_forwards_what_was_fetched_from_rabbitmq(sites):
+def test_a_pause_first_forwards_the_messages_already_fetched_from_rabbitmq(sites):
     imitate_rabbitmq(sites.sites["far"])
     fill_source(sites, 0)
     sites.pull(src_prefetch_count=3)
@@ -105,7 +105,7 @@ def test_a_pause_forwards_what_was_fetched_from_rabbitmq(sites):
     assert sites.far.get_bodies("in") == numbers(5)[3:]
 
 
-def test_a_rest_leaves_the_source_alone(sites):
+def test_src_rest_after_suspends_fetching_temporarily(sites):
     source = fill_source(sites, 10)
     sites.pull(src_prefetch_count=2, src_rest_after=2)
     waiting = source.ready_count()

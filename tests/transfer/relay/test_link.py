@@ -87,7 +87,7 @@ def test_a_deleted_source_queue_is_declared_again(sites):
     assert sites.here.get_bodies("out") == numbers(2)
 
 
-def test_a_lost_source_delivers_the_window_again(sites):
+def test_unforwarded_messages_are_redelivered_after_the_source_reconnects(sites):
     sites.here.declare_queue("out", arguments=FULL)
     sites.pull()
     sites.send(sites.far, numbers(4))
@@ -134,7 +134,7 @@ def test_a_refused_message_does_not_repeat_the_messages_before_it_forever(sites)
     assert (sites.far.get_bodies("out"), sites.status.pending) == ([], 1)
 
 
-def test_other_uris_are_tried_at_once(sites):
+def test_a_link_tries_the_next_uri_without_delay(sites):
     sites.push(dest_uri=["amqp://nowhere", FAR])
     assert (sites.status.state, sites.status.destination_uri) == ("running", "amqp://far")
 
@@ -150,7 +150,7 @@ def test_a_link_without_a_reconnect_delay_stays_down_until_it_is_restarted(sites
     assert sites.status.state == "running"
 
 
-def test_a_silent_peer_is_noticed_and_an_idle_one_is_not(sites):
+def test_missed_heartbeats_fail_a_link_but_idleness_does_not(sites):
     sites.push(dest_uri=FAR + "?heartbeat=1")
     sites.advance(4)
     assert sites.status.state == "running"
@@ -210,7 +210,7 @@ def test_stopping_gives_up_on_a_silent_destination(sites):
     assert len(core(sites).clients) == 1
 
 
-def test_the_backlog_is_measured(sites):
+def test_the_status_reports_the_source_backlog(sites):
     sites.far.declare_queue("out", arguments=FULL)
     sites.push(src_prefetch_count=1)
     sites.send(sites.here, numbers(6))
@@ -230,7 +230,7 @@ def test_a_consumer_timeout_does_not_apply_to_a_waiting_link(sites):
     assert sites.far.get_bodies("out") == [b"2"]
 
 
-def test_a_source_that_drops_a_full_link_is_asked_for_fewer_messages(sites):
+def test_the_prefetch_shrinks_after_a_disconnect_with_a_full_window(sites):
     sites.here.declare_queue("out", arguments={**FULL, "x-max-length": 0})
     sites.pull()
     for _ in range(5):

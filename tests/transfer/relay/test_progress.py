@@ -49,7 +49,7 @@ def test_a_stream_shovel_continues_after_a_crash(is_cluster):
 
 
 @pytest.mark.parametrize("is_cluster", [False, True])
-def test_the_count_survives_a_crash(is_cluster):
+def test_the_delete_after_count_survives_a_crash(is_cluster):
     sites = Sites(here=MemoryCluster() if is_cluster else None)
     sites.far.declare_queue("out", arguments={**FULL, "x-max-length": 3})
     sites.push(src_uri=FAR, src_delete_after=5)

@@ -1,4 +1,4 @@
-"""A link carries odd messages, and stops once at a message that is refused."""
+"""A link forwards unusual messages, and stops at one that the destination refuses."""
 
 import pytest
 from msgspec.structs import replace
@@ -43,7 +43,7 @@ def test_a_latin_1_header_name_survives_a_shovel_and_dead_lettering(sites, is_ra
     assert b"x-escaped-header" not in output
 
 
-def test_a_message_is_named_once_it_has_caused_two_internal_errors(sites):
+def test_a_link_stops_at_a_message_that_causes_two_internal_errors(sites):
     sites.push()
     close = encode_method(0, Connection.Close(541, "INTERNAL_ERROR", 0, 0))
     sites.wires[0].delays_requests = True

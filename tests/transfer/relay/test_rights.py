@@ -37,7 +37,7 @@ def test_local_ends_have_the_permissions_of_the_author(sites):
     assert sites.here.get_bodies("in") == [b"m"]
 
 
-def test_keeping_the_address_needs_the_permission_to_publish(sites):
+def test_dest_keep_address_needs_the_write_permission(sites):
     sites.push("alice", **WITHIN_HERE | {"dest_queue": "mine-out", "dest_keep_address": True})
     sites.send(sites.here, [b"m"], "mine-in")
     assert "write access to exchange 'amq.default'" in sites.status.reason
@@ -100,7 +100,9 @@ def test_a_local_uri_with_a_user_logs_in(sites, author, login, state):
         ((), "amqp:///other", 'user "alice" may not connect to vhost "other"'),
     ],
 )
-def test_uris_that_a_policymaker_may_not_use(sites, broker, allowed, uri, refusal):
+def test_a_policymaker_cannot_use_forbidden_addresses_files_or_vhosts(
+    sites, broker, allowed, uri, refusal
+):
     broker.config = replace(broker.config, links=Links(allowed))
     with pytest.raises(ManagementError, match=refusal):
         sites.push("alice", dest_uri=uri)

@@ -1,4 +1,4 @@
-"""A message is familiar only if the destination has accepted one like it."""
+"""A message is "familiar" only if the destination has accepted a similar one."""
 
 import math
 

@@ -19,7 +19,7 @@ FIRST = {"x-stream-offset": "first"}
     ("confirmed", "resumes_at"), [([], 10), ([2], 10), ([1, 3], 20), ([1, 2, 3], 31)]
 )
 @pytest.mark.parametrize("acknowledges", [False, True])
-def test_a_dropped_window_is_read_again(confirmed, resumes_at, acknowledges):
+def test_the_stream_resumes_at_the_first_unconfirmed_offset(confirmed, resumes_at, acknowledges):
     position = StreamPosition("next")
     window = Window(position)
     for tag in (1, 2, 3):
@@ -36,7 +36,7 @@ def test_a_dropped_window_is_read_again(confirmed, resumes_at, acknowledges):
     assert position.offset == resumes_at
 
 
-def test_next_means_the_time_of_the_first_subscription():
+def test_resubscribing_at_next_uses_the_time_of_the_first_subscription():
     position = StreamPosition("next")
     assert position.subscribe(1500) == {"x-stream-offset": "next"}
     assert position.subscribe(9000) == {"x-stream-offset": datetime.fromtimestamp(1, UTC)}
@@ -69,7 +69,7 @@ def test_a_named_shovel_reads_a_replaced_stream_from_its_start(sites):
 
 
 @pytest.mark.parametrize("is_predeclared", [False, True])
-def test_a_shovel_that_finds_its_stream_deleted_reads_all_of_the_next_one(sites, is_predeclared):
+def test_a_shovel_reads_a_deleted_and_recreated_stream_from_its_start(sites, is_predeclared):
     sites.far.declare_queue("in", durable=True, arguments=STREAM)
     sites.pull(src_consumer_args={"x-stream-offset": 1}, src_predeclared=is_predeclared)
     sites.send(sites.far, numbers(3))
@@ -97,7 +97,7 @@ def test_a_shovel_without_a_prefetch_limit_reads_a_stream(sites):
     assert sites.here.get_bodies("out") == numbers(3)
 
 
-def test_a_shovel_is_not_running_while_it_examines_a_stream_that_ends_too_early(sites):
+def test_a_shovel_is_not_reported_running_while_its_offset_is_past_the_end(sites):
     sites.far.declare_queue("in", durable=True, arguments=STREAM)
     sites.send(sites.far, numbers(3))
     sites.pull(src_consumer_args=FIRST, src_resume_offset=100)

@@ -19,12 +19,12 @@ from amqbroker.transfer.relay.uris import InvalidUriError, TlsOptions, local_uri
         ("amqp://ann:@[::1]:7/a%2Fb", ("::1", 7, "a/b", "ann", "")),
     ],
 )
-def test_parts(text, parts):
+def test_a_uri_is_split_into_host_port_vhost_and_credentials(text, parts):
     uri = parse_uri(text)
     assert (uri.host, uri.port, uri.vhost, uri.user, uri.password) == parts
 
 
-def test_options():
+def test_query_options_are_parsed():
     uri = parse_uri(
         "amqps://h?heartbeat=0&connection_timeout=1500&frame_max=8192&auth_mechanism=external"
         "&verify=verify_none&cacertfile=a&certfile=c&keyfile=k&password=p&password_file=f&other=1"
@@ -35,7 +35,7 @@ def test_options():
 
 
 @pytest.mark.parametrize("credentials", ["ann:s3cret", "a@b:s3cret", "ann:a 'b\"s3cret"])
-def test_no_form_for_display_has_a_password(credentials):
+def test_str_repr_and_redaction_hide_the_password(credentials):
     text = f"amqps://{credentials}@h:1/v?password=s3cret@s3cret"
     assert str(parse_uri(text)) == "amqps://h:1/v"
     assert "s3cret" not in f"{parse_uri(text)!r} {without_secrets(text)}"
@@ -71,7 +71,7 @@ def test_local_uri_equals_its_parsed_form():
     ],
     ids=lambda value: value[:30],
 )
-def test_malformed_uris_are_explained_without_being_quoted(text, reason):
+def test_a_malformed_uri_is_refused_without_revealing_its_password(text, reason):
     with pytest.raises(InvalidUriError, match=reason) as caught:
         parse_uri(text)
     assert "s3cret" not in str(caught.value)

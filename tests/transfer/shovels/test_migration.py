@@ -44,7 +44,7 @@ def test_a_fanout_exchange_keeps_the_routing_key_and_is_deleted_with_its_queue(s
     assert "via" not in controller_of(sites.sites["far"]).vhosts["/"].exchanges
 
 
-def test_messages_with_one_mark_are_skipped_and_the_others_get_another(sites):
+def test_src_skip_mark_skips_marked_messages_and_dest_mark_marks_the_rest(sites):
     sites.push(src_skip_mark="a", dest_mark="b")
     for mark in ("a", "ab", 7):
         sites.send(sites.here, [str(mark).encode()], headers={"x-shovel-mark": mark})

@@ -26,14 +26,14 @@ def test_messages_arrive_in_order(sites, source_uri, destination_uri):
     assert (sites.here if destination_uri == LOCAL else sites.far).get_bodies("out") == bodies
 
 
-def test_an_exchange_as_the_source(sites):
+def test_a_shovel_consumes_from_a_source_exchange(sites):
     sites.pull(src_queue=None, src_exchange="amq.topic", src_exchange_key="a.*")
     sites.send(sites.far, [b"no"], "b.1", exchange="amq.topic")
     sites.send(sites.far, [b"yes"], "a.1", exchange="amq.topic")
     assert sites.here.get_bodies("out") == [b"yes"]
 
 
-def test_keeping_the_address_ignores_exchanges_and_cc(sites):
+def test_dest_keep_address_bypasses_exchange_and_cc_routing(sites):
     sites.pull(dest_keep_address=True)
     sites.here.declare_queue("copy")
     sites.far.declare_exchange("only-far")
@@ -69,7 +69,7 @@ def test_a_predeclared_queue_is_awaited(sites):
 
 
 @pytest.mark.parametrize(("limit", "moved"), [("queue-length", 10), (4, 4), (0, 0)])
-def test_a_shovel_deletes_itself(sites, limit, moved):
+def test_a_shovel_deletes_itself_after_src_delete_after_messages(sites, limit, moved):
     sites.here.declare_queue("in")
     sites.here.fill("in", *numbers(10))
     sites.push(src_delete_after=limit, src_prefetch_count=3)
@@ -78,7 +78,7 @@ def test_a_shovel_deletes_itself(sites, limit, moved):
     assert sites.here.get_bodies("in") == numbers(10)[moved:]
 
 
-def test_a_ring_keeps_its_messages_and_lets_other_clients_work(sites):
+def test_a_shovel_into_its_own_source_does_not_starve_other_clients(sites):
     sites.push(dest_uri=LOCAL, dest_queue="in", dest_add_forward_headers=True)
     here = sites.sites["here"]
     here.run = lambda: [here._turn() for _ in range(100)]
@@ -110,7 +110,7 @@ def test_a_local_shovel_replays_into_a_deduplicating_queue(sites):
     assert sites.here.get_bodies("out") == [b"m", b"m"]
 
 
-def test_keeping_the_address_keeps_the_redelivered_flag(sites):
+def test_dest_keep_address_preserves_the_redelivered_flag(sites):
     sites.far.declare_queue("in")
     sites.far.fill("in", b"old", b"new")
     worker = sites.channel("far")

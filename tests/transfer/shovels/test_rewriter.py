@@ -22,12 +22,12 @@ def rewritten(rewriter, header):
         ("y", "k", b"\x01y\x01k"),
     ],
 )
-def test_address(exchange, key, address):
+def test_only_the_configured_exchange_or_key_is_replaced(exchange, key, address):
     rewriter = ShovelRewriter(False, exchange, key, {}, None, None)
     assert rewritten(rewriter, encode_header(0, {})).address == address
 
 
-def test_properties():
+def test_configured_properties_override_only_their_own_fields():
     rewriter = ShovelRewriter(False, None, None, {"app_id": "new", "priority": 2}, None, None)
     for kind in ("a", "a", "b"):
         header = rewritten(rewriter, encode_header(0, {"app_id": "old", "type": kind})).header
@@ -35,13 +35,13 @@ def test_properties():
 
 
 @pytest.mark.parametrize(("before", "kept"), [([{"n": 0}], [{"n": 0}]), ("not an array", [])])
-def test_history_starts_with_the_latest_shovel(before, kept):
+def test_x_shovelled_lists_the_latest_shovel_first(before, kept):
     rewriter = ShovelRewriter(False, None, None, {}, {"n": 1}, None)
     header = rewritten(rewriter, encode_header(0, {"headers": {"x-shovelled": before}})).header
     assert headers_of(header) == {"x-shovelled": [{"n": 1}, *kept]}
 
 
-def test_history_stops_growing_in_a_ring():
+def test_x_shovelled_is_capped_in_a_shovel_loop():
     rewriter = ShovelRewriter(False, None, None, {}, {"n": 1}, None)
     header = encode_header(0, {})
     for _ in range(2 * HISTORY_MAX):

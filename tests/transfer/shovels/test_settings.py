@@ -15,7 +15,7 @@ def settings_with(**keys):
     return read_settings("s", {key: item for key, item in value.items() if item is not None})
 
 
-def test_old_keys_apply_unless_the_new_ones_are_given():
+def test_legacy_keys_apply_unless_the_new_ones_are_given():
     settings = settings_with(
         prefetch_count=5, delete_after=1, src_delete_after=2, publish_properties=[]
     )
@@ -46,7 +46,7 @@ def test_old_keys_apply_unless_the_new_ones_are_given():
         ({"colour": "red"}, 'Unrecognised terms ["colour"] in s'),
     ],
 )
-def test_invalid_values(keys, text):
+def test_an_invalid_value_is_refused_without_revealing_a_password(keys, text):
     with pytest.raises(InvalidLinkError, match=re.escape(text)) as caught:
         settings_with(**keys)
     assert "s3cret" not in str(caught.value)
