@@ -76,6 +76,8 @@ def run(port: int, uri: str, directory: Path) -> list[str]:
     """Run all steps and return the failures."""
     problems = []
     parameters = pika.URLParameters(uri)
+    # The connection is idle while the commands run, which takes minutes on a busy machine.
+    parameters.heartbeat = 0
     with pika.BlockingConnection(parameters) as connection:
         connection.channel()
         name = _only_connection(port)
