@@ -82,6 +82,9 @@ class Authenticator:
         """Return the URLs through which the web UI can log in with this back end, if any."""
         return None
 
+    def reload(self) -> None:
+        """Start to fetch again any keys that the back end has downloaded."""
+
 
 @final
 class InternalAuthenticator(Authenticator):
@@ -134,6 +137,11 @@ class Authenticators:
         assert source not in self._backends, f"duplicate back end {source!r}"
         assert SOURCE_SEPARATOR not in source, f"invalid back end name {source!r}"
         self._backends[source] = backend
+
+    def reload(self) -> None:
+        """Tell each back end that the configuration was reloaded."""
+        for backend in self._backends.values():
+            backend.reload()
 
     def has_external_backends(self) -> bool:
         """Return whether users other than the internal ones can log in."""

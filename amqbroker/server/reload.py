@@ -118,6 +118,7 @@ class ConfigReloader:
         problem = self._listeners.reload_certificates(tls)
         if problem:
             raise ManagementError(REFUSED, problem)
+        self._runner.node.broker.authenticators.reload()
         sources = key_sources(encryption) if self._keys.apply(keys, encryption) else []
         return self._listeners.renewed_certificates() + [f"encryption.{key}" for key in sources]
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from amqbroker.cli.translation.state import Entry, Translation, Verdict
 
-_ASSIGNMENT: Final = re.compile(r"\s*(?:export\s+)?(?:RABBITMQ_)?([A-Z][A-Z0-9_]*)=(.*)")
+_ASSIGNMENT: Final = re.compile(r"\s*(?:export\s+)?(RABBITMQ_)?([A-Z][A-Z0-9_]*)=(.*)")
 # These variables override a key of rabbitmq.conf.
 _KEYS: Final = {
     "DEFAULT_USER": "default_user",
@@ -29,18 +29,20 @@ _SIGNIFICANT_FLAG: Final = re.compile(r"(?<!\S)-(?!(?:kernel|setcookie|pa|env)\b
 
 def add_variables(translation: Translation, file: str, text: str) -> None:
     """Add the assignments of the script. Any other command is reported as unsafe."""
+    # A variable with the prefix RABBITMQ_ overrides the one without it, wherever that is.
+    prefixed: list[Entry] = []
     for number, line in enumerate(text.splitlines(), 1):
         if not line.strip() or line.lstrip().startswith("#"):
             continue
         where, match = f"{file}:{number}", _ASSIGNMENT.fullmatch(line)
-        value = _one_word(match[2]) if match else None
+        value = _one_word(match[3]) if match else None
         if match is None or value is None:
             reason = "only lines of the form NAME=value can be read"
             translation.report(Verdict.UNSAFE, reason, Entry("rabbitmq-env.conf", "", where))
             continue
-        name = match[1]
+        name = match[2]
         entry = Entry(_KEYS.get(name, f"RABBITMQ_{name}"), value, where)
-        if name in _KEYS and re.search("[$`]", value) and not match[2].startswith("'"):
+        if name in _KEYS and re.search("[$`]", value) and not match[3].startswith("'"):
             translation.report(Verdict.INVALID, "the value depends on the shell", entry)
         elif name in _FILE_VARIABLES:
             reason = f"check that RabbitMQ uses no other files than {', '.join(translation.files)}"
@@ -48,8 +50,12 @@ def add_variables(translation: Translation, file: str, text: str) -> None:
         elif name.endswith("_ARGS") and _SIGNIFICANT_FLAG.search(value):
             reason = "Erlang flags can change any setting, and are not translated"
             translation.report(Verdict.UNSAFE, reason, entry)
+        elif value and match[1]:
+            prefixed.append(entry)
         elif value:
             translation.add(entry)
+    for entry in prefixed:
+        translation.add(entry)
 
 
 def _one_word(text: str) -> str | None:

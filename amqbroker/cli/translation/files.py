@@ -87,6 +87,9 @@ def _read(translation: Translation, file: Path) -> str:
         if len(data) > FILE_BYTES_MAX:
             raise ValueError(f"the file is larger than {FILE_BYTES_MAX} bytes")
         text = without_fences(decode_text(data))
+        if lone := re.search(r"\r[^\r\n]", text):
+            line = text.count("\n", 0, lone.start()) + 1
+            raise ValueError(f"line {line} ends with a carriage return alone: use LF or CRLF")
     except OSError as error:
         _reject(translation, str(file), f"cannot be read: {error.strerror}")
     except ValueError as error:

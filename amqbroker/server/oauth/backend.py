@@ -39,6 +39,9 @@ class TokenAuthenticator(Authenticator):
     def handles(self, credentials: Credentials) -> bool:
         return is_token(credentials.password)
 
+    def reload(self) -> None:
+        self._provider.request_refresh()
+
     def cached_user(self, credentials: Credentials) -> User | None:
         try:
             return self._verify(credentials.password)

@@ -48,6 +48,7 @@ class Provider:
         self._clock = clock
         self._client = DocumentClient(settings)
         self._lock = anyio.Lock()
+        self._refresh_requested = anyio.Event()
         self._demanded_at = -math.inf
         self._logged_at = -math.inf
         self._has_failed = False
@@ -71,7 +72,13 @@ class Provider:
             async with self._lock:
                 await self._refresh()
             retry_s = RETRY_INTERVAL_S if self.keys else FIRST_RETRY_INTERVAL_S
-            await anyio.sleep(retry_s if self._has_failed else REFRESH_INTERVAL_S)
+            with anyio.move_on_after(retry_s if self._has_failed else REFRESH_INTERVAL_S):
+                await self._refresh_requested.wait()
+            self._refresh_requested = anyio.Event()
+
+    def request_refresh(self) -> None:
+        """Make `run` download the keys now, so that a withdrawn key stops working."""
+        self._refresh_requested.set()
 
     async def refresh_on_demand(self) -> None:
         """Wait for the refresh in progress, or else start one unless the rate limit forbids it."""

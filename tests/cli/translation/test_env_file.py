@@ -40,3 +40,9 @@ def test_a_line_that_could_change_the_settings_is_unsafe(translate, line):
 def test_a_password_from_a_command_is_invalid(translate):
     outcome = translate(files={"rabbitmq-env.conf": "DEFAULT_PASS=$(cat secret)"})
     assert outcome.keys("invalid") == ["default_pass"]
+
+
+def test_the_prefixed_name_wins(translate):
+    script = "RABBITMQ_NODE_IP_ADDRESS=127.0.0.1\nNODE_IP_ADDRESS=0.0.0.0"
+    listeners = translate(files={"rabbitmq-env.conf": script}).config.listeners
+    assert list(map(str, listeners)) == ["127.0.0.1:5672"]

@@ -7,9 +7,10 @@ import pika
 import pytest
 
 from amqbroker.management.errors import ManagementError
-from amqbroker.testing import cluster
+from amqbroker.testing import broker, cluster
 from tests.support.admin.api import Api
-from tests.support.auth.provider import API_ONLY, EVERYTHING
+from tests.support.auth.provider import API_ONLY, EVERYTHING, Issuer
+from tests.support.polling import wait_until
 
 
 def connect(running, token):
@@ -57,6 +58,19 @@ def test_a_token_does_not_authenticate_another_user_name(running, trusted):
     assert authenticate("svc") == authenticate("") == {}
     with pytest.raises(ManagementError, match="the token belongs to user 'svc'"):
         authenticate("guest")
+
+
+def test_a_reload_drops_a_withdrawn_signing_key():
+    with (
+        Issuer().serving() as issuer,
+        broker(auth={"oauth": issuer.settings()}, management=API_ONLY) as running,
+    ):
+        token = issuer.token("tag:management")
+        assert ask(running, token, "GET", "whoami")[0] == 200
+        issuer.rotate_key()
+        thread = running._require_thread()
+        thread.run(lambda: thread.environment.commands.run("reload", {}))
+        wait_until(lambda: ask(running, token, "GET", "whoami")[0] == 401, "a refused token")
 
 
 def test_a_token_renewal_waits_for_a_rotated_signing_key(running, trusted):
