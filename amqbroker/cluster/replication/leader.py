@@ -35,6 +35,7 @@ from amqbroker.cluster.replication.catch_up import (
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
+from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -157,8 +158,8 @@ class QueueLeader(Replicator):
         self.has_lagging_replica = False
         # The first journal position that a lagging replica prevents from being confirmed, or 0.
         self.first_missing_position: i64 = 0
-        # Maps (line id, index) to (source id, publish number) for each message appended while a
-        # replica was lagging.
+        # Maps (line id, index) to (source id, publish number) for each message that a lagging
+        # replica may lack.
         self.publish_origins: dict[tuple[int, int], tuple[int, int]] = {}
         # The connections to all mirrors.
         self._connections: list[PeerLink] = []
@@ -215,6 +216,8 @@ class QueueLeader(Replicator):
             self.publish_origins[(int(line.id), int(entry.index))] = (source, number)
             self.hold_confirms()
         queue = self.queue
+        if self._in_sync_connections:
+            led.recent_origins.record(queue.id, entry, source, number)
         # A mirror needs even a settled message to store its deduplication id, its stream offset, or
         # the publish number that another node may resend. Replicas of a priority queue are
         # compared by the sum of their indexes (replica_states.py), so none may be skipped.
@@ -472,6 +475,7 @@ class QueueLeader(Replicator):
             # Another mirror may already be lagging from a later position.
             if self.first_missing_position == 0 or since < self.first_missing_position:
                 self.first_missing_position = since
+            self._led_queues.recent_origins.is_needed = True
             self._led_queues.lagging_queues[self.queue.id] = self
         self._requested_at.pop(node, None)
         self.refresh()
@@ -718,6 +722,7 @@ class QueueLeaders:
         self.own_id = nodes.own_id
         self.placements = placements
         self.publish_numbers = numbers
+        self.recent_origins = RecentOrigins()
         self.catch_ups = CatchUps()
         self.queues: dict[int, QueueLeader] = {}
         # The under-replicated queues, which are the only ones that need periodic work.
@@ -802,10 +807,24 @@ class QueueLeaders:
         settling, self.queues_with_settlements = self.queues_with_settlements, {}
         for led in settling.values():
             led.send_settlements()
+        if not self.recent_origins.is_empty():
+            self._tend_recent_origins()
         self.catch_ups.advance(self.position())
         if self.required_nodes_changed:
             self.required_nodes_changed = False
             self._stop_waiting_for_former_mirrors()
+
+    def _tend_recent_origins(self) -> None:
+        """Pass the origins to the queues that have lost a mirror, and forget the stored ones."""
+        origins = self.recent_origins
+        if origins.is_needed:
+            origins.is_needed = False
+            origins.copy_to({key: led.publish_origins for key, led in self.lagging_queues.items()})
+        for connection in self.nodes.connections.values():
+            awaited = min(connection.required_position, origins.older_position)
+            if connection.peer_stored_position < awaited:
+                return
+        origins.forget_older(self.position())
 
     def _stop_waiting_for_former_mirrors(self) -> None:
         """Stop delaying confirms for peers that are no longer in sync for any queue."""
