@@ -29,7 +29,7 @@ from amqbroker.transfer.relay.progress import ProgressWriter, saved_progress
 from amqbroker.transfer.relay.refusals import explain_refusal, explain_unreadable
 from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.scripts import Script
-from amqbroker.transfer.relay.spec import LinkSpec, Peer
+from amqbroker.transfer.relay.spec import DEFAULT_RECONNECT_DELAY_S, LinkSpec, Peer
 from amqbroker.transfer.relay.status import BLOCKED, RUNNING, STARTING, TERMINATED, LinkStatus
 from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, UNLIMITED, Window
 from amqbroker.wire import methods as m
@@ -365,7 +365,7 @@ class Link:
             self._retry_at = math.inf
         elif self._retry_at == math.inf:
             self._retry_at = now + self._retry_delay_s
-            delay_max_s = self.spec.reconnect_delay_s or LinkSpec.reconnect_delay_s
+            delay_max_s = self.spec.reconnect_delay_s or DEFAULT_RECONNECT_DELAY_S
             self._retry_delay_s = min(2 * self._retry_delay_s, delay_max_s)
         elif now >= self._retry_at and window.in_flight == 0:
             self._retry_at = math.inf

@@ -127,3 +127,10 @@ def test_large_messages_from_rabbitmq_are_fetched_only_as_they_fit_into_the_wind
     assert not any(wire.connection.must_pause() for wire in sites.wires)
     sites.sites["here"].measured()
     assert collect(sites, 4) == bodies
+
+
+def test_a_shovel_that_never_reconnects_still_retries_rejected_messages(sites):
+    fill_source(sites, 4)
+    sites.here.declare_queue("out", arguments=FULL)
+    sites.pull(reconnect_delay=0)
+    assert collect(sites, 4) == numbers(4)
