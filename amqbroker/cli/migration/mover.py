@@ -171,13 +171,7 @@ class Mover:
         # A consumer may yet attach at the source, or be waiting there for the dead letters.
         is_needed_there = queue.source.consumers > 0 or queue.source.can_drop
         queue.is_left_alone = self._must_yield(queue) and is_needed_there
-        limit = queue.source.delivery_limit
-        if (
-            queue.needs_shovel
-            and not self._options.force
-            and limit
-            and queue.interruptions >= limit
-        ):
+        if queue.needs_shovel and queue.is_at_delivery_limit and not self._options.force:
             queue.obstacle = _LIMIT_REACHED
         is_due = not queue.error or now - queue.started_at >= RETRY_S
         return queue.needs_shovel and is_due and not queue.is_left_alone
@@ -218,11 +212,10 @@ class Mover:
             queue.obstacle = queue.error
             queue.count_interruption(has_happened=True)
             return True
-        limit = queue.source.delivery_limit
-        if limit is not None and status["state"] == "terminated":
+        if queue.source.delivery_limit is not None and status["state"] == "terminated":
             queue.count_interruption(has_happened=status["backlog"] is not None)
             return True
-        if limit and queue.interruptions >= limit and not self._options.force:
+        if queue.is_at_delivery_limit and not self._options.force:
             return True
         is_outdated = queue.yields != self._must_yield(queue)
         return queue.has_passed_end or queue.is_left_alone or is_outdated

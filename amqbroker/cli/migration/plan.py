@@ -128,6 +128,7 @@ class Plan:
             key
             for key, queue in queues.items()
             if queue.delivery_limit is not None
+            and not queue.has_any("delivery-limit")
             and not self.destination_queues.get(key, queue).has_any("delivery-limit")
         ]
         full = [

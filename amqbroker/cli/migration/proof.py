@@ -72,6 +72,10 @@ class Account:
             return None
         return {"since": ledger["since"], "held": ledger["held"]}
 
+    @property
+    def may_have_duplicates(self) -> bool:
+        return self._moved > 0 and (self.was_interrupted or not self.is_count_exact)
+
     def see(self, count: int) -> None:
         """Note that the source has had at least `count` messages during this run."""
         self._seen = max(self._seen, count)

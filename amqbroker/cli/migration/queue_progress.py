@@ -100,6 +100,14 @@ class QueueProgress:
         return self.is_idle or (self.is_at_end and not self.source.is_stream)
 
     @property
+    def is_at_delivery_limit(self) -> bool:
+        """Whether another interruption would make the source drop messages."""
+        limit = self.source.delivery_limit
+        # A queue that looks empty still needs a shovel to confirm that.
+        has_messages = self.source.messages != 0 or self.pending > 0
+        return bool(limit and self.interruptions >= limit and has_messages)
+
+    @property
     def is_skipped(self) -> bool:
         """Whether the queue gets no shovel, although none has failed."""
         return bool(self.obstacle or self.is_left_alone) and not (self.interruptions or self.error)
@@ -196,3 +204,5 @@ class QueueProgress:
             # A stream has no backlog, so without publishers only an idle shovel shows that the copy
             # is complete.
             self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
+            if self.is_at_end:
+                self.interruptions = 0

@@ -75,7 +75,7 @@ class Report:
             )
         if consumed := [queue.key for queue in queues if queue.source.consumers]:
             self.doubts.append(f"the source still has consumers of {name_some(consumed)}")
-        if restarted := [q.key for q in queues if q.moved and not q.account.is_count_exact]:
+        if restarted := [q.key for q in queues if q.account.may_have_duplicates]:
             self.doubts.append(
                 f"an interruption may have caused duplicates in {name_some(restarted)}"
             )

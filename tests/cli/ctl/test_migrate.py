@@ -335,7 +335,10 @@ def test_an_auto_delete_queue_is_not_imported(running, source, channel):
 def test_migration_stops_before_reconnects_exceed_the_delivery_limit(
     running, source, channel, monkeypatch
 ):
-    fill(channel, "q", 0, arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+    fill(channel, "q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+    with connect(running) as connection:
+        full = {"x-max-length": 1, "x-overflow": "reject-publish"}
+        fill(connection.channel(), "q", 1, arguments=full)
     channel.connection.close()
     closed = []
 

@@ -116,3 +116,11 @@ def test_a_restart_between_two_runs_is_unverified_if_it_removes_messages(recover
     second = Account({}, None, first.holding)
     second.update(0, QueueState(), here(since=2, at_start=recovered, held=recovered), 0)
     assert len(second.close(QueueState())) == doubts
+
+
+def test_an_interruption_of_the_source_may_cause_duplicates():
+    account = Account({}, None)
+    account.update(3, QueueState(), here(3, held=3), 0)
+    assert not account.may_have_duplicates
+    account.was_interrupted = True
+    assert account.may_have_duplicates

@@ -48,3 +48,13 @@ def test_a_restarted_shovel_counts_from_zero():
     for forwarded in (10, 30, 5):
         queue.observe(status(forwarded=forwarded), 0.0)
     assert queue.moved == 35
+
+
+def test_interruptions_do_not_prevent_the_check_of_a_queue_that_looks_empty():
+    queue = QueueProgress(QueueKey("/", "q"), QueueState("quorum", delivery_limit=1))
+    queue.count_interruption(has_happened=True)
+    assert not queue.is_at_delivery_limit
+    queue.observe(status(pending=1), 0.0)
+    assert queue.is_at_delivery_limit
+    queue.observe(status(forwarded=1), 1.0)
+    assert (queue.is_complete, queue.interruptions) == (True, 0)
