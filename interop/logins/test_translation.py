@@ -22,7 +22,9 @@ def translated(settings, directory):
     return {name: sections[name] for name in sections.keys() - {"listeners", "management"}}
 
 
-def test_an_http_back_end_without_internal_users_or_a_cache(product, pytestconfig, tmp_path):
+def test_a_translated_http_back_end_refuses_internal_and_revoked_users(
+    product, pytestconfig, tmp_path
+):
     with http_service() as service:
         settings = {
             "auth_backends.1": "http",

@@ -197,7 +197,7 @@ def test_an_empty_key_file_is_filled_unless_data_needs_a_key(
     assert node.key_file.read_text() == "\n"
 
 
-def test_keys_are_not_retired_on_the_evidence_of_another_directory(tmp_path: Path) -> None:
+def test_retire_refuses_a_directory_other_than_the_configured_one(tmp_path: Path) -> None:
     node, other = NodeFiles(tmp_path, 2, 1), NodeFiles(tmp_path / "other", 2, 1)
     node.fill()
     other.fill()

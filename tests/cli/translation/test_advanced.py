@@ -12,14 +12,14 @@ def test_an_erlang_term_overrides_the_conf_keys_of_its_setting(translate):
     assert (config.limits.consumer_timeout_ms, config.loopback_users) == (0, ("a.b",))
 
 
-def test_addresses_as_tuples(translate):
+def test_an_ip_address_may_be_an_erlang_tuple(translate):
     listener = "[{tcp_config, [{ip, {127,0,0,1}}, {port, 1}]}]"
     terms = f"[{{rabbitmq_management, {listener}}}, {{rabbitmq_prometheus, {listener}}}]."
     management = translate(files={"advanced.config": terms}).config.management
     assert [*map(str, management.listeners + management.metrics_listeners)] == ["127.0.0.1:1"] * 2
 
 
-def test_scope_aliases(translate):
+def test_scope_aliases_are_read_from_an_erlang_map(translate):
     aliases = '#{<<"api://a.b">> => [<<"r.read:*/*">>, <<"r.tag:management">>]}'
     terms = f"[{{rabbitmq_auth_backend_oauth2, [{{scope_aliases, {aliases}}}]}}]."
     oauth = translate(*OAUTH, files={"advanced.config": terms}).config.auth.oauth
