@@ -25,7 +25,7 @@ def _broker(bench: Bench) -> Broker:
 
 
 def _ann(bench: Bench) -> Channel:
-    """A channel of `ann`, who is new and may do everything on `/`."""
+    """Add the user `ann` with all permissions on `/`, and return a channel of hers."""
     broker = _broker(bench)
     users.add_user(broker, "ann", rabbit_hash(b"ann-pw", b"salt"))
     users.set_permissions(broker, "/", "ann", ".*", ".*", ".*")
@@ -33,7 +33,7 @@ def _ann(bench: Bench) -> Channel:
 
 
 def _opening(bench: Bench, user: str = "guest") -> Peer:
-    """A peer that has asked to open `/`."""
+    """Return a peer that has sent connection.open for `/`."""
     peer = bench.raw()
     peer.greet()
     peer.log_in(user, "guest" if user == "guest" else f"{user}-pw")
@@ -46,7 +46,7 @@ def _opening(bench: Bench, user: str = "guest") -> Peer:
 
 
 @fact(34)
-def test_fact_034_vhost_connection_limit(memory_bench: Bench) -> None:
+def test_fact_034_vhost_connection_limit_is_enforced(memory_bench: Bench) -> None:
     first = memory_bench.connect()
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-connections": 1})
     _opening(memory_bench).expect_connection_close(
@@ -60,7 +60,7 @@ def test_fact_034_vhost_connection_limit(memory_bench: Bench) -> None:
 
 
 @fact(34)
-def test_fact_034_user_connection_limit(memory_bench: Bench) -> None:
+def test_fact_034_user_connection_limit_is_enforced(memory_bench: Bench) -> None:
     first = _ann(memory_bench).peer
     users.set_user_limits(_broker(memory_bench), "ann", {"max-connections": 1})
     _opening(memory_bench, "ann").expect_connection_close(
@@ -74,8 +74,7 @@ def test_fact_034_user_connection_limit(memory_bench: Bench) -> None:
 
 
 @fact(69)
-def test_fact_069_user_channel_limit(memory_bench: Bench) -> None:
-    """It counts all connections of the user."""
+def test_fact_069_user_channel_limit_counts_all_connections(memory_bench: Bench) -> None:
     _ann(memory_bench)
     users.set_user_limits(_broker(memory_bench), "ann", {"max-channels": 2})
     second = memory_bench.connect("ann", "ann-pw")
@@ -92,7 +91,7 @@ def test_fact_069_user_channel_limit(memory_bench: Bench) -> None:
 
 
 @fact(132)
-def test_fact_132_vhost_queue_limit(memory_bench: Bench) -> None:
+def test_fact_132_vhost_queue_limit_is_enforced(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q1")
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-queues": 1})
@@ -117,7 +116,7 @@ def test_fact_119_vhost_default_type_applies_if_flags_allow(memory_bench: Bench)
     ch.declare_queue("transient", arguments={"x-queue-type": "classic"})
 
 
-# Ends.
+# Forced closes.
 
 
 @fact(40)
@@ -177,7 +176,7 @@ def test_fact_236_revocation_applies_to_the_next_method(memory_bench: Bench) -> 
 
 @fact(236)
 def test_fact_236_revocation_spares_existing_consumers(memory_bench: Bench) -> None:
-    """As in RabbitMQ 3.13: reading was asked for when it began."""
+    """As in RabbitMQ 3.13, the read permission is checked only by basic.consume."""
     ch = _ann(memory_bench)
     ch.declare_queue("q")
     ch.consume("q", no_ack=True)
@@ -194,7 +193,7 @@ TOPIC_TEXT = (
 
 @pytest.fixture
 def topical(memory_bench: Bench) -> Channel:
-    """A channel of `ann`, who may publish below `ann.` and bind below `news.` on amq.topic."""
+    """A channel of `ann`, who may publish to `ann.*` and bind to `news.*` on amq.topic."""
     ch = _ann(memory_bench)
     users.set_topic_permissions(
         _broker(memory_bench), "/", "ann", "amq.topic", r"^{username}\.", r"^news\."
@@ -261,7 +260,7 @@ def test_fact_237_other_exchanges_and_users_are_unrestricted(
 
 @fact(237)
 def test_fact_237_topic_patterns_expand_variables(memory_bench: Bench) -> None:
-    """`{username}` and `{vhost}` are put in to the letter; AMQP clients have no `{client_id}`."""
+    """`{username}` and `{vhost}` are expanded. `{client_id}` does not exist in AMQP."""
     ch = _ann(memory_bench)
     users.set_topic_permissions(
         _broker(memory_bench), "/", "ann", "amq.topic", "^{vhost}/{username}/{client_id}$", ""

@@ -25,7 +25,7 @@ def _unknown(tag: int) -> str:
 
 
 def _back_in_queue(ch: Channel, queue: str, count: int) -> list[bytes]:
-    """Close the channel, so that all that is unacked returns, and take the queue's content."""
+    """Reopen the channel, which requeues its unacked messages, and drain the queue."""
     ch.close()
     ch.open()
     ch.sync(queue)
@@ -34,7 +34,7 @@ def _back_in_queue(ch: Channel, queue: str, count: int) -> list[bytes]:
 
 
 @fact(174)
-def test_fact_174_ack_settles_one(bench: Bench) -> None:
+def test_fact_174_ack_settles_one_delivery(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(3):
         ch.must_get(queue)
@@ -63,7 +63,7 @@ def test_fact_174_multiple_with_tag_zero_settles_all(bench: Bench) -> None:
 @fact(174)
 @pytest.mark.parametrize("method", [Basic.Ack, Basic.Nack, Basic.Reject])
 @pytest.mark.parametrize("tag", [0, 7, -1])
-def test_fact_174_unknown_tag(
+def test_fact_174_unknown_delivery_tag_closes_the_channel(
     ch: Channel, method: type[Basic.Ack | Basic.Nack | Basic.Reject], tag: int
 ) -> None:
     ch.send(method(delivery_tag=tag))
@@ -108,7 +108,7 @@ def test_fact_175_multiple_beyond_the_last_tag_settles_nothing(bench: Bench) -> 
 
 
 @fact(175)
-def test_fact_175_tag_zero_with_nothing_outstanding(ch: Channel) -> None:
+def test_fact_175_multiple_with_tag_zero_and_nothing_outstanding_is_ignored(ch: Channel) -> None:
     ch.ack(0, multiple=True)
     ch.nack(0, multiple=True)
     ch.expect_nothing()
@@ -138,7 +138,7 @@ def test_fact_177_without_requeue_messages_are_dropped(bench: Bench, method: str
 
 
 @fact(177)
-def test_fact_177_nack_multiple(bench: Bench) -> None:
+def test_fact_177_nack_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
     ch, queue = _filled(bench, 4)
     for _ in range(4):
         ch.must_get(queue)
@@ -319,7 +319,7 @@ def test_fact_184_global_limit_is_shared_and_immediate(bench: Bench) -> None:
 
 
 @fact(184)
-def test_fact_184_both_limits_apply(bench: Bench) -> None:
+def test_fact_184_consumer_and_global_prefetch_limits_both_apply(bench: Bench) -> None:
     ch, queue = _filled(bench, 9)
     ch.qos(2)
     ch.qos(3, global_=True)
@@ -331,7 +331,7 @@ def test_fact_184_both_limits_apply(bench: Bench) -> None:
 
 
 def _one_of_four_is_out(bench: Bench) -> tuple[Channel, str]:
-    """A consumer on a channel that may have one message, and has it."""
+    """Return a channel whose consumer has reached the global prefetch limit of 1."""
     ch, queue = _filled(bench, 4)
     ch.qos(1, global_=True)
     ch.consume(queue, "c")
@@ -340,7 +340,7 @@ def _one_of_four_is_out(bench: Bench) -> tuple[Channel, str]:
 
 
 @fact(184)
-def test_fact_184_lifting_the_global_limit(bench: Bench) -> None:
+def test_fact_184_removing_the_global_limit_resumes_deliveries(bench: Bench) -> None:
     ch, queue = _one_of_four_is_out(bench)
     ch.expect_nothing(queue)
     ch.qos(0, global_=True)
@@ -398,7 +398,7 @@ def test_fact_187_credit_is_per_consumer(bench: Bench) -> None:
 
 @fact(181)
 def test_fact_181_consumer_timeout_cancels_the_consumer(memory_bench: Bench) -> None:
-    """Its messages go back, and the channel stays open (RabbitMQ 3.13 closes it)."""
+    """Its messages are requeued, and the channel stays open (RabbitMQ 3.13 closes it)."""
     ch, queue = memory_bench.channel(), memory_bench.name()
     ch.declare_queue(queue, arguments={"x-consumer-timeout": 60_000})
     ch.fill(queue, b"1")
@@ -429,7 +429,7 @@ def test_fact_184_longest_paused_consumer_resumes_first(bench: Bench) -> None:
 
 @fact(184)
 def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None:
-    """Who got something before there was a limit is behind the others when there is one."""
+    """The consumer that was served before the limit was set comes last afterwards."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -446,7 +446,7 @@ def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None
 
 @fact(184, 187)
 def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None:
-    """It keeps its place while others get what the channel's limit has room for."""
+    """Meanwhile, the other consumers use the channel's remaining credit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -469,7 +469,7 @@ def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None
 
 @fact(184)
 def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> None:
-    """What `basic.get` took under the first limit does not count under the second either."""
+    """A message fetched with `basic.get` counts towards neither limit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -485,7 +485,7 @@ def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> Non
 
 @fact(187)
 def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
-    """In the order of their tags; the first gets all that it has room for."""
+    """Consumers are refilled in the order of their tags, each up to its prefetch limit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -502,8 +502,10 @@ def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
 
 
 @fact(184, 187)
-def test_fact_187_multiple_ack_across_consumers_with_global_limit(bench: Bench) -> None:
-    """Where it has stopped them, they go on in turn, in the order in which they had to stop."""
+def test_fact_187_multiple_ack_resumes_consumers_in_the_order_they_were_paused(
+    bench: Bench,
+) -> None:
+    """The consumers are paused by a global prefetch limit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

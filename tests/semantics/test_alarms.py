@@ -18,9 +18,7 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 def _on_a_slow_disk(bench: Bench) -> Channel:
-    """A channel with the durable queue `durable` and the transient queue `transient`, and a disk
-    that waits.
-    """
+    """Declare the queues `durable` and `transient`, stall the disk, and return the channel."""
     ch = bench.channel()
     ch.declare_queue("durable", durable=True)
     ch.declare_queue("transient")
@@ -88,7 +86,7 @@ def test_fact_157_commit_ok_waits_for_the_disk(memory_bench: Bench) -> None:
 
 
 @fact(159)
-def test_fact_159_commands_during_a_commit(memory_bench: Bench) -> None:
+def test_fact_159_a_method_during_a_commit_closes_the_connection(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -266,7 +264,7 @@ def test_fact_050_an_alarm_stops_publishers_only(memory_bench: Bench) -> None:
 
 
 @fact(49)
-def test_fact_049_heartbeats_of_a_blocked_connection(memory_bench: Bench) -> None:
+def test_fact_049_a_blocked_connection_keeps_exchanging_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     ch = peer.open_channel()
     memory_bench.node.measured(disk_is_low=True)

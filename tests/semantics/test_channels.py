@@ -30,7 +30,7 @@ def test_fact_068_second_open_ends_the_connection(bench: Bench) -> None:
 
 
 @fact(69)
-def test_fact_069_more_channels_than_negotiated(bench: Bench) -> None:
+def test_fact_069_exceeding_channel_max_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect(channel_max=2)
     peer.channel(1).open()
     peer.channel(2).open()
@@ -67,7 +67,7 @@ def test_fact_070_close_requeues_removes_consumers_and_frees_the_number(bench: B
 
 
 @fact(71)
-def test_fact_071_both_sides_close_at_once(bench: Bench) -> None:
+def test_fact_071_simultaneous_channel_closes_are_both_answered(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(commands.Queue.Declare(queue="missing-" + bench.name(), passive=True))
     close = ch.expect(commands.Channel.Close)
@@ -227,7 +227,7 @@ def test_fact_079_empty_queue_and_key_bind_by_the_queue_name(bench: Bench) -> No
 
 
 @fact(79)
-def test_fact_079_no_queue_declared_on_this_channel(ch: Channel) -> None:
+def test_fact_079_empty_name_without_a_declared_queue_is_not_found(ch: Channel) -> None:
     text = "NOT_FOUND - no previously declared queue"
     for question in (
         commands.Basic.Get(queue=""),

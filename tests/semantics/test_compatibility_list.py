@@ -25,7 +25,7 @@ def _rows() -> dict[int, tuple[str, list[str]]]:
 
 
 def _marked_tests(mark_name: str = "fact") -> dict[str, set[int | str]]:
-    """Every test function of this folder with the arguments of one of its marks."""
+    """Return each test function in this directory with the arguments of the named mark."""
     tests: dict[str, set[int | str]] = {}
     for path in sorted(HERE.glob("test_*.py")):
         for node in ast.parse(path.read_text(encoding="utf-8")).body:
@@ -41,11 +41,11 @@ def _marked_tests(mark_name: str = "fact") -> dict[str, set[int | str]]:
     return tests
 
 
-def test_no_number_is_missing() -> None:
+def test_every_fact_number_has_a_row() -> None:
     assert sorted(_rows()) == list(range(1, LAST_FACT + 1))
 
 
-def test_states_are_known() -> None:
+def test_every_row_has_a_known_state() -> None:
     assert {state for state, _ in _rows().values()} <= STATES
 
 
@@ -72,7 +72,7 @@ def test_every_marked_test_is_listed() -> None:
             assert name in rows[number][1], f"{name} proves {number}, which does not name it"
 
 
-def test_names_begin_with_one_of_their_numbers() -> None:
+def test_marked_test_names_begin_with_one_of_their_fact_numbers() -> None:
     for name, numbers in _marked_tests().items():
         if numbers:
             found = re.match(r"test_fact_(\d{3})_", name)

@@ -26,7 +26,7 @@ def _rollback(ch: Channel) -> None:
 
 
 @fact(147)
-def test_fact_147_confirm_select_twice(bench: Bench) -> None:
+def test_fact_147_repeated_confirm_select_keeps_the_sequence(bench: Bench) -> None:
     ch = bench.channel()
     ch.confirm()
     ch.publish(exchange="amq.fanout")
@@ -116,7 +116,7 @@ def test_fact_150_confirmed_messages_are_in_the_queue(
 
 
 @fact(150)
-def test_fact_150_consumed_and_acked_is_confirmed(bench: Bench) -> None:
+def test_fact_150_a_message_consumed_at_once_is_still_confirmed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -165,7 +165,7 @@ def test_fact_154_unroutable_is_acked_never_nacked(bench: Bench) -> None:
 
 
 @fact(155)
-def test_fact_155_tx_select_twice(bench: Bench) -> None:
+def test_fact_155_repeated_tx_select_keeps_the_transaction(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -177,7 +177,7 @@ def test_fact_155_tx_select_twice(bench: Bench) -> None:
 
 
 @fact(155)
-def test_fact_155_not_transactional(ch: Channel) -> None:
+def test_fact_155_commit_and_rollback_need_tx_select(ch: Channel) -> None:
     text = "PRECONDITION_FAILED - channel is not transactional"
     ch.fails(Tx.Commit(), 406, text)
     ch.fails(Tx.Rollback(), 406, text)
@@ -367,7 +367,6 @@ def test_fact_160_a_closed_channel_rolls_back(bench: Bench) -> None:
 
 @fact(152)
 def test_fact_152_queue_deletion_acks_pending_publishes(bench: Bench) -> None:
-    """What was published to it is confirmed all the same, and nothing of it is left."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)

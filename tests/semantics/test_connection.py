@@ -25,7 +25,7 @@ def _greeted(bench: Bench) -> Peer:
 
 @fact(11)
 @pytest.mark.parametrize("header", [b"AMQP\x00\x00\x09\x01", b"AMQP\x01\x01\x00\x09"])
-def test_fact_011_protocol_headers_of_0_9(bench: Bench, header: bytes) -> None:
+def test_fact_011_both_0_9_protocol_headers_are_accepted(bench: Bench, header: bytes) -> None:
     peer = bench.raw()
     start = peer.greet(header)
     assert (start.version_major, start.version_minor) == (0, 9)
@@ -64,7 +64,9 @@ def test_fact_012_headers_of_0_8_are_unknown(bench: Bench, header: bytes) -> Non
         b"nonsense",
     ],
 )
-def test_fact_013_other_headers_are_answered_with_ours(bench: Bench, header: bytes) -> None:
+def test_fact_013_other_protocol_headers_are_answered_with_the_0_9_1_header(
+    bench: Bench, header: bytes
+) -> None:
     peer = bench.raw()
     peer.send_raw(header)
     peer.expect_dropped()
@@ -72,13 +74,13 @@ def test_fact_013_other_headers_are_answered_with_ours(bench: Bench, header: byt
 
 
 @fact(15)
-def test_fact_015_connecting_and_leaving_without_a_byte(bench: Bench) -> None:
+def test_fact_015_closing_a_socket_without_sending_is_harmless(bench: Bench) -> None:
     bench.raw().drop()
     assert bench.connect().is_alive()
 
 
 @fact(16)
-def test_fact_016_connection_start(bench: Bench) -> None:
+def test_fact_016_connection_start_offers_plain_amqplain_and_en_us(bench: Bench) -> None:
     peer = _greeted(bench)
     assert peer.start is not None
     assert peer.start.locales == "en_US"
@@ -86,7 +88,7 @@ def test_fact_016_connection_start(bench: Bench) -> None:
 
 
 @fact(17, 1)
-def test_fact_017_server_properties(bench: Bench) -> None:
+def test_fact_017_server_properties_have_the_standard_keys_in_sorted_order(bench: Bench) -> None:
     properties = _greeted(bench).server_properties
     for key in ("cluster_name", "copyright", "information", "platform", "product", "version"):
         assert isinstance(properties[key], str), key
@@ -103,7 +105,7 @@ def test_fact_001_product_and_version_identify_as_rabbitmq(bench: Bench) -> None
 
 
 @fact(18, 19)
-def test_fact_018_capabilities(bench: Bench) -> None:
+def test_fact_018_server_capabilities_match_rabbitmq(bench: Bench) -> None:
     capabilities = _greeted(bench).server_properties["capabilities"]
     # RabbitMQ has this one since 4.3.7.
     assert capabilities.pop("accept_consumer_cancel_ok", bench.broker.is_reference)
@@ -142,7 +144,7 @@ def test_fact_022_malformed_plain_response_ends_the_connection(bench: Bench, res
 
 
 @fact(23)
-def test_fact_023_amqplain(bench: Bench) -> None:
+def test_fact_023_amqplain_login_succeeds(bench: Bench) -> None:
     peer = _greeted(bench)
     response = wire.pairs({"LOGIN": wire.text("guest"), "PASSWORD": wire.text("guest")})
     peer.start_ok("AMQPLAIN", response.decode())
@@ -152,7 +154,7 @@ def test_fact_023_amqplain(bench: Bench) -> None:
 
 
 @fact(23, 26)
-def test_fact_023_amqplain_with_a_wrong_password(bench: Bench) -> None:
+def test_fact_023_amqplain_with_a_wrong_password_is_refused(bench: Bench) -> None:
     peer = _greeted(bench)
     response = wire.pairs({"LOGIN": wire.text("guest"), "PASSWORD": wire.text("wrong")})
     peer.start_ok("AMQPLAIN", response.decode())
@@ -194,7 +196,7 @@ def test_fact_009_failed_login_is_silent_without_capability(bench: Bench) -> Non
 
 
 @fact(28)
-def test_fact_028_tune_defaults(bench: Bench) -> None:
+def test_fact_028_tune_proposes_rabbitmqs_default_limits(bench: Bench) -> None:
     peer = bench.connect()
     assert peer.tune is not None
     assert (peer.tune.channel_max, peer.tune.frame_max, peer.tune.heartbeat) == (2047, 131072, 60)
@@ -232,7 +234,7 @@ def test_fact_028_tune_defaults(bench: Bench) -> None:
         ),
     ],
 )
-def test_fact_029_tune_ok_out_of_range(
+def test_fact_029_tune_ok_out_of_range_closes_the_connection(
     bench: Bench, channel_max: int, frame_max: int, text: str
 ) -> None:
     peer = _greeted(bench)
@@ -242,7 +244,7 @@ def test_fact_029_tune_ok_out_of_range(
 
 
 @fact(30)
-def test_fact_030_smallest_frame_max(bench: Bench) -> None:
+def test_fact_030_bodies_are_split_at_the_smallest_frame_max(bench: Bench) -> None:
     ch = bench.connect(frame_max=4096).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -257,7 +259,7 @@ def test_fact_030_smallest_frame_max(bench: Bench) -> None:
 
 
 @fact(31)
-def test_fact_031_frame_limit_before_tune(bench: Bench) -> None:
+def test_fact_031_a_large_frame_before_tune_drops_the_connection(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in(properties={"padding": "x" * 5000})
     bench.let_handshake_fail()
@@ -265,7 +267,7 @@ def test_fact_031_frame_limit_before_tune(bench: Bench) -> None:
 
 
 @fact(34)
-def test_fact_034_missing_vhost(bench: Bench) -> None:
+def test_fact_034_opening_a_missing_vhost_is_not_allowed(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in()
     peer.tune_ok()
@@ -274,7 +276,7 @@ def test_fact_034_missing_vhost(bench: Bench) -> None:
 
 
 @fact(36)
-def test_fact_036_connection_methods_in_the_wrong_state(bench: Bench) -> None:
+def test_fact_036_a_handshake_method_after_open_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send(0, Connection.TuneOk(2047, 131072, 0))
     peer.expect_connection_close(
@@ -293,7 +295,7 @@ def test_fact_036_wrong_method_in_the_handshake_is_dropped_silently(bench: Bench
 
 
 @fact(33)
-def test_fact_033_handshake_timeout(memory_bench: Bench) -> None:
+def test_fact_033_an_unfinished_handshake_times_out(memory_bench: Bench) -> None:
     silent, slow, quick = memory_bench.raw(), memory_bench.raw(), memory_bench.raw()
     slow.greet()
     slow.log_in()
@@ -345,7 +347,7 @@ def test_fact_032_zero_disables_heartbeats(memory_bench: Bench) -> None:
 
 @fact(41)
 @pytest.mark.parametrize("secret", ["guest", "not the password", ""])
-def test_fact_041_update_secret(bench: Bench, secret: str) -> None:
+def test_fact_041_update_secret_is_answered_with_ok(bench: Bench, secret: str) -> None:
     peer = bench.connect()
     peer.send(0, Connection.UpdateSecret(new_secret=secret, reason="renewed"))
     peer.expect(Connection.UpdateSecretOk)

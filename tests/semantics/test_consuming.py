@@ -20,7 +20,7 @@ from .marks import differs_on_reference, fact
 
 
 @fact(161)
-def test_fact_161_server_generated_consumer_tags(bench: Bench) -> None:
+def test_fact_161_an_empty_consumer_tag_is_generated_by_the_server(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -62,7 +62,7 @@ def test_fact_162_a_cancelled_tag_can_be_reused(bench: Bench) -> None:
 
 
 @fact(163, 7)
-def test_fact_163_missing_queue(bench: Bench) -> None:
+def test_fact_163_consume_and_get_on_a_missing_queue_are_not_found(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name("missing")
     text = f"NOT_FOUND - no queue '{queue}' in vhost '/'"
@@ -98,7 +98,7 @@ def test_fact_164_exclusive_needs_a_queue_without_consumers(bench: Bench) -> Non
 
 
 @fact(165)
-def test_fact_165_consume_ok_comes_first(bench: Bench) -> None:
+def test_fact_165_consume_ok_precedes_the_first_delivery(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -129,7 +129,7 @@ def _delivered(ch: Channel, count: int) -> list[tuple[str, bytes]]:
 
 
 @fact(167)
-def test_fact_167_round_robin(bench: Bench) -> None:
+def test_fact_167_consumers_are_served_round_robin(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -164,7 +164,9 @@ def test_fact_167_resumed_consumer_is_last_in_rotation(bench: Bench) -> None:
 
 @fact(167)
 @pytest.mark.parametrize("order", [(-5, None, 10), (10, None, -5), (None, 10, -5)])
-def test_fact_167_highest_priority_first(bench: Bench, order: tuple[int | None, ...]) -> None:
+def test_fact_167_higher_priority_consumers_are_served_first(
+    bench: Bench, order: tuple[int | None, ...]
+) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -180,7 +182,7 @@ def test_fact_167_highest_priority_first(bench: Bench, order: tuple[int | None, 
 
 @fact(167)
 def test_fact_167_message_is_offered_to_consumers_at_publish(bench: Bench) -> None:
-    """Also if the client sends all this in one packet."""
+    """This also holds when all the methods arrive in one read."""
     peer = bench.connect()
     ch = peer.open_channel()
     queue = bench.name()
@@ -256,7 +258,7 @@ def test_fact_169_delivery_tags_count_all_messages_of_a_channel(bench: Bench) ->
 
 @fact(171, 70)
 @pytest.mark.parametrize("how", ["nack", "reject", "recover", "close"])
-def test_fact_171_redelivered(bench: Bench, how: str) -> None:
+def test_fact_171_a_requeued_message_is_marked_redelivered(bench: Bench, how: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -403,7 +405,9 @@ def test_fact_189_no_cancel_notification_without_capability(bench: Bench) -> Non
 
 @fact(189)
 @pytest.mark.parametrize("durable", [False, True])
-def test_fact_189_deleting_ones_own_queue(bench: Bench, durable: bool) -> None:
+def test_fact_189_delete_ok_precedes_the_cancels_on_the_same_channel(
+    bench: Bench, durable: bool
+) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=durable)
@@ -442,7 +446,7 @@ def test_fact_192_get_works_beside_consumers(bench: Bench) -> None:
 def test_fact_192_message_is_reserved_for_waiting_consumer(
     bench: Bench, question: Callable[..., Frame], answer: type[Frame], no_ack: bool, argument: str
 ) -> None:
-    """Whoever asks right behind the publish; the answer comes first."""
+    """A get, purge or declare right after the publish sees an empty queue."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={argument: 9} if argument else None)

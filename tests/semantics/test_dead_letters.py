@@ -16,7 +16,7 @@ from .marks import differs_on_reference, fact
 
 
 def _deaths(message: Message) -> list[FieldTable]:
-    """The x-death header."""
+    """Return the entries of the x-death header."""
     deaths = message.headers["x-death"]
     assert isinstance(deaths, list)
     found: list[FieldTable] = []
@@ -27,14 +27,14 @@ def _deaths(message: Message) -> list[FieldTable]:
 
 
 def _death(message: Message) -> FieldTable:
-    """The only entry of x-death."""
+    """Return the only entry of the x-death header."""
     deaths = _deaths(message)
     assert len(deaths) == 1, deaths
     return deaths[0]
 
 
 def _pair(bench: Bench, **arguments: FieldValue) -> tuple[Channel, str, str]:
-    """A queue whose dead letters go to a second one; arguments with _ for -."""
+    """Declare a queue and its dead-letter queue. `max_length` stands for `x-max-length`."""
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -53,7 +53,7 @@ def _reject(ch: Channel, queue: str, body: bytes | None = None) -> None:
 
 
 def _wait_get(ch: Channel, queue: str) -> Message:
-    """The one message that a queue has or will have."""
+    """Wait until the queue has one message, and fetch it."""
     ch.wait_ready(queue, 1)
     return ch.must_get(queue, no_ack=True)
 
@@ -63,7 +63,7 @@ def _wait_get(ch: Channel, queue: str) -> Message:
 
 @fact(209, 177)
 @pytest.mark.parametrize("how", ["reject", "nack"])
-def test_fact_209_dead_letter_reason_rejected(bench: Bench, how: str) -> None:
+def test_fact_209_a_rejected_message_has_the_reason_rejected(bench: Bench, how: str) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
     tag = ch.must_get(queue).tag
@@ -75,7 +75,7 @@ def test_fact_209_dead_letter_reason_rejected(bench: Bench, how: str) -> None:
 
 
 @fact(209, 221)
-def test_fact_209_dead_letter_reason_delivery_limit(bench: Bench) -> None:
+def test_fact_209_exceeding_the_delivery_limit_has_the_reason_delivery_limit(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, queue_type="quorum", delivery_limit=0)
     ch.fill(queue, b"1")
     ch.nack(ch.must_get(queue).tag)
@@ -83,7 +83,7 @@ def test_fact_209_dead_letter_reason_delivery_limit(bench: Bench) -> None:
 
 
 @fact(209, 213)
-def test_fact_209_dead_letter_reason_expired(bench: Bench) -> None:
+def test_fact_209_an_expired_message_has_the_reason_expired(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1", properties=Basic.Properties(expiration="100"))
     bench.let_pass(0.3)
@@ -94,7 +94,7 @@ def test_fact_209_dead_letter_reason_expired(bench: Bench) -> None:
 
 
 @fact(209)
-def test_fact_209_dead_letter_reason_expired_by_queue_ttl(bench: Bench) -> None:
+def test_fact_209_expiry_by_queue_ttl_records_no_original_expiration(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, message_ttl=100)
     ch.publish(b"1", key=queue)
     bench.let_pass(0.3)
@@ -105,7 +105,7 @@ def test_fact_209_dead_letter_reason_expired_by_queue_ttl(bench: Bench) -> None:
 
 @fact(209)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_209_dead_letter_reason_maxlen(bench: Bench, limit: str) -> None:
+def test_fact_209_an_overflowing_message_has_the_reason_maxlen(bench: Bench, limit: str) -> None:
     ch, queue, dead = _pair(bench, **{limit: 1})
     ch.fill(queue, b"1")
     ch.publish(b"2", key=queue)
@@ -116,7 +116,7 @@ def test_fact_209_dead_letter_reason_maxlen(bench: Bench, limit: str) -> None:
 
 
 @fact(210)
-def test_fact_210_exchange_is_looked_up_late(bench: Bench) -> None:
+def test_fact_210_the_dead_letter_exchange_is_resolved_for_each_message(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead, exchange = bench.name(), bench.name("dead"), bench.name("dlx")
     ch.declare_queue(queue, arguments={"x-dead-letter-exchange": exchange})
@@ -154,7 +154,7 @@ def test_fact_211_original_routing_keys_are_kept(bench: Bench) -> None:
 
 @fact(211)
 def test_fact_211_bcc_keys_are_kept(bench: Bench) -> None:
-    """BCC keys lead dead letters from one queue to the next, and nobody sees them."""
+    """BCC keys keep routing the dead letter, but are never shown to consumers."""
     ch = bench.channel()
     source, between, last = bench.name("x"), bench.name("between"), bench.name("last")
     queue, other = bench.name(), bench.name("other")
@@ -200,7 +200,7 @@ def test_fact_211_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> Non
 
 @fact(211)
 def test_fact_211_replaced_keys_are_not_used_again(bench: Bench) -> None:
-    """One that dies once more goes by the configured key, not by the CC of its publish."""
+    """A second dead-lettering uses the configured key, not the original CC keys."""
     ch = bench.channel()
     last, queue, between = bench.name("last"), bench.name(), bench.name("between")
     copy, end = bench.name("copy"), bench.name("end")
@@ -222,11 +222,11 @@ def test_fact_211_replaced_keys_are_not_used_again(bench: Bench) -> None:
     assert ch.get(copy) is None
 
 
-# How safely they travel.
+# Delivery guarantees.
 
 
 def _full(bench: Bench, **arguments: FieldValue) -> tuple[Channel, str, str]:
-    """A queue whose dead letters go to one that has room for a single message, and has it."""
+    """Declare a queue whose dead-letter queue is full and rejects publishes."""
     ch, queue, dead = _pair(bench, **arguments)
     ch.delete_queue(dead)
     ch.declare_queue(dead, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
@@ -252,7 +252,7 @@ def test_fact_212_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
 @fact(212)
 @pytest.mark.parametrize("reason", ["maxlen", "at-most-once"])
 def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: str) -> None:
-    """What a length limit dropped is not kept, or it would be no limit."""
+    """Overflow is always at most once, or the length limit would bound nothing."""
     if reason == "maxlen":
         ch, queue, dead = _full(bench, max_length=1)
         ch.fill(queue, b"1")
@@ -272,7 +272,7 @@ def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: st
 
 @fact(212)
 def test_fact_212_full_target_may_dead_letter_again(bench: Bench) -> None:
-    """With overflow reject-publish-dlx: the letter dies of maxlen there."""
+    """With `reject-publish-dlx`, the second dead-lettering has the reason `maxlen`."""
     ch, queue, full = _full(bench)
     last = bench.name("last")
     ch.delete_queue(full)
@@ -296,7 +296,7 @@ def test_fact_212_full_target_may_dead_letter_again(bench: Bench) -> None:
 
 
 @fact(213)
-def test_fact_213_expiration_is_removed(bench: Bench) -> None:
+def test_fact_213_dead_lettering_removes_the_expiration_property(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     properties = Basic.Properties(
         content_type="text/plain",
@@ -337,7 +337,7 @@ def test_fact_220_unroutable_dead_letters_are_dropped(bench: Bench) -> None:
 
 
 @fact(220)
-def test_fact_220_alternate_exchange(bench: Bench) -> None:
+def test_fact_220_dead_letters_follow_an_alternate_exchange(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     exchange, alternate = bench.name("dlx"), bench.name("ae")
@@ -352,7 +352,7 @@ def test_fact_220_alternate_exchange(bench: Bench) -> None:
 
 
 @fact(220)
-def test_fact_220_headers_exchange(bench: Bench) -> None:
+def test_fact_220_dead_letters_can_be_routed_by_a_headers_exchange(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead, other = bench.name(), bench.name("dead"), bench.name("other")
     ch.declare_queue(queue, arguments={"x-dead-letter-exchange": "amq.headers"})
@@ -369,7 +369,7 @@ def test_fact_220_headers_exchange(bench: Bench) -> None:
 
 
 @fact(214)
-def test_fact_214_x_death(bench: Bench) -> None:
+def test_fact_214_x_death_records_the_queue_reason_time_and_route(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -394,7 +394,7 @@ def test_fact_214_x_death(bench: Bench) -> None:
 
 
 @fact(214)
-def test_fact_214_newest_first(bench: Bench) -> None:
+def test_fact_214_x_death_lists_the_newest_entry_first(bench: Bench) -> None:
     ch, second, dead = _pair(bench)
     first = bench.name("first")
     ch.declare_queue(
@@ -411,7 +411,7 @@ def test_fact_214_newest_first(bench: Bench) -> None:
 
 @fact(215, 218)
 def test_fact_215_repeated_death_is_counted_and_listed_first(bench: Bench) -> None:
-    """A message that goes round between two queues, rejected in each."""
+    """The message cycles between two queues, and is rejected in each."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     for name, other in ((left, right), (right, left)):
@@ -458,9 +458,9 @@ def test_fact_215_time_is_that_of_the_first_death(memory_bench: Bench) -> None:
 
 
 def _died_twice(bench: Bench, exchange: str) -> tuple[str, str, FieldTable]:
-    """Rejected in one queue, over the limit in the next: the queues, and the message's headers.
+    """Dead-letter a message twice, and return both queues and its headers.
 
-    The first death leads to the second queue by this exchange.
+    It is first rejected, then routed through `exchange`, and then exceeds a delivery limit.
     """
     ch, second, dead = _pair(bench, queue_type="quorum", delivery_limit=0)
     first = bench.name("first")
@@ -478,7 +478,7 @@ def _died_twice(bench: Bench, exchange: str) -> tuple[str, str, FieldTable]:
 
 
 @fact(216)
-def test_fact_216_first_death(bench: Bench) -> None:
+def test_fact_216_x_first_death_headers_describe_the_first_death(bench: Bench) -> None:
     first, _, headers = _died_twice(bench, "")
     assert headers["x-first-death-reason"] == "rejected"
     assert headers["x-first-death-queue"] == first
@@ -486,7 +486,7 @@ def test_fact_216_first_death(bench: Bench) -> None:
 
 
 @fact(216)
-def test_fact_216_last_death(bench: Bench) -> None:
+def test_fact_216_x_last_death_headers_describe_the_latest_death(bench: Bench) -> None:
     _, second, headers = _died_twice(bench, "amq.fanout")
     assert headers["x-last-death-reason"] == "delivery_limit"
     assert headers["x-last-death-queue"] == second
@@ -495,7 +495,7 @@ def test_fact_216_last_death(bench: Bench) -> None:
 
 @fact(217)
 def test_fact_217_published_x_death_is_trusted(bench: Bench) -> None:
-    """A client that publishes a dead letter again, with all its headers, can count its deaths."""
+    """A client that republishes a dead letter with its headers continues the count."""
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
     _reject(ch, queue)
@@ -509,7 +509,7 @@ def test_fact_217_published_x_death_is_trusted(bench: Bench) -> None:
 
 @fact(217)
 def test_fact_217_entries_without_a_count_are_discarded(bench: Bench) -> None:
-    """They would never be joined, and x-death would grow with each death."""
+    """Such entries could never be merged, so x-death would grow without bound."""
     if bench.broker.is_reference:
         pytest.skip("RabbitMQ 3.10 joins them")
     ch, queue, dead = _pair(bench)
@@ -545,7 +545,7 @@ def test_fact_217_malformed_x_death_is_tolerated(bench: Bench, value: FieldValue
 
 @fact(218)
 def test_fact_218_cycle_without_rejection_drops_the_message(bench: Bench) -> None:
-    """Two queues that pass a message on by their delivery limits: the second time it is dropped."""
+    """Two queues dead-letter to each other by their delivery limits."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     for name, other in ((left, right), (right, left)):
@@ -618,8 +618,8 @@ def test_fact_218_expiry_cycle_drops_the_message(bench: Bench) -> None:
 
 
 @fact(218, 215)
-def test_fact_218_retry_with_a_delay(bench: Bench) -> None:
-    """The usual way to try again later: rejected, it waits in a second queue and comes back."""
+def test_fact_218_a_ttl_retry_loop_keeps_the_message_and_counts_each_round(bench: Bench) -> None:
+    """The usual retry pattern: a rejected message waits in a TTL queue and then returns."""
     ch = bench.channel()
     work, wait = bench.name("work"), bench.name("wait")
     ch.declare_queue(

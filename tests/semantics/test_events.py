@@ -20,7 +20,7 @@ EVENTS = "amq.rabbitmq.event"
 
 
 def _listener(bench: Bench, key: str) -> Channel:
-    """A channel with a queue `events` of what happens from now on."""
+    """Return a channel whose queue `events` receives the events that match `key`."""
     ch = bench.channel()
     ch.declare_queue("events")
     ch.bind("events", EVENTS, key)
@@ -28,7 +28,7 @@ def _listener(bench: Bench, key: str) -> Channel:
 
 
 def _events(ch: Channel) -> list[tuple[str, Mapping[str, object]]]:
-    """The events that came, by name, with their facts."""
+    """Drain the queue `events`, and return each event's routing key and headers."""
     found: list[tuple[str, Mapping[str, object]]] = []
     while (message := ch.get("events", no_ack=True)) is not None:
         found.append((message.routing_key, message.headers))
@@ -65,7 +65,9 @@ def test_fact_243_event_data_is_in_headers(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_exchange_and_binding_events(memory_bench: Bench) -> None:
+def test_fact_243_exchanges_and_bindings_publish_created_and_deleted_events(
+    memory_bench: Bench,
+) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     ch.declare_exchange("x", "fanout", auto_delete=True)
@@ -110,7 +112,7 @@ def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -
 
 
 @fact(243)
-def test_fact_243_connection_channel_and_consumer_events(memory_bench: Bench) -> None:
+def test_fact_243_connections_channels_and_consumers_publish_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     peer = memory_bench.connect()
@@ -140,7 +142,7 @@ def test_fact_243_connection_channel_and_consumer_events(memory_bench: Bench) ->
 
 
 @fact(243)
-def test_fact_243_failed_login_event(memory_bench: Bench) -> None:
+def test_fact_243_a_failed_login_publishes_an_event(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "user.authentication.failure")
     peer = memory_bench.raw()
     peer.greet()
@@ -151,7 +153,7 @@ def test_fact_243_failed_login_event(memory_bench: Bench) -> None:
 
 
 @fact(243)
-def test_fact_243_alarm_events(memory_bench: Bench) -> None:
+def test_fact_243_alarms_publish_set_and_cleared_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "alarm.*")
     memory_bench.node.measured(memory_is_low=True)
     memory_bench.node.measured(memory_is_low=False)
@@ -163,7 +165,6 @@ def test_fact_243_alarm_events(memory_bench: Bench) -> None:
 
 @fact(243)
 def test_fact_243_event_exchange_rejects_publish_and_delete(memory_bench: Bench) -> None:
-    """Nobody publishes to it, and nobody deletes it."""
     ch = memory_bench.channel()
     ch.publish(exchange=EVENTS, key="queue.created")
     ch.expect_channel_close(403, method=Basic.Publish)

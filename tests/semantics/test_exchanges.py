@@ -88,8 +88,8 @@ def test_fact_084_system_exchanges_cannot_be_deleted(ch: Channel, exchange: str)
 
 
 @fact(85)
-def test_fact_085_unknown_exchange_type(bench: Bench) -> None:
-    """It is refused before it is compared with the type of an exchange that is there."""
+def test_fact_085_an_unknown_exchange_type_is_refused(bench: Bench) -> None:
+    """The type is validated before it is compared with that of an existing exchange."""
     existing = bench.name("x")
     bench.channel().declare_exchange(existing)
     for name in (bench.name(), existing):
@@ -108,7 +108,7 @@ def _mismatch(exchange: str, what: str, received: str, current: str) -> str:
 
 
 @fact(86)
-def test_fact_086_redeclaring_with_other_properties(bench: Bench) -> None:
+def test_fact_086_redeclaring_an_exchange_with_other_properties_fails(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "direct", durable=True)
@@ -347,8 +347,7 @@ def test_fact_097_removing_a_missing_binding_succeeds(bench: Bench) -> None:
 
 
 @fact(97)
-def test_fact_097_unbinding_from_a_queue_of_another_connection(bench: Bench) -> None:
-    """Whose the queue is counts once there is something to unbind."""
+def test_fact_097_unbinding_a_locked_queue_fails_only_if_the_binding_exists(bench: Bench) -> None:
     own, other = bench.channel(), bench.channel()
     queue, x = bench.name(), bench.name("x")
     own.declare_queue(queue, exclusive=True)
@@ -367,7 +366,7 @@ def test_fact_097_deleting_a_missing_exchange_succeeds(bench: Bench) -> None:
 
 
 @fact(99)
-def test_fact_099_binding_a_locked_queue(bench: Bench) -> None:
+def test_fact_099_binding_a_locked_queue_fails(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)

@@ -35,7 +35,7 @@ def test_fact_054_frames_may_arrive_fragmented(bench: Bench) -> None:
 
 
 @fact(55)
-def test_fact_055_frames_of_the_largest_size(bench: Bench) -> None:
+def test_fact_055_frames_of_exactly_frame_max_are_accepted_and_sent(bench: Bench) -> None:
     ch = bench.connect(frame_max=8192).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -68,7 +68,7 @@ def test_fact_055_larger_frames_end_the_connection(bench: Bench) -> None:
 
 
 @fact(56)
-def test_fact_056_wrong_end_octet(bench: Bench) -> None:
+def test_fact_056_a_wrong_end_octet_is_a_frame_error(bench: Bench) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.frame(wire.METHOD, ch.number, b"\0\x14\0\x14\x01", b"\xcf"))
     close = ch.peer.expect(Connection.Close)
@@ -79,7 +79,7 @@ def test_fact_056_wrong_end_octet(bench: Bench) -> None:
 
 @fact(56)
 @pytest.mark.parametrize("kind", [0, 4, 7, 200])
-def test_fact_056_unknown_frame_type(bench: Bench, kind: int) -> None:
+def test_fact_056_an_unknown_frame_type_is_a_frame_error(bench: Bench, kind: int) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.frame(kind, ch.number, b"payload"))
     close = ch.peer.expect(Connection.Close)
@@ -92,19 +92,19 @@ NOT_A_METHOD = "UNEXPECTED_FRAME - expected method frame, got non method frame i
 
 
 @fact(57)
-def test_fact_057_header_frame_instead_of_method(ch: Channel) -> None:
+def test_fact_057_a_header_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.header(ch.number, 5))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
 @fact(57)
-def test_fact_057_body_frame_instead_of_method(ch: Channel) -> None:
+def test_fact_057_a_body_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.body(ch.number, b"m"))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
 @fact(57, 60)
-def test_fact_057_body_after_an_empty_content(bench: Bench) -> None:
+def test_fact_057_a_body_frame_after_empty_content_is_unexpected(bench: Bench) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 0))
     ch.peer.send_raw(wire.body(ch.number, b"m"))
@@ -112,7 +112,7 @@ def test_fact_057_body_after_an_empty_content(bench: Bench) -> None:
 
 
 @fact(58)
-def test_fact_058_method_frame_instead_of_header(ch: Channel) -> None:
+def test_fact_058_a_method_frame_instead_of_a_header_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k"))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -124,7 +124,7 @@ def test_fact_058_method_frame_instead_of_header(ch: Channel) -> None:
 
 
 @fact(58)
-def test_fact_058_header_of_another_class(ch: Channel) -> None:
+def test_fact_058_a_content_header_of_another_class_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(
         wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 1, class_id=50)
     )
@@ -136,7 +136,7 @@ def test_fact_058_header_of_another_class(ch: Channel) -> None:
 
 
 @fact(58)
-def test_fact_058_method_frame_instead_of_body(ch: Channel) -> None:
+def test_fact_058_a_method_frame_instead_of_a_body_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 9))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -148,7 +148,7 @@ def test_fact_058_method_frame_instead_of_body(ch: Channel) -> None:
 
 @fact(59)
 @differs_on_reference("RabbitMQ waits for more without an answer")
-def test_fact_059_body_larger_than_announced(ch: Channel) -> None:
+def test_fact_059_a_body_larger_than_announced_is_a_frame_error(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 3))
     ch.peer.send_raw(wire.body(ch.number, b"abcd"))
     close = ch.peer.expect_connection_close(501)
@@ -159,7 +159,7 @@ def test_fact_059_body_larger_than_announced(ch: Channel) -> None:
 
 @fact(59)
 @differs_on_reference("RabbitMQ counts what arrives")
-def test_fact_059_body_over_the_hard_limit(ch: Channel) -> None:
+def test_fact_059_a_body_over_the_hard_limit_is_a_frame_error(ch: Channel) -> None:
     size = 536870913
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, size))
     close = ch.peer.expect_connection_close(501)
@@ -193,7 +193,7 @@ def test_fact_061_contents_of_two_channels_may_interleave(bench: Bench) -> None:
 
 
 @fact(62)
-def test_fact_062_content_on_channel_zero(bench: Bench) -> None:
+def test_fact_062_content_on_channel_zero_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.header(0, 1))
     peer.expect_connection_close(505)
@@ -205,7 +205,7 @@ def test_fact_062_content_on_channel_zero(bench: Bench) -> None:
 
 
 @fact(62)
-def test_fact_062_other_methods_on_channel_zero(bench: Bench) -> None:
+def test_fact_062_a_channel_method_on_channel_zero_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send(0, Basic.Qos(prefetch_count=1))
     peer.expect_connection_close(504, method=Basic.Qos)
@@ -214,7 +214,9 @@ def test_fact_062_other_methods_on_channel_zero(bench: Bench) -> None:
 @fact(63)
 @differs_on_reference("there the connection is dropped without a word")
 @pytest.mark.parametrize(("class_id", "method_id"), [(60, 222), (77, 10), (10, 99)])
-def test_fact_063_unknown_methods(bench: Bench, class_id: int, method_id: int) -> None:
+def test_fact_063_an_unknown_method_closes_the_connection(
+    bench: Bench, class_id: int, method_id: int
+) -> None:
     ch = bench.channel()
     number = 0 if class_id == 10 else ch.number
     ch.peer.send_raw(wire.method(number, class_id, method_id))
@@ -222,7 +224,7 @@ def test_fact_063_unknown_methods(bench: Bench, class_id: int, method_id: int) -
 
 
 @fact(63)
-def test_fact_063_methods_only_a_server_sends(bench: Bench) -> None:
+def test_fact_063_a_server_method_from_a_client_closes_the_connection(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(Queue.DeclareOk(queue="q", message_count=0, consumer_count=0))
     ch.peer.expect_connection_close(
@@ -310,7 +312,7 @@ def test_fact_064_lowercase_s_is_an_integer_not_a_string(bench: Bench) -> None:
 
 
 @fact(65)
-def test_fact_065_longest_names(bench: Bench) -> None:
+def test_fact_065_a_name_of_255_bytes_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name() + "-"
     queue += "q" * (255 - len(queue))

@@ -21,7 +21,7 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 def _limited(bench: Bench, **arguments: int | str) -> tuple[Channel, str]:
-    """A channel and a queue with arguments, underscores for dashes and without their `x-`."""
+    """Declare a queue with arguments. `max_length` stands for `x-max-length`."""
     ch = bench.channel()
     queue = bench.name()
     table: FieldTable = {"x-" + name.replace("_", "-"): each for name, each in arguments.items()}
@@ -30,7 +30,7 @@ def _limited(bench: Bench, **arguments: int | str) -> tuple[Channel, str]:
 
 
 def _publish(ch: Channel, queue: str, *bodies: bytes) -> None:
-    """Publish to a queue that may not keep it all, and wait until it has seen them."""
+    """Publish messages, and wait until the queue has processed them."""
     for body in bodies:
         ch.publish(body, key=queue)
     ch.sync(queue)
@@ -108,7 +108,7 @@ def test_fact_201_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench
 
 @fact(201)
 def test_fact_201_requeue_drops_at_most_the_number_requeued(bench: Bench) -> None:
-    """What comes in before it is offered to consumers first, and pushes out only what is left."""
+    """Earlier publishes of the same read go to consumers before the limit is applied."""
     dead = bench.name()
     ch, queue = _limited(bench, max_length=5, dead_letter_exchange="", dead_letter_routing_key=dead)
     ch.declare_queue(dead)
@@ -240,7 +240,7 @@ def test_fact_204_byte_limit_rejects_publishes(bench: Bench) -> None:
 
 
 def _expect_outcomes(ch: Channel, acked: set[int], nacked: set[int]) -> None:
-    """These publishes are acked and nacked, in any order and grouping."""
+    """Assert that exactly these publishes are acked and nacked, in any order or grouping."""
     waiting = acked | nacked
     seen: dict[str, set[int]] = {"Ack": set(), "Nack": set()}
     while waiting:
@@ -287,7 +287,7 @@ def test_fact_247_commit_with_rejected_publish_has_no_effect(bench: Bench) -> No
 @fact(247)
 @differs_on_reference("it asks whether a consumer takes a message when the next one has come")
 def test_fact_247_consumers_free_capacity_for_a_commit(bench: Bench) -> None:
-    """As for single publishes: two of three are taken at once, and there is room for one."""
+    """The consumer takes two of the three messages, and the queue has room for the third."""
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     consumer = bench.channel()
     consumer.qos(2)

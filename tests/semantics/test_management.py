@@ -11,7 +11,7 @@ from tests.support.admin.api import Api
 
 @pytest.fixture
 def overview():
-    """What the API says of a broker with all listeners."""
+    """The API overview of a broker with HTTP and metrics listeners."""
     places = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
     with broker(management=places) as running:
         yield Api(running).get("overview")

@@ -15,7 +15,6 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 @fact(53)
 def test_fact_053_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
-    """The node is the cluster: whoever publishes hears of it."""
     capabilities = {**CAPABILITIES, "connection.blocked": True}
     peers = [memory_bench.connect(capabilities=capabilities) for _ in range(3)]
     channels = [peer.open_channel() for peer in peers]
@@ -28,7 +27,7 @@ def test_fact_053_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
 @fact(134)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 def test_fact_134_a_durable_queue_is_never_down(memory_bench: Bench, clean: bool) -> None:
-    """Who can be asked for a queue has it: there is no other node that it could be missing on."""
+    """A standalone broker has no other node on which the queue could be unavailable."""
     memory_bench.channel().declare_queue("q", durable=True)
     memory_bench.broker.restart(clean=clean)
     ch = memory_bench.channel()

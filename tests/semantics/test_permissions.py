@@ -14,7 +14,7 @@ from .marks import fact
 
 
 def _alice(bench: Bench) -> Channel:
-    """A channel of `alice`, who may do anything to what is called `mine-…` and nothing else."""
+    """Return a channel of `alice`, who has permissions only on names that start with `mine-`."""
     return bench.connect("alice", "alice-pw").open_channel()
 
 
@@ -25,7 +25,7 @@ def _refused(access: str, kind: str, name: str) -> str:
 
 
 @fact(34)
-def test_fact_034_vhost_refused(broker_with_users: Bench) -> None:
+def test_fact_034_a_vhost_without_permission_is_refused(broker_with_users: Bench) -> None:
     peer = broker_with_users.raw()
     peer.greet()
     peer.log_in("stranger", "stranger-pw")

@@ -22,7 +22,7 @@ def _set_as_operator(bench: Bench, name: str, pattern: str, **settings: object) 
 
 
 def _lifetime_s(bench: Bench, ch: Channel, queue: str) -> int:
-    """How many seconds an unused queue lives, within ten; passive declares would be use."""
+    """Return an unused queue's lifetime, rounded up to 10 s, without renewing it."""
     for second in range(10, 100, 10):
         bench.advance(10.0)
         if queue not in bench.administered.vhosts["/"].queues:
@@ -57,7 +57,7 @@ def test_fact_135_string_argument_overrides_policy(memory_bench: Bench) -> None:
 
 @fact(136)
 def test_fact_136_only_the_highest_priority_policy_applies(memory_bench: Bench) -> None:
-    """Nothing is merged from other policies that match; without a match there is none."""
+    """Other matching policies are not merged in."""
     ch = memory_bench.channel()
     _set(memory_bench, "low", "^q", 1, expires=15_000)
     _set(memory_bench, "high", "^q1", 2, max_length=5)
@@ -118,7 +118,7 @@ def test_fact_136_policy_applies_immediately_and_after_restart(memory_bench: Ben
 
 @fact(135)
 def test_fact_135_dead_letter_argument_overrides_policy(memory_bench: Bench) -> None:
-    """Each of exchange and key by itself; a policy fills in what no argument gives, at once."""
+    """A queue without the arguments follows the policy, including later changes."""
     ch = memory_bench.channel()
     for name in ("argued", "set", "k"):
         ch.declare_queue(name)
@@ -144,7 +144,7 @@ def test_fact_135_dead_letter_argument_overrides_policy(memory_bench: Bench) -> 
 def test_fact_136_policy_for_another_queue_type_is_skipped(
     memory_bench: Bench,
 ) -> None:
-    """The next one does."""
+    """The policy with the next lower priority applies instead."""
     ch = memory_bench.channel()
     _set(memory_bench, "high", "^q", 9, max_age="1D", max_length=1)
     _set(memory_bench, "low", "^q", 1, max_length=2)

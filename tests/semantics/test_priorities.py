@@ -21,7 +21,7 @@ def _publish(ch: Channel, queue: str, *messages: tuple[bytes, int | None], mode:
 
 @fact(206)
 def test_fact_206_highest_priority_first_then_fifo(bench: Bench) -> None:
-    """No priority is 0, and what is above the largest is the largest."""
+    """A missing priority counts as 0, and one above the maximum counts as the maximum."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 5})

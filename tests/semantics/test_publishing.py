@@ -30,7 +30,7 @@ def test_fact_137_checks_wait_for_the_whole_content(bench: Bench) -> None:
 
 
 @fact(137)
-def test_fact_137_order_of_the_checks(bench: Bench) -> None:
+def test_fact_137_publish_errors_are_reported_in_rabbitmqs_order(bench: Bench) -> None:
     ch = bench.channel()
     missing, internal = bench.name("missing"), bench.name("int")
     ch.declare_exchange(internal, internal=True)
@@ -60,7 +60,7 @@ def test_fact_138_immediate_is_not_implemented(bench: Bench) -> None:
 
 
 @fact(139, 7)
-def test_fact_139_missing_exchange(bench: Bench) -> None:
+def test_fact_139_publishing_to_a_missing_exchange_is_not_found(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     ch.publish(exchange=missing)
@@ -79,7 +79,9 @@ def test_fact_139_missing_exchange(bench: Bench) -> None:
         ("315360000001", "{value_too_large,315360000001}"),
     ],
 )
-def test_fact_142_bad_expiration(bench: Bench, expiration: str, reason: str) -> None:
+def test_fact_142_an_invalid_expiration_closes_the_channel(
+    bench: Bench, expiration: str, reason: str
+) -> None:
     ch = bench.channel()
     ch.publish(exchange="amq.direct", properties=Properties(expiration=expiration))
     ch.expect_channel_close(
@@ -91,7 +93,7 @@ def test_fact_142_bad_expiration(bench: Bench, expiration: str, reason: str) -> 
 
 @fact(142)
 @pytest.mark.parametrize("expiration", ["0", "60000", "315360000000"])
-def test_fact_142_good_expiration(bench: Bench, expiration: str) -> None:
+def test_fact_142_a_valid_expiration_is_accepted(bench: Bench, expiration: str) -> None:
     ch = bench.channel()
     ch.publish(exchange="amq.direct", properties=Properties(expiration=expiration))
     ch.expect_nothing()
@@ -146,7 +148,7 @@ def test_fact_145_unroutable_and_mandatory_is_returned(bench: Bench) -> None:
 
 
 @fact(145)
-def test_fact_145_empty_body_and_default_exchange(bench: Bench) -> None:
+def test_fact_145_an_empty_message_to_the_default_exchange_is_returned(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     ch.publish(b"", key=missing, mandatory=True)
@@ -225,7 +227,7 @@ def test_fact_146_full_queue_causes_no_basic_return(bench: Bench) -> None:
 
 
 @fact(141)
-def test_fact_141_message_over_the_limit(ch: Channel) -> None:
+def test_fact_141_a_message_over_the_size_limit_closes_the_channel(ch: Channel) -> None:
     limit = 134217728
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, limit + 1))
     chunk = wire.body(ch.number, bytes(131064))
@@ -243,7 +245,7 @@ def test_fact_141_message_over_the_limit(ch: Channel) -> None:
 
 
 @fact(95, 139)
-def test_fact_139_exchange_deleted_meanwhile(bench: Bench) -> None:
+def test_fact_139_publishing_to_a_deleted_exchange_is_not_found(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "fanout")

@@ -29,7 +29,7 @@ def _mismatch(queue: str, what: str, received: str, current: str) -> str:
 
 
 @fact(109)
-def test_fact_109_server_generated_queue_names(bench: Bench) -> None:
+def test_fact_109_an_empty_queue_name_is_generated_by_the_server(bench: Bench) -> None:
     ch = bench.channel()
     first = ch.declare_queue(exclusive=True).queue
     second = ch.declare_queue(exclusive=True).queue
@@ -113,7 +113,7 @@ def test_fact_113_first_difference_is_reported(bench: Bench) -> None:
 
 
 @fact(114)
-def test_fact_114_exclusive_queue_of_another_connection(bench: Bench) -> None:
+def test_fact_114_redeclaring_another_connections_exclusive_queue_is_locked(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -122,7 +122,7 @@ def test_fact_114_exclusive_queue_of_another_connection(bench: Bench) -> None:
 
 
 @fact(114)
-def test_fact_114_exclusive_flag_differs(bench: Bench) -> None:
+def test_fact_114_redeclaring_with_another_exclusive_flag_is_locked(bench: Bench) -> None:
     ch = bench.channel()
     queue, exclusive = bench.name(), bench.name()
     ch.declare_queue(queue)
@@ -152,7 +152,7 @@ def test_fact_115_other_connections_can_only_publish_to_exclusive_queue(bench: B
 
 
 @fact(116)
-def test_fact_116_flags_differ(bench: Bench) -> None:
+def test_fact_116_redeclaring_with_other_flags_fails(bench: Bench) -> None:
     ch = bench.channel()
     transient, auto_delete = bench.name(), bench.name()
     ch.declare_queue(transient)
@@ -170,7 +170,7 @@ def test_fact_116_flags_differ(bench: Bench) -> None:
 
 
 @fact(117)
-def test_fact_117_argument_on_one_side_only(bench: Bench) -> None:
+def test_fact_117_redeclaring_with_an_added_or_missing_argument_fails(bench: Bench) -> None:
     ch = bench.channel()
     without, having = bench.name(), bench.name()
     ch.declare_queue(without)
@@ -203,7 +203,7 @@ def test_fact_117_errors_derive_integer_type_from_value(bench: Bench) -> None:
 
 
 @fact(117)
-def test_fact_117_argument_values_differ(bench: Bench) -> None:
+def test_fact_117_redeclaring_with_other_argument_values_fails(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 10, "x-dead-letter-exchange": "a"})
@@ -317,7 +317,7 @@ BAD_ARGUMENTS: list[tuple[dict[str, wire.Typed], str, str]] = [
     ),
     ({"x-queue-version": wire.int32(3)}, "x-queue-version", "\"unsupported queue version '3'\""),
     (
-        # Of several mistakes the one that RabbitMQ looks for first.
+        # With several errors, the one that RabbitMQ checks first is reported.
         {"x-max-length": wire.int32(-1), "x-expires": wire.int32(0)},
         "x-expires",
         "{value_zero,0}",
@@ -332,7 +332,7 @@ BAD_ARGUMENTS: list[tuple[dict[str, wire.Typed], str, str]] = [
 
 @fact(120, 121)
 @pytest.mark.parametrize(("arguments", "name", "reason"), BAD_ARGUMENTS)
-def test_fact_120_bad_argument_values(
+def test_fact_120_invalid_argument_values_are_refused(
     bench: Bench, arguments: dict[str, wire.Typed], name: str, reason: str
 ) -> None:
     ch = bench.channel()
@@ -349,7 +349,7 @@ def test_fact_120_bad_argument_values(
 @pytest.mark.parametrize(
     "name", ["x-expires", "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-max-priority"]
 )
-def test_fact_120_wrong_type_of_a_number(bench: Bench, name: str) -> None:
+def test_fact_120_a_string_for_an_integer_argument_is_refused(bench: Bench, name: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.fails(
@@ -362,7 +362,7 @@ def test_fact_120_wrong_type_of_a_number(bench: Bench, name: str) -> None:
 
 @fact(120)
 @pytest.mark.parametrize("name", ["x-dead-letter-routing-key", "x-overflow"])
-def test_fact_120_wrong_type_of_a_string(bench: Bench, name: str) -> None:
+def test_fact_120_an_integer_for_a_string_argument_is_refused(bench: Bench, name: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(wire.queue_declare(ch.number, queue, {name: wire.int32(5)}))
@@ -448,7 +448,7 @@ def test_fact_124_passive_declare_checks_existence_only(bench: Bench) -> None:
 
 
 @fact(126)
-def test_fact_126_delete_if_unused(bench: Bench) -> None:
+def test_fact_126_delete_if_unused_fails_while_the_queue_has_consumers(bench: Bench) -> None:
     ch, consumer = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -463,7 +463,7 @@ def test_fact_126_delete_if_unused(bench: Bench) -> None:
 
 
 @fact(126)
-def test_fact_126_delete_if_empty(bench: Bench) -> None:
+def test_fact_126_delete_if_empty_fails_while_the_queue_has_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -603,12 +603,12 @@ def test_fact_130_connection_loss_deletes_exclusive_queue(bench: Bench) -> None:
     owner.bind(queue, "amq.fanout")
     owner.peer.drop()
     if not bench.in_memory:
-        return  # asking too early is a 405, so only the exact clock can tell
+        return  # an early check would get 405, so this needs the simulated clock
     assert not bench.channel().queue_exists(queue)
 
 
 @fact(131)
-def test_fact_131_expiry_of_an_unused_queue(memory_bench: Bench) -> None:
+def test_fact_131_a_queue_expires_once_unused_for_x_expires(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     memory_bench.advance(9)

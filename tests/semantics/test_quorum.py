@@ -69,7 +69,7 @@ def test_fact_228_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
         ("x-single-active-consumer", "x", "{unacceptable_type,longstr}"),
     ],
 )
-def test_fact_228_arguments_of_quorum_queues(
+def test_fact_228_invalid_quorum_queue_arguments_are_refused(
     bench: Bench, name: str, value: str, reason: str
 ) -> None:
     ch, queue = bench.channel(), bench.name()
@@ -85,7 +85,7 @@ def test_fact_228_arguments_of_quorum_queues(
 def test_fact_229_all_messages_of_a_quorum_queue_are_durable(
     memory_bench: Bench, clean: bool
 ) -> None:
-    """The delivery mode that they were published with stays."""
+    """Each message keeps the delivery mode that it was published with."""
     ch, queue = _declared(memory_bench)
     plain = memory_bench.name()
     ch.declare_queue(plain, durable=True)

@@ -15,9 +15,7 @@ PASSIVE = 1
 
 
 def _requester(bench: Bench) -> tuple[Channel, Channel, str, str]:
-    """A channel with a reply consumer, a responder's channel, the request queue and the reply
-    address.
-    """
+    """Send a request. Return both channels, the request queue and the reply address."""
     ch, responder = bench.channel(), bench.channel()
     queue = bench.name()
     responder.declare_queue(queue)
@@ -50,7 +48,7 @@ def test_fact_222_one_reply_consumer_per_channel(ch: Channel) -> None:
 
 
 @fact(223, 224)
-def test_fact_223_request_and_reply(bench: Bench) -> None:
+def test_fact_223_a_reply_reaches_the_requesting_consumer(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     assert address.startswith(PSEUDO + ".")
     responder.confirm()
@@ -65,7 +63,7 @@ def test_fact_223_request_and_reply(bench: Bench) -> None:
 
 
 @fact(223)
-def test_fact_223_no_reply_consumer_on_this_channel(bench: Bench) -> None:
+def test_fact_223_a_request_needs_a_reply_consumer_on_its_own_channel(bench: Bench) -> None:
     ch = bench.channel()
     other = ch.peer.open_channel()
     other.consume(PSEUDO, no_ack=True)

@@ -130,7 +130,7 @@ def test_fact_240_clean_shutdown_reports_the_reason(memory_bench: Bench) -> None
 
 @fact(241)
 @clean_or_not
-def test_fact_241_order_is_kept(memory_bench: Bench, clean: bool) -> None:
+def test_fact_241_message_order_survives_a_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     bodies = [b"%02d" % number for number in range(20)]

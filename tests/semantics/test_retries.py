@@ -10,7 +10,7 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 def declare(bench, **arguments):
-    """A channel, and a queue with waits of one second and more."""
+    """Declare a queue whose retry delay starts at one second."""
     ch = bench.channel()
     queue = bench.name()
     arguments = {"delayed_retry_type": "all", "delayed_retry_min": 1000, **arguments}
@@ -20,7 +20,7 @@ def declare(bench, **arguments):
 
 
 def comes_after(bench, ch, queue, seconds):
-    """The next message, which comes after this time and no earlier."""
+    """Assert that the next message becomes ready after `seconds`, and return it."""
     bench.advance(seconds - 0.1)
     assert ch.get(queue) is None
     bench.advance(0.2)

@@ -27,7 +27,7 @@ def _queue(bench: Bench, ch: Channel, exchange: str, *keys: str) -> str:
 def _reaches(
     ch: Channel, queue: str, exchange: str, key: str = "", headers: FieldTable | None = None
 ) -> bool:
-    """Publish with mandatory and confirms, and see whether the message was returned."""
+    """Publish a mandatory message, and return whether it reached the queue."""
     ch.publish(b"probe", exchange=exchange, key=key, headers=headers, mandatory=True)
     item = ch.peer.next_item(ch.number)
     if isinstance(item, Basic.Ack):
@@ -148,7 +148,7 @@ def test_fact_101_fanout_ignores_keys(bench: Bench) -> None:
         ("", [""], ["a"]),
     ],
 )
-def test_fact_102_topic_patterns(
+def test_fact_102_topic_wildcards_match_one_or_any_number_of_words(
     bench: Bench, pattern: str, matching: list[str], others: list[str]
 ) -> None:
     ch = bench.channel()
@@ -164,7 +164,7 @@ def test_fact_102_topic_patterns(
 
 @fact(103)
 @pytest.mark.parametrize("mode", ["all", "any", "all-with-x", "any-with-x"])
-def test_fact_103_modes_of_a_headers_binding(bench: Bench, mode: str) -> None:
+def test_fact_103_every_x_match_mode_is_accepted(bench: Bench, mode: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -172,7 +172,7 @@ def test_fact_103_modes_of_a_headers_binding(bench: Bench, mode: str) -> None:
 
 
 @fact(103)
-def test_fact_103_bad_mode(bench: Bench) -> None:
+def test_fact_103_an_invalid_x_match_is_refused(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -201,7 +201,7 @@ def _headers_case(bench: Bench, binding: FieldTable) -> tuple[Channel, str, str]
 
 
 @fact(103)
-def test_fact_103_all_is_the_default(bench: Bench) -> None:
+def test_fact_103_x_match_defaults_to_all(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"a": "1", "b": "2"})
     assert _reaches(ch, queue, x, headers={"a": "1", "b": "2", "c": "3"})
     assert not _reaches(ch, queue, x, headers={"a": "1"})
@@ -234,7 +234,7 @@ def test_fact_104_with_x_modes_compare_x_prefixed_headers(bench: Bench) -> None:
 
 
 @fact(104)
-def test_fact_104_no_usable_keys(bench: Bench) -> None:
+def test_fact_104_an_empty_headers_binding_matches_with_all_but_not_with_any(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all"})
     assert _reaches(ch, queue, x)
     assert _reaches(ch, queue, x, headers={"a": "1"})
@@ -337,7 +337,7 @@ NO_PLUGIN = "the plug-in is not enabled there"
 
 
 def _assert_keys_keep_to_their_queues(bench: Bench, kind: str, *binding_keys: str) -> None:
-    """Fifty routing keys, three messages each: every queue has some, and none has another's."""
+    """Assert that 50 routing keys are spread over the queues, each key to only one."""
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, kind)
@@ -399,7 +399,7 @@ def test_fact_108_consistent_hash_weight_must_be_a_number(
 
 @fact(108)
 @differs_on_reference(NO_PLUGIN)
-def test_fact_108_consistent_hash_by_header(bench: Bench) -> None:
+def test_fact_108_consistent_hash_can_hash_a_header(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-header": "user"})
@@ -420,7 +420,7 @@ def test_fact_108_consistent_hash_by_header(bench: Bench) -> None:
 @fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "timestamp"])
-def test_fact_108_consistent_hash_by_property(bench: Bench, name: str) -> None:
+def test_fact_108_consistent_hash_can_hash_a_property(bench: Bench, name: str) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-property": name})

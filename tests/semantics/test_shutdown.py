@@ -82,7 +82,7 @@ def test_fact_039_close_while_closing_is_answered(bench: Bench) -> None:
 
 @fact(39)
 def test_fact_039_each_close_of_a_client_is_answered(bench: Bench) -> None:
-    """Its threads may send one each; then the client closes the socket."""
+    """A client with several threads may send more than one close."""
     peer = bench.connect()
     for _ in range(2):
         peer.send(0, Connection.Close(200, "bye", 0, 0))
@@ -169,14 +169,14 @@ def test_fact_047_messages_of_a_dead_peer_are_requeued(memory_bench: Bench) -> N
 
 
 @fact(48)
-def test_fact_048_heartbeat_on_another_channel(bench: Bench) -> None:
+def test_fact_048_a_heartbeat_on_a_nonzero_channel_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.frame(wire.HEARTBEAT, 1, b""))
     peer.expect_connection_close(505)
 
 
 @fact(48)
-def test_fact_048_heartbeat_with_a_payload(bench: Bench) -> None:
+def test_fact_048_a_heartbeat_with_a_payload_is_a_frame_error(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.frame(wire.HEARTBEAT, 0, b"x"))
     peer.expect_connection_close(501)

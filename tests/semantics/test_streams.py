@@ -204,13 +204,13 @@ def test_filter_and_segment_sizes_have_limits(stream):
         refused(stream.ch, stream.declaration({key: value}), 406, text)
 
 
-def test_ages_are_compared_as_strings(stream):
+def test_redeclaration_compares_x_max_age_as_a_string(stream):
     stream.declare({"x-max-age": "1h"})
     text = f"inequivalent arg 'x-max-age' for {stream.resource}: received '60m' but current is '1h'"
     refused(stream.ch, stream.declaration({"x-max-age": "60m"}), 406, text)
 
 
-def test_the_filter_size_is_not_compared(stream):
+def test_redeclaration_ignores_the_filter_size(stream):
     stream.declare({"x-stream-filter-size-bytes": 16})
     stream.declare({"x-stream-filter-size-bytes": 32})
 
@@ -237,7 +237,7 @@ def test_deleting_a_stream_cancels_its_consumers(stream):
 
 @differs_on_reference("RabbitMQ ignores the conditions, and deletes the stream")
 @pytest.mark.parametrize("condition", ["if_empty", "if_unused"])
-def test_the_conditions_of_a_deletion_apply_to_a_stream(stream, condition):
+def test_if_empty_and_if_unused_apply_to_a_stream(stream, condition):
     stream.fill(1)
     stream.read().expect([0])
     stream.ch.fails(Queue.Delete(queue=stream.name, **{condition: True}), 406)
@@ -286,7 +286,7 @@ def test_stream_consumers_have_no_priority(stream):
 
 
 @pytest.mark.parametrize("offset", ["3", "0s", "7d"])
-def test_other_strings_are_not_offsets(stream, offset):
+def test_an_invalid_offset_string_is_refused(stream, offset):
     stream.declare()
     stream.ch.qos(1)
     consume = Basic.Consume(queue=stream.name, arguments={OFFSET: offset})
@@ -370,7 +370,7 @@ def test_a_timestamp_in_the_future_means_next(stream):
     reader.expect([2])
 
 
-def test_an_age_counts_back_from_now(stream):
+def test_an_interval_offset_counts_back_from_now(stream):
     stream.fill(2)
     stream.bench.let_pass(3.5)
     stream.publish(2)
@@ -589,7 +589,9 @@ def test_a_new_policy_shortens_a_stream(stream, setter):
         ("all", {"max-age": "1h", "message-ttl": 1}, False),
     ],
 )
-def test_which_policies_apply_to_a_stream(stream, apply_to, definition, applies):
+def test_a_policy_applies_to_a_stream_only_if_its_scope_and_keys_fit(
+    stream, apply_to, definition, applies
+):
     stream.set_policy(definition, apply_to)
     stream.declare()
     rules = stream.bench.administered.vhosts["/"].queues[stream.name].rules
@@ -605,7 +607,7 @@ def test_a_policy_with_an_invalid_age_is_refused(stream):
 
 
 @differs_on_reference(NO_NAMES)
-def test_a_name_continues_at_its_first_unacknowledged_message(stream):
+def test_a_named_consumer_resumes_at_its_first_unacknowledged_message(stream):
     stream.fill(10)
     reader = stream.read("first", BILLING).expect(range(10))
     reader.ch.ack(5, multiple=True)
@@ -616,7 +618,7 @@ def test_a_name_continues_at_its_first_unacknowledged_message(stream):
 
 
 @differs_on_reference(NO_NAMES)
-def test_a_name_that_started_with_next_misses_nothing(stream):
+def test_a_named_consumer_that_started_at_next_misses_nothing(stream):
     stream.fill(2)
     stream.read("next", BILLING).ch.peer.close()
     stream.publish(2)
@@ -624,7 +626,7 @@ def test_a_name_that_started_with_next_misses_nothing(stream):
 
 
 @differs_on_reference(NO_NAMES)
-def test_consumers_with_one_name_take_turns(stream):
+def test_only_one_consumer_per_name_is_active(stream):
     stream.fill(4)
     active = stream.read("first", BILLING, prefetch=2).expect([0, 1])
     standby = stream.read("first", BILLING)
@@ -637,7 +639,7 @@ def test_consumers_with_one_name_take_turns(stream):
 
 
 @differs_on_reference(NO_NAMES)
-def test_acks_that_follow_a_cancel_still_advance_the_name(stream):
+def test_acks_after_a_cancel_still_advance_the_stored_offset(stream):
     stream.fill(3)
     reader = stream.read("first", BILLING, prefetch=2).expect([0, 1])
     reader.ch.cancel(reader.tag)

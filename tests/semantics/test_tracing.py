@@ -13,7 +13,7 @@ TRACE = "amq.rabbitmq.trace"
 
 
 def _traced(bench: Bench) -> tuple[Channel, Channel]:
-    """A channel to be watched, and one that has all traces in its queue `traces`."""
+    """Enable tracing. Return a channel to trace, and one whose queue `traces` gets the copies."""
     watcher = bench.channel()
     watcher.declare_queue("traces")
     watcher.bind("traces", TRACE, "#")
