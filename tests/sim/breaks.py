@@ -11,6 +11,7 @@ from amqbroker.cluster.clients import deleted_queues, forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
+from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
 from amqbroker.core import dead_lettering, pending_letters
 from amqbroker.queues import deduplication, groups, limits, replica
@@ -380,6 +381,16 @@ def _forget_closed_queues(patch):
     patch(deleted_queues.DeletedQueues, "was_closed", lambda self, queue_id: False)
 
 
+def _auto_delete_in_snapshot(patch):
+    """Applying a snapshot deletes an auto-delete exchange whose bindings it replaces."""
+    patch(broker.BrokerDefinitions, "_exchange_is_missing", lambda self, changes: False)
+
+
+def _forget_recent_origins(patch):
+    """A catch-up sends the messages that were in flight without their publish numbers."""
+    patch(RecentOrigins, "copy_to", lambda self, tables: None)
+
+
 BREAKS = {
     "controller-counts-late": _counts_late(election),
     "controller-adds-behind": _controller_adds_behind,
@@ -418,6 +429,8 @@ BREAKS = {
     "trust-deleted-target": _trust_deleted_target,
     "keep-empty-queue-open": _keep_empty_queue_open,
     "forget-closed-queues": _forget_closed_queues,
+    "auto-delete-in-snapshot": _auto_delete_in_snapshot,
+    "forget-recent-origins": _forget_recent_origins,
     **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
@@ -440,6 +453,7 @@ PARTS = {
     "trust-deleted-target": "dead-letters",
     "keep-empty-queue-open": "conditional-deletions",
     "forget-closed-queues": "conditional-deletions",
+    "auto-delete-in-snapshot": "rebinding",
 }
 
 

@@ -13,6 +13,7 @@ from tests.sim.full_disks import FullDisks
 from tests.sim.groups import Groups
 from tests.sim.late_mirrors import LateMirrors
 from tests.sim.operators import Operators
+from tests.sim.rebinding import Rebinding
 from tests.sim.republishing import Republishing
 from tests.sim.retries import Retries
 from tests.sim.returning_clients import ReturningClients
@@ -34,6 +35,7 @@ PARTS = {
     "groups": Groups,
     "late-mirrors": LateMirrors,
     "operators": Operators,
+    "rebinding": Rebinding,
     "retries": Retries,
     "republishing": Republishing,
     "returning": ReturningClients,

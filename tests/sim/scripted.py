@@ -5,7 +5,7 @@ from pamqp import commands
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.replicas import QUORUM, declared, in_sync
+from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
 from tests.support.messages import PERSISTENT
 
 
@@ -21,8 +21,8 @@ def mirrored(nodes):
     return cluster
 
 
-def publish(ch, *bodies):
-    for body in bodies:
+def publish(ch, *messages):
+    for body in messages:
         ch.publish(body, key="q", properties=PERSISTENT)
 
 
@@ -207,6 +207,24 @@ def a_queue_is_deleted_during_a_leader_change(_seed=0):
     assert {queue(cluster, node).id for node in "abc"} == {new}
 
 
+def a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight(_seed=0):
+    """`c` gets a publish from a catch-up that never ends, and then its node resends it."""
+    cluster = mirrored("bc")
+    ch = channel(cluster, "a")
+    cluster.late = {("b", "c")}
+    publish(ch, b"1")
+    cluster.cuts = {frozenset("bc")}
+    cluster.run()
+    assert (bodies(cluster, "b"), bodies(cluster, "c")) == ([b"1"], [])
+    cluster.late, cluster.cuts, cluster.slow_disks = set(), set(), {"c"}
+    cluster.advance(0.3)
+    assert bodies(cluster, "c") == [b"1"]
+    cluster.nodes["b"].stop()
+    cluster.slow_disks = set()
+    cluster.advance(5.0)
+    assert ch.get_bodies("q") == [b"1"], "duplicated"
+
+
 # Each break (breaks.py), with the scripted run that detects it.
 SCRIPTED = {
     "leader-counts-late": a_leader_dies_before_it_learns_the_in_sync_set,
@@ -217,4 +235,5 @@ SCRIPTED = {
     "any-answer": the_controller_dies_while_a_queue_is_deleted,
     "plan-outlives": a_queue_is_deleted_during_a_leader_change,
     "take-gaps": a_new_leader_starts_between_two_publishes,
+    "forget-recent-origins": a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight,
 }

@@ -46,6 +46,8 @@ SEEDS = {
     "trust-deleted-target": 0,
     "keep-empty-queue-open": 5,
     "forget-closed-queues": 6,
+    "auto-delete-in-snapshot": 11,
+    "forget-recent-origins": 0,
     "slow-delays-all": 0,
     "slow-ack-ignores-mirrors": 0,
     "slow-ack-ignores-leader": 0,
