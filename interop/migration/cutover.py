@@ -98,6 +98,7 @@ class Rehearsal:
             until(self._has_shovels, WAIT_S)
             for client in consumers[2:]:
                 client.switch(destination)
+            self._wait_for_consumers()
             self.log("step 2: pressing Ctrl-C while the consumers switch")
             press_ctrl_c(command)
         publishers = [each for name, each in self._publishers.items() if name != AUDIT]
