@@ -6,8 +6,10 @@ Erlang name, `application.name`, which remainder.py judges.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Final
+from urllib.parse import quote
 
 from amqbroker.cli.translation.erlang_terms import Term, TermError
 from amqbroker.cli.translation.state import Entry, Translation, Verdict, key_pattern
@@ -81,7 +83,9 @@ def _convert(key: str, term: Term) -> Iterator[tuple[str, Term]]:
             yield f"{key}.{_word(item)}", Term(item.line, text="true")
     elif key == "auth_oauth2.scope_aliases" and term.bracket == "#{":
         for alias, scopes in zip(term.items[::2], term.items[1::2], strict=False):
-            text = " ".join(map(_scalar, scopes.items or [scopes]))
+            # Whitespace would separate scopes, and a scope's patterns may be percent-encoded.
+            items = map(_scalar, scopes.items or [scopes])
+            text = " ".join(re.sub(r"\s", lambda space: quote(space[0]), each) for each in items)
             yield f"{key}.{_word(alias)}", Term(alias.line, text=text)
     elif key == "default_permissions" and len(term.items) == 3:
         # The same order in which RabbitMQ lists the keys of rabbitmq.conf (see users.py).

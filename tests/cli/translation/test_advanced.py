@@ -20,10 +20,10 @@ def test_an_ip_address_may_be_an_erlang_tuple(translate):
 
 
 def test_scope_aliases_are_read_from_an_erlang_map(translate):
-    aliases = '#{<<"api://a.b">> => [<<"r.read:*/*">>, <<"r.tag:management">>]}'
+    aliases = '#{<<"api://a.b">> => [<<"r.read:a b/*">>, <<"r.tag:management">>]}'
     terms = f"[{{rabbitmq_auth_backend_oauth2, [{{scope_aliases, {aliases}}}]}}]."
     oauth = translate(*OAUTH, files={"advanced.config": terms}).config.auth.oauth
-    assert oauth.scope_aliases == {"api://a.b": ("r.read:*/*", "r.tag:management")}
+    assert oauth.scope_aliases == {"api://a.b": ("r.read:a%20b/*", "r.tag:management")}
 
 
 def test_rabbitmq_config_takes_precedence_over_rabbitmq_conf(translate):
