@@ -54,8 +54,10 @@ class Run:
         path = f"queues/%2F/{tasks.FIRST_DELAY_QUEUE}"
         until(lambda: check(theirs.api.ask("GET", path)).get("messages"))
         with closing(Proxy(theirs.address)) as proxy, ExitStack() as stack:
+            # RabbitMQ can need minutes to recover a million messages.
+            options = ("--amqp", proxy.uri, f"--give-up={TIMEOUT_S}")
             gate = proxy.on_reply = Gate(load.PREFIX, count // 10)
-            command = stack.enter_context(running(ours, theirs, "--amqp", proxy.uri))
+            command = stack.enter_context(running(ours, theirs, *options))
             # Otherwise, the tasks might finish their countdown in RabbitMQ and prove nothing.
             until(lambda: self._count(tasks.FIRST_DELAY_QUEUE), TIMEOUT_S)
             self._before_kill("amqbroker", gate)
@@ -71,7 +73,7 @@ class Run:
             self._before_kill("the command", gate)
             command.kill()
             gate.move_to(math.inf)
-            command = stack.enter_context(running(ours, theirs, "--amqp", proxy.uri))
+            command = stack.enter_context(running(ours, theirs, *options))
             rows = json.loads(command.communicate(timeout=TIMEOUT_S)[0])
         assert command.returncode == 0, [row for row in rows if row["problem"]]
         assert not any(row["left"] for row in rows), rows
