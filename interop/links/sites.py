@@ -56,6 +56,8 @@ class Site:
         self.channel = self.connection.channel()
         self.channel.confirm_delivery()
         self.cluster = self.get("cluster-name")["name"]
+        # RabbitMQ 4.2 can answer this with an internal error just after its start.
+        until(lambda: self.api("GET", "overview").status == 200)
         overview = self.get("overview")
         version = "4.2" if overview["product_name"] == "amqbroker" else overview["rabbitmq_version"]
         #: The release of RabbitMQ whose links this broker must match.
