@@ -18,6 +18,7 @@ from typing import Final, final
 from urllib.parse import quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, request
+from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration import local
 from amqbroker.cli.migration.queues import Item, QueueKey, key_of
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
@@ -88,9 +89,22 @@ class Links:
                 # A shovel from an exchange misses the messages while it runs in neither broker.
                 _set_running(link, True)
             self._rabbitmq.send("DELETE", _path(link))
+        deleted = list(map(_entry, links))
         for link in self._moving():
+            if link["component"] == UPSTREAM and _entry(link) not in deleted:
+                self._stop_orphaned_links(link)
             _set_running(link, True)
             self._note_moved(link)
+
+    def _stop_orphaned_links(self, upstream: Item) -> None:
+        """Delete an upstream again if its links have outlived an interrupted request to do so."""
+        if not self._rabbitmq.federation_links(key_of(upstream)):
+            return
+        parameters = exported_definitions()["parameters"]
+        link = next(item for item in parameters if _address(item) == _address(upstream))
+        with self._bridge(link):
+            self._start_in_rabbitmq(link)
+        self._rabbitmq.send("DELETE", _path(link))
 
     def give_back(self, links: list[Item], running: list[Item]) -> None:
         """Create those of `links` in RabbitMQ that are `running` here, and pause them here."""

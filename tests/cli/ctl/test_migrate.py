@@ -402,3 +402,20 @@ def test_federated_messages_survive_a_cutover_and_its_rollback(running, source, 
         wait_for_length(source, "audit", 2)
         assert link_states(running, "federation_status") == ["paused"]
         wait_until(lambda: len(site.queues()) == 1, "the bridge deletes its queue")
+
+
+def test_a_federation_link_that_outlives_an_interrupted_deletion_is_stopped(
+    running, source, channel, monkeypatch
+):
+    channel.queue_declare("q", durable=True)
+    value = json.dumps({"uri": "amqp://", "queue": "other"})
+    invoke(source, "set_parameter", "federation-upstream", "site", value)
+    invoke(source, "set_policy", "q", "^q$", '{"federation-upstream": "site"}')
+    record = json.dumps({"moving_links": {"/": {"federation-upstream site": True}}})
+    invoke(running, "set_global_parameter", "migration_record", record)
+    # RabbitMQ no longer exports such an upstream, although it still runs the link.
+    take_over = links.Links.take_over
+    monkeypatch.setattr(links.Links, "take_over", lambda self, _: take_over(self, []))
+    result, _ = migrate(running, source, "--move-links")
+    assert (result.exit_code, link_states(source, "federation_status")) == (0, []), result.output
+    assert link_states(running, "federation_status") != ["paused"]
