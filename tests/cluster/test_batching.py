@@ -56,7 +56,7 @@ def test_the_bytes_held_back_for_the_next_batch_are_limited(cluster):
     assert len(bodies(cluster, "a")) == 2
 
 
-def test_a_message_acked_before_its_batch_is_never_stored(cluster):
+def test_a_message_acked_before_the_next_journal_batch_is_never_stored(cluster):
     consumer = channel(cluster, "b")
     consumer.consume("q")
     cluster.slow_disks = {"b"}
@@ -114,7 +114,9 @@ def test_a_mirror_on_release_0_3_is_sent_no_append_runs(cluster):
     assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
 
 
-def test_only_a_node_that_just_mirrors_may_block_on_its_disk(cluster):
+def test_a_node_may_block_on_its_disk_only_if_it_has_no_clients_and_does_nothing_but_mirror(
+    cluster,
+):
     def only_mirroring():
         return [name for name in "abc" if broker(cluster, name).cluster.only_mirrors()]
 

@@ -78,7 +78,7 @@ def test_an_ack_overrides_an_earlier_nack_after_a_failover(node):
     assert b"m" not in first.get_bodies("q")
 
 
-def test_a_former_leader_retains_no_acks_for_the_queue():
+def test_an_ack_sent_to_a_former_leader_is_applied_and_leaves_no_state_behind():
     """The client's node reconnects to the old leader before it learns of the handover."""
     cluster, ch, tag = consuming()
     cluster.cuts = {frozenset("bc")}
@@ -98,7 +98,7 @@ def test_a_former_leader_retains_no_acks_for_the_queue():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_an_ack_is_applied_after_a_handover_and_a_handover_back():
+def test_an_ack_is_applied_after_leadership_moves_to_another_node_and_back():
     """The client's node learns of the handover only after the first leader leads again."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
@@ -112,7 +112,7 @@ def test_an_ack_is_applied_after_a_handover_and_a_handover_back():
     assert queue(cluster, "b").unacked_count == 0
 
 
-def test_an_ack_ignored_between_two_terms_of_one_leader_is_applied():
+def test_an_ack_sent_while_a_leader_is_between_two_of_its_own_terms_is_applied_later():
     """The leader has stopped serving the queue, and the client's node does not know yet."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
@@ -179,8 +179,8 @@ def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
 
 
 @pytest.mark.parametrize("is_back", [False, True])
-def test_an_ack_across_a_connection_reset_settles_a_message_with_retries(is_back):
-    """The ack comes during or after the outage, and releases the next message of the group."""
+def test_an_ack_across_a_connection_reset_settles_a_message_in_a_queue_with_retry_delays(is_back):
+    """The ack comes during or after the outage, and unblocks the next message of its group."""
     cluster = MemoryCluster()
     waits = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000, "x-group-header": "key"}
     leading = declared(cluster, "b", **waits)
@@ -201,7 +201,7 @@ def test_an_ack_across_a_connection_reset_settles_a_message_with_retries(is_back
     assert leading.get("q") is None
 
 
-def test_messages_claimed_late_are_requeued_in_their_original_order():
+def test_messages_that_a_new_leader_learns_of_from_a_late_claim_are_requeued_in_order():
     """The order survives paging. An earlier message is ready because its client disconnected."""
     cluster, first, _ = consuming()
     bodies = [b"%d" % number for number in range(9)]

@@ -81,7 +81,7 @@ def test_dead_letters_wait_for_a_leaderless_queue_with_reject_publish_dlx():
 
 
 def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
-    """The refused message shares its index with the next one, which the replica keeps."""
+    """The next message reuses the refused message's index, and the deposed leader keeps it."""
     cluster = MemoryCluster()
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish-dlx", **TO_DEAD}
     ch = channel(cluster, "b")
@@ -120,7 +120,7 @@ def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_
     assert ch.get_bodies("dead") == [b"m"]
 
 
-def test_a_dead_letter_that_overflows_its_target_waits_for_the_next_target():
+def test_a_dead_letter_that_a_full_queue_dead_letters_again_waits_for_the_second_target():
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})

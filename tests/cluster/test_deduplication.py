@@ -62,7 +62,7 @@ def test_deduplication_survives_leader_changes(cluster):
     assert channel(cluster, third).get("q") is None
 
 
-def test_a_returning_mirror_learns_the_ids_of_consumed_messages(cluster):
+def test_a_returning_mirror_learns_the_deduplication_ids_of_consumed_messages(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
@@ -77,7 +77,7 @@ def test_a_returning_mirror_learns_the_ids_of_consumed_messages(cluster):
     assert id_counts(cluster) == [3, 3, 3]
 
 
-def test_the_id_of_an_unreplicated_publish_is_forgotten_after_a_failover(cluster):
+def test_the_deduplication_id_of_an_unreplicated_publish_is_forgotten_after_a_failover(cluster):
     leader = kill_leader_with_unreplicated_publish(cluster)
     cluster.nodes[leader].start()
     cluster.advance(8.0)
@@ -90,7 +90,7 @@ def test_the_id_of_an_unreplicated_publish_is_forgotten_after_a_failover(cluster
     assert channel(cluster, leader).get_bodies("q") == [b"1"]
 
 
-def test_the_id_of_an_unreplicated_publish_is_forgotten_after_two_failovers(cluster):
+def test_the_deduplication_id_of_an_unreplicated_publish_is_forgotten_after_two_failovers(cluster):
     """The second new leader does not know which messages the first one discarded."""
     leader = kill_leader_with_unreplicated_publish(cluster)
     confirmed(cluster, next(name for name in "abc" if name != leader), 2)
@@ -121,8 +121,8 @@ def test_moved_messages_bypass_deduplication_across_nodes(cluster):
     assert ch.get_bodies("q") == [b"1", b"1"]
 
 
-def test_a_mirror_promoted_during_an_id_transfer_still_deduplicates(cluster):
-    """A peer connection reset starts the id transfer."""
+def test_a_mirror_promoted_while_it_receives_deduplication_ids_still_deduplicates(cluster):
+    """A peer connection reset makes the leader send its ids again."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE | {"x-quorum-initial-group-size": 2})
     cluster.advance(1.0)
@@ -179,7 +179,7 @@ def ids_are_late(monkeypatch):
 @pytest.mark.parametrize("arguments", [{}, {"x-max-length": 10}])
 @pytest.mark.parametrize("place", ["journal", "segment"])
 @pytest.mark.parametrize("trouble", ["none", "resent", "crash", "full disk"])
-def test_a_mirror_forgets_the_id_of_an_unconfirmed_message_that_it_drops(
+def test_a_mirror_forgets_the_deduplication_id_of_an_unconfirmed_message_that_it_discards(
     cluster, ids_are_late, arguments, place, trouble
 ):
     """The new leader lacks the message, and fails before it has sent its ids to the mirror.
@@ -227,7 +227,9 @@ def only_relief(node, monkeypatch):
     monkeypatch.setattr(node.node, "take_batch", take)
 
 
-def test_two_leaders_never_reuse_the_first_index_of_a_priority(cluster):
+def test_a_new_leaders_first_message_of_a_priority_replaces_the_old_leaders_unreplicated_one(
+    cluster,
+):
     set_policy(cluster.administered, "/", "copies", "q", {"ha-mode": "all"})
     cluster.advance(1.0)
     channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 1})
@@ -247,11 +249,14 @@ def test_two_leaders_never_reuse_the_first_index_of_a_priority(cluster):
 
 
 @needs_interpreted
-def test_a_mirror_that_missed_a_term_forgets_a_dropped_publish_number(
+def test_a_mirror_that_missed_a_term_forgets_the_publish_number_of_a_message_it_discards(
     monkeypatch,
 ):
-    """The leaders are b, a, d and c. Node c has the publish from b, does not follow a, and drops it
-    for d, which fails before it has sent its own copy."""
+    """Nodes b, a, d and c lead in turn.
+
+    Node c gets the publish from b, never follows a, and discards the publish when it follows d.
+    Node d fails before it has sent its own copy to c.
+    """
     cluster = MemoryCluster("abcd")
     arguments = {"x-queue-type": "quorum", "x-quorum-initial-group-size": 4}
     channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
@@ -283,8 +288,8 @@ def test_a_mirror_that_missed_a_term_forgets_a_dropped_publish_number(
     assert (answer.name, ch.get_bodies("q")) in (("Basic.Ack", [b"m"]), ("Basic.Nack", []))
 
 
-def test_a_mirror_delays_following_until_its_dropped_messages_are_journaled(cluster):
-    """Otherwise, the batch would also remove the messages that the leader has resent."""
+def test_a_mirror_follows_its_leader_only_once_the_discard_of_its_messages_is_on_disk(cluster):
+    """Otherwise, writing the discard would also remove the messages that the leader resends."""
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     confirmed(cluster, "b", 0, 1, 2)
@@ -302,8 +307,11 @@ def test_a_mirror_delays_following_until_its_dropped_messages_are_journaled(clus
     assert not _is_settling(mirror)
 
 
-def test_a_mirror_forgets_the_ids_of_the_messages_it_drops_after_a_gap(cluster):
-    """The mirror accepts the same indexes again only once the drop is durable."""
+def test_a_mirror_forgets_the_deduplication_ids_of_the_messages_that_it_discards(cluster):
+    """A mirror that is missing a message discards the later ones.
+
+    It accepts them again only once the discard is on disk.
+    """
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     confirmed(cluster, "b", 0, 1, 2)

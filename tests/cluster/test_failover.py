@@ -7,7 +7,7 @@ from tests.support.cluster.paging import small_memory
 from tests.support.messages import PERSISTENT
 
 
-def test_the_first_mirrors_receive_unacked_messages_and_pending_dead_letters():
+def test_mirrors_added_to_an_unreplicated_queue_get_its_unacked_messages_and_dead_letters():
     """All of these messages are ready again after the leader fails.
 
     Clients of two nodes hold some. The others are dead letters that wait for a full target queue or
@@ -43,7 +43,7 @@ def test_the_first_mirrors_receive_unacked_messages_and_pending_dead_letters():
     assert channel(cluster, "a").get_bodies("q") == bodies
 
 
-def test_a_publish_on_a_cut_off_first_leader_is_confirmed_after_a_failover():
+def test_a_publish_on_a_cut_off_original_leader_is_confirmed_after_a_failover():
     """The queue starts unreplicated, and gets its mirrors from a policy."""
     cluster = MemoryCluster()
     ch = channel(cluster, "b")
@@ -61,7 +61,7 @@ def test_a_publish_on_a_cut_off_first_leader_is_confirmed_after_a_failover():
     assert ch.get_bodies("q") == [b"m"]
 
 
-def test_a_leader_that_restarts_before_its_first_placement_leads_again():
+def test_a_leader_that_restarts_while_its_queue_gets_its_first_mirrors_keeps_the_messages():
     """The placement names the node's previous incarnation as the leader."""
     cluster = MemoryCluster()
     ch = channel(cluster, "b")

@@ -275,7 +275,7 @@ def test_the_replica_of_a_long_absent_node_moves_to_a_spare_node():
     assert bodies(cluster, spare) == [b"1"]
 
 
-def test_failover_cancels_consumers_that_opted_in(cluster):
+def test_a_failover_cancels_consumers_that_set_x_cancel_on_ha_failover(cluster):
     channel(cluster, "b").declare_queue("q", durable=True)
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     cluster.advance(2.0)

@@ -13,7 +13,7 @@ from tests.support.cluster.replicas import declared
 
 
 @pytest.mark.parametrize("is_forced", [False, True])
-def test_a_new_leader_keeps_messages_after_a_gap_only_if_it_was_forced(is_forced):
+def test_only_a_forced_leader_keeps_the_messages_that_follow_the_ones_it_is_missing(is_forced):
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.confirm()
@@ -31,7 +31,7 @@ def test_a_new_leader_keeps_messages_after_a_gap_only_if_it_was_forced(is_forced
     assert copy.missing_until == 0
 
 
-def test_claims_for_a_skipped_term_are_discarded():
+def test_claims_sent_for_a_term_that_a_node_never_leads_are_discarded():
     cluster = MemoryCluster()
     declared(cluster, "b")
     others, found = broker(cluster, "c").cluster, queue(cluster, "c")
@@ -190,7 +190,7 @@ def test_a_new_term_of_one_queue_does_not_discard_the_claims_of_another():
 
 
 def test_a_timed_out_delivery_is_not_requeued_again_after_a_handover():
-    """The first leader requeued the message, and another client consumed it."""
+    """The old leader has already requeued the message, and another client has consumed it."""
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "slow", "^q$", {"consumer-timeout": 1000})
     other = declared(cluster, "b")

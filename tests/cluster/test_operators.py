@@ -137,7 +137,7 @@ def test_a_queue_fails_over_when_its_leader_has_lost_its_messages():
         scripted.a_queue_is_deleted_during_a_leader_change,
     ],
 )
-def test_abandoned_messages_and_deleted_queues_do_not_reappear(play):
+def test_messages_abandoned_in_a_recovery_and_deleted_queues_do_not_reappear(play):
     play()
 
 

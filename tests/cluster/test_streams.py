@@ -62,7 +62,9 @@ def numbered(numbers, first_offset=0):
 
 
 @pytest.mark.parametrize(("is_old_leader", "kept"), [(False, 3), (True, 10)])
-def test_a_new_leader_counts_header_bytes_only_if_the_old_leader_did(cluster, is_old_leader, kept):
+def test_a_new_stream_leader_counts_header_bytes_in_the_size_only_if_the_old_leader_did(
+    cluster, is_old_leader, kept
+):
     publish(channel(cluster, "b"), range(10), headers={"context": "x" * 1000})
     if is_old_leader:
         # Release 0.4 sends its checkpoints without this field.
@@ -315,7 +317,9 @@ def test_a_returning_mirror_catches_up_with_retention_and_named_offsets(cluster)
     assert [row.offset for row in stream(cluster, "c").named_offsets()] == [5]
 
 
-def test_a_leader_delivers_only_reserved_offsets_and_reserves_more_in_time(cluster):
+def test_a_stream_leader_delivers_only_reserved_offsets_and_reserves_more_when_they_run_out(
+    cluster,
+):
     stream(cluster, "b").checkpoint.committed_offset = OFFSETS_PER_RESERVATION - 1
     stream(cluster, "b").begin_term()
     reader = Reader(channel(cluster, "b"))
@@ -326,7 +330,7 @@ def test_a_leader_delivers_only_reserved_offsets_and_reserves_more_in_time(clust
     assert queue(cluster, "c", "s").placement.offsets.limit > 2 * OFFSETS_PER_RESERVATION
 
 
-def test_take_over_skips_the_offsets_that_other_nodes_may_have_used(cluster):
+def test_a_forced_takeover_skips_the_stream_offsets_that_other_nodes_may_have_used(cluster):
     publish(channel(cluster, "b"), [0])
     cluster.advance(1.1)
     kill(cluster, "c")
@@ -413,7 +417,7 @@ def test_damage_found_during_a_catch_up_fails_the_stream_over_to_a_mirror(cluste
     assert contents(cluster, "a") == numbered([0, 97, 98])
 
 
-def test_a_mirror_keeps_the_messages_after_a_gap_in_its_leaders_stream(cluster):
+def test_a_mirror_keeps_the_stream_messages_that_follow_one_its_leader_cannot_read(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"min-in-sync": 1}, 0, "streams")
     publish(channel(cluster, "b"), [0])
     kill(cluster, "a", "c")

@@ -48,7 +48,7 @@ def surviving_bodies(cluster):
     return [body for name in ("in", "out") for body in ch.get_bodies(name)]
 
 
-def test_a_disconnect_during_a_commit_requeues_a_local_input():
+def test_a_disconnect_during_a_commit_requeues_the_acked_message_in_a_local_queue():
     cluster, ch = begin("a", None)
     cluster.late.add(("a", "b"))
     ch.send(Tx.Commit())
@@ -82,8 +82,10 @@ def test_a_commit_pipelined_with_the_login_waits_for_every_leader():
 @KINDS
 @pytest.mark.parametrize("home", "abc")
 @pytest.mark.parametrize("victim", ["home", "in", "out"])
-def test_a_crash_at_any_step_of_a_commit_keeps_the_input_or_the_output(home, victim, arguments):
-    """The crashed node is the client's node, the input's leader or the output's leader."""
+def test_a_crash_at_any_step_of_a_commit_keeps_the_acked_message_or_the_published_one(
+    home, victim, arguments
+):
+    """The crashed node is the client's node, or the leader of either queue."""
     name = {"home": home, "in": "a", "out": "b"}[victim]
     for turns in range(100):
         cluster, ch = begin(home, arguments)
@@ -103,7 +105,9 @@ def test_a_crash_at_any_step_of_a_commit_keeps_the_input_or_the_output(home, vic
 
 @KINDS
 @pytest.mark.parametrize(("home", "late"), [("c", "b"), ("a", "b")])
-def test_the_input_survives_a_client_node_crash_with_the_output_in_flight(home, late, arguments):
+def test_a_commits_acked_message_survives_if_the_clients_node_dies_with_the_publish_in_flight(
+    home, late, arguments
+):
     cluster, ch = begin(home, arguments)
     cluster.late.add((home, late))
     ch.send(Tx.Commit())
@@ -114,7 +118,7 @@ def test_the_input_survives_a_client_node_crash_with_the_output_in_flight(home, 
 
 
 @KINDS
-def test_the_input_survives_a_crash_before_the_output_is_fsynced(arguments):
+def test_a_commits_acked_message_survives_a_crash_before_its_publish_is_fsynced(arguments):
     cluster, ch = begin("b", arguments)
     cluster.slow_disks.add("b")
     ch.send(Tx.Commit())
@@ -122,7 +126,7 @@ def test_the_input_survives_a_crash_before_the_output_is_fsynced(arguments):
     assert b"input" in surviving_bodies(cluster)
 
 
-def test_a_commit_fails_and_requeues_the_input_if_the_output_has_no_leader():
+def test_a_commit_fails_and_requeues_its_acked_message_if_the_target_queue_has_no_leader():
     cluster, ch = begin("c")
     cluster.nodes["b"].stop()
     ch.send(Tx.Commit())
@@ -131,7 +135,7 @@ def test_a_commit_fails_and_requeues_the_input_if_the_output_has_no_leader():
     assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_a_commit_fails_and_requeues_the_input_with_too_few_replicas():
+def test_a_commit_fails_and_requeues_its_acked_message_if_the_target_has_too_few_replicas():
     cluster, ch = begin("c", QUORUM)
     cluster.nodes["a"].stop()
     cluster.nodes["b"].stop()
@@ -142,14 +146,14 @@ def test_a_commit_fails_and_requeues_the_input_with_too_few_replicas():
 
 
 @pytest.mark.parametrize("home", "abc")
-def test_a_commit_fails_and_requeues_the_input_if_the_output_queue_is_full(home):
+def test_a_commit_fails_and_requeues_its_acked_message_if_the_target_queue_is_full(home):
     cluster, ch = begin(home, None, {"x-max-length": 0, "x-overflow": "reject-publish"})
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
     assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_a_refusal_during_a_long_commit_requeues_the_input():
+def test_a_publish_refused_during_a_long_commit_requeues_the_acked_message():
     """The commit takes several turns, and one publish is refused before the last is sent."""
     cluster, ch = begin("c", None, {"x-max-length": 0, "x-overflow": "reject-publish"})
     channel(cluster, "c").declare_queue("more")
@@ -161,7 +165,7 @@ def test_a_refusal_during_a_long_commit_requeues_the_input():
     assert surviving_bodies(cluster) == [b"input"]
 
 
-def test_a_disconnect_during_a_commit_requeues_a_remote_input():
+def test_a_disconnect_during_a_commit_requeues_the_acked_message_in_a_remote_queue():
     cluster, ch = begin("c")
     cluster.late.add(("c", "b"))
     ch.send(Tx.Commit())
@@ -178,8 +182,8 @@ def test_a_commit_without_publishes_does_not_wait_for_other_leaders():
     assert surviving_bodies(cluster) == []
 
 
-def test_acking_after_the_confirm_keeps_the_input_or_output_in_a_crash():
-    """The same guarantee as for a commit, but without a transaction."""
+def test_a_worker_that_acks_after_its_publish_is_confirmed_keeps_one_message_in_any_crash():
+    """The consumed or the published message survives, as it would with a transaction."""
     for turns in range(100):
         cluster, worker = begin("c")
         worker.peer.drop()

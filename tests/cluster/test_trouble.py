@@ -147,7 +147,7 @@ def test_a_resent_publish_is_confirmed_only_after_the_new_leader_replicates_it()
     assert answers(ch) == [("Ack", 1)]
 
 
-def test_an_awaited_journal_position_is_reached_without_any_traffic(cluster):
+def test_an_awaited_journal_position_is_synced_even_if_there_is_nothing_to_write(cluster):
     journal = broker(cluster, "b").journal
     journal.await_turn()
     cluster.turn()

@@ -182,7 +182,7 @@ def test_ttl_and_length_limits_spare_messages_that_await_their_commit(cluster, r
     assert bodies(worker) == [b"1", b"2", b"3"]
 
 
-def test_an_uncommitted_message_does_not_drop_a_committed_head(cluster):
+def test_an_uncommitted_message_does_not_make_drop_head_drop_a_committed_one(cluster):
     ch = declared(cluster, QUORUM | {"x-max-length": 1})
     publish(ch, b"old")
     cluster.slow_disks = {"c"}
@@ -289,7 +289,7 @@ def test_a_duplicate_is_not_confirmed_while_the_queue_has_too_few_replicas(clust
     assert [type(each) for each in received(ch)] == [Basic.Nack]
 
 
-def test_a_watermark_reset_clears_its_pending_commit(cluster):
+def test_resetting_a_watermark_discards_its_pending_advance(cluster):
     ch = declared(cluster, QUORUM)
     cluster.slow_disks = {"a"}
     publish(ch, b"m")

@@ -68,7 +68,7 @@ def test_an_unreplicated_queue_adopts_its_orphaned_messages_of_all_priorities():
     assert channel(cluster, "a").get_bodies("q") == [b"5", b"2", b"0"]
 
 
-def test_a_queue_restored_by_the_controllers_snapshot_is_reported_as_damaged():
+def test_a_node_reports_lost_records_once_the_controllers_snapshot_restores_its_queue():
     cluster = make_cluster()
     declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
     lose_definitions(cluster, "b")

@@ -308,7 +308,7 @@ def test_deleting_the_exchange_keeps_a_queue_that_reuses_a_partition_name(
     assert list(node.vhost().queues) == ["orders-1"]
 
 
-def test_if_unused_fails_while_there_are_consumers_or_other_bindings(
+def test_an_if_unused_delete_fails_while_partitions_have_consumers_or_other_bindings_exist(
     node: MemoryNode, ch: Channel
 ) -> None:
     _declare(ch)

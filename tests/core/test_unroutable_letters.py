@@ -95,7 +95,9 @@ def test_unroutable_dead_letters_block_neither_deliveries_nor_routable_ones(
     assert (ch.get_bodies("dead"), held(node)) == ([b"4"], 3)
 
 
-def test_a_cyclic_dead_letter_waits_for_another_target(node: MemoryNode, ch: Channel) -> None:
+def test_a_dead_letter_whose_only_route_is_a_cycle_waits_until_another_target_is_bound(
+    node: MemoryNode, ch: Channel
+) -> None:
     add_target(ch, "q", {**AT_LEAST_ONCE, "x-message-ttl": 1000})
     ch.fill("q", b"m")
     node.advance(5.0)
@@ -141,7 +143,7 @@ def test_delete_ok_counts_held_dead_letters(
     assert queue.ledger.counts(reasons.REMOVALS) == {"queue_deleted": 3}
 
 
-def test_if_empty_refuses_a_queue_with_held_dead_letters(
+def test_an_if_empty_delete_fails_for_a_queue_with_held_dead_letters(
     node: MemoryNode, waiting: Channel
 ) -> None:
     with pytest.raises(ManagementError, match="is not empty"):

@@ -85,7 +85,7 @@ class Letter:
         return self.content.death[1] != "maxlen"
 
     def may_be_deleted_unseen(self):
-        """Return whether the source may have been deleted before its rules reached the message.
+        """Return whether the source queue may have been deleted before this was dead-lettered.
 
         Expiry and length limits act on a paged-out message only after reading it.
         """

@@ -7,7 +7,7 @@ from amqbroker.queues.arrivals import CHECKPOINTS_MAX, ArrivalTimes
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
-def test_the_age_is_exact_below_the_checkpoint_limit(steps):
+def test_message_age_is_exact_while_the_number_of_arrival_checkpoints_is_below_the_limit(steps):
     """Each step enqueues and dequeues some messages."""
     arrivals = ArrivalTimes()
     first = last = 0
@@ -20,7 +20,7 @@ def test_the_age_is_exact_below_the_checkpoint_limit(steps):
         assert arrivals.age(99.0, first) == (99.0 - came[first] if first < last else 0.0)
 
 
-def test_the_age_counts_from_the_first_sample_that_saw_the_message():
+def test_a_messages_age_counts_from_the_first_sample_that_saw_it():
     arrivals = ArrivalTimes()
     arrivals.record(10.0, 0, 3)
     arrivals.record(20.0, 0, 3)

@@ -120,7 +120,7 @@ def set_options(node, definition):
 
 @pytest.mark.parametrize("is_paged_out", [False, True])
 @pytest.mark.parametrize("expiration", [None, "100000"])
-def test_a_deadline_in_the_future_does_not_block_expiry(
+def test_a_deadline_set_while_the_clock_was_ahead_does_not_block_expiry(
     node, ch, correct_clock, expiration, is_paged_out
 ):
     ch.declare_queue("q", durable=True, arguments={} if expiration else {"x-message-ttl": 100_000})
@@ -151,7 +151,7 @@ def test_a_ttl_policy_applied_at_startup_does_not_postpone_expiry(node, ch, corr
     assert node.queue("q").ready_count() == 0
 
 
-def test_a_delay_started_under_a_fast_clock_still_ends(node, ch, correct_clock):
+def test_a_delay_that_started_while_the_clock_was_ahead_still_ends(node, ch, correct_clock):
     arguments = {"x-delayed-type": "fanout"}
     ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)
     ch.declare_queue("q", durable=True)
@@ -166,7 +166,7 @@ def test_a_delay_started_under_a_fast_clock_still_ends(node, ch, correct_clock):
         assert node.queue("q").ready_count() == count
 
 
-def test_a_deduplication_id_stored_under_a_fast_clock_still_expires(node, ch, correct_clock):
+def test_a_deduplication_id_stored_while_the_clock_was_ahead_still_expires(node, ch, correct_clock):
     arguments = {"x-message-deduplication": True, "x-cache-ttl": 100_000}
     ch.declare_queue("q", durable=True, arguments=arguments)
     set_clock(node, YEAR_S)

@@ -499,7 +499,9 @@ def test_a_blocked_message_expires_on_time_at_any_position(node, ch):
 @pytest.mark.parametrize(
     ("keys", "fits"), [("aa", False), ("bb", False), ("bc", True), ("b", True)]
 )
-def test_waiting_consumers_make_room_only_for_messages_with_a_free_slot(node, ch, keys, fits):
+def test_waiting_consumers_make_room_in_a_full_queue_only_for_messages_of_unblocked_groups(
+    node, ch, keys, fits
+):
     declare(ch, max_length=2)
     publish(ch, b"a0", b"a1")
     ch.consume("q")
@@ -631,7 +633,7 @@ def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(node, ch):
     assert len(blocked(node)) == BLOCK_BATCH_SIZE
 
 
-def test_a_group_keeps_its_limit_after_the_groups_were_reset(node, ch):
+def test_the_group_limit_still_applies_after_the_queues_group_state_is_reset(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
     ch.nack(ch.must_get("q").tag)

@@ -265,10 +265,10 @@ def test_zero_ttl_messages_expire_instead_of_overflowing(
     assert deaths == ["expired"] * 3
 
 
-def test_expired_messages_behind_an_overflowed_head_die_as_expired(
+def test_expired_messages_behind_a_head_dropped_for_overflow_are_dead_lettered_as_expired(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """They do not count towards the limit, even when several publishes arrive together."""
+    """The expired messages do not count towards the limit, even in a burst of publishes."""
     ch.declare_queue("dead")
     target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", arguments={**target, "x-max-length": 3})
@@ -324,7 +324,9 @@ def test_a_refused_message_is_neither_kept_in_memory_nor_recovered(
     assert ready(node.channel()) == 0
 
 
-def test_catch_up_is_refused_while_the_queue_is_delivering(node: MemoryNode, ch: Channel) -> None:
+def test_a_queue_refuses_a_nested_catch_up_call_while_it_is_delivering(
+    node: MemoryNode, ch: Channel
+) -> None:
     ch.declare_queue("q", arguments={"x-max-length": 1})
     queue = node.queue("q")
     queue.is_delivering = True

@@ -187,7 +187,7 @@ def test_a_failing_read_is_retried_and_then_skipped() -> None:
     assert node.queue("q").line.ready.count == 0
 
 
-def test_reads_get_fewer_retries_after_one_was_skipped() -> None:
+def test_segment_reads_are_retried_fewer_times_once_a_message_was_skipped_as_unreadable() -> None:
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2", b"3")

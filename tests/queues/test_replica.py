@@ -165,7 +165,7 @@ def test_catch_up_messages_are_ordered_before_live_ones_that_arrived_earlier() -
     assert mirror.messages() == [mirror.expected[each] for each in range(40)]
 
 
-def test_messages_behind_an_unfillable_gap_are_truncated() -> None:
+def test_truncating_a_replica_drops_the_messages_that_follow_the_ones_it_is_missing() -> None:
     mirror = Mirror()
     mirror.put(0)
     mirror.copy.missing_until = 5
@@ -260,7 +260,7 @@ def test_clearing_a_replica_frees_its_memory_and_segments() -> None:
     assert mirror.indexes() == []
 
 
-def test_a_message_replicated_again_after_its_drop_stays_in_the_journal() -> None:
+def test_a_message_that_a_mirror_drops_and_receives_again_stays_in_the_journal() -> None:
     mirror = Mirror()
     for index in range(10):
         mirror.put(index)

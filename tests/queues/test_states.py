@@ -141,7 +141,7 @@ def test_each_operation_has_the_documented_effect_on_each_state(operation, state
 
 
 @each_state
-def test_delete_reports_the_waiting_messages_and_if_empty_refuses_them(state):
+def test_waiting_messages_count_in_delete_ok_and_make_an_if_empty_delete_fail(state):
     scene = Scene(MemoryNode(), state)
     is_waiting = state in (READY, BLOCKED, DELAYED)
     is_empty = state == UNACKNOWLEDGED

@@ -55,7 +55,7 @@ def test_a_queue_with_no_blocked_message_quota_delivers_in_queue_order(node):
     assert list(bodies(ch)) == [b"a2", b"b0"]
 
 
-def test_a_long_group_backlog_leaves_quota_for_short_ones(node):
+def test_a_queue_with_a_long_group_backlog_leaves_blocked_message_quota_for_other_queues(node):
     allow(node, SMALL_BACKLOG_MAX * 5 // 4)
     long, short = block(node, "long", SMALL_BACKLOG_MAX + 10), block(node, "short", 5)
     assert count_in(node.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX

@@ -117,7 +117,7 @@ def test_a_burst_into_a_growing_backlog_briefly_postpones_the_batch(
 
 
 @pytest.mark.parametrize(("has_backlog", "clients"), [(True, 1), (True, 2), (False, 1)])
-def test_journal_writes_block_the_event_loop_only_for_a_sole_backlog_publisher(
+def test_journal_writes_block_the_event_loop_only_if_a_sole_client_publishes_to_a_backlog(
     has_backlog, clients
 ):
     node = MemoryNode()

@@ -49,7 +49,9 @@ def handshake(server_side, client_side, session=None):
 
 @pytest.mark.parametrize("trusted", [1, 3])
 @pytest.mark.parametrize("limit", [0, 1])
-def test_intermediates_count_whether_or_not_they_are_trusted(authorities, limit, trusted):
+def test_intermediate_cas_count_towards_the_chain_depth_limit_even_if_they_are_trusted(
+    authorities, limit, trusted
+):
     server = server_context(authorities, limit, trusted)
     clients = [authorities[0].client(each.issue("ann")) for each in authorities]
     assert [handshake(server, each)[0] for each in clients] == [True, limit >= 1, False]
@@ -57,7 +59,9 @@ def test_intermediates_count_whether_or_not_they_are_trusted(authorities, limit,
 
 
 @pytest.mark.parametrize(("level", "is_accepted"), [(1, True), (2, False)])
-def test_a_resumed_session_has_the_result_of_its_first_handshake(authorities, level, is_accepted):
+def test_a_resumed_tls_session_gets_the_same_chain_check_result_as_its_first_handshake(
+    authorities, level, is_accepted
+):
     server = server_context(authorities, 1)
     client = authorities[0].client(authorities[level].issue("ann"))
     client.maximum_version = ssl.TLSVersion.TLSv1_2
@@ -67,7 +71,7 @@ def test_a_resumed_session_has_the_result_of_its_first_handshake(authorities, le
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-def test_a_listener_refuses_a_long_chain(authorities, loop, tmp_path):
+def test_a_listener_refuses_a_certificate_chain_that_is_too_long(authorities, loop, tmp_path):
     root, first, second = authorities
     tls = root.tls(ca_certificates=root.file, client_certificates="required", intermediates_max=1)
     with running(loop, tmp_path, tls=tls) as broker:

@@ -9,7 +9,9 @@ from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode, items
 
 
-def test_delete_ok_precedes_basic_cancel_on_all_of_the_deleters_channels(node: MemoryNode) -> None:
+def test_delete_ok_precedes_basic_cancel_on_every_channel_of_the_deleting_connection(
+    node: MemoryNode,
+) -> None:
     peer = node.connect()
     ch, second = peer.open_channel(), peer.open_channel()
     ch.declare_queue("q")

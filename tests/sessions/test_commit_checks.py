@@ -56,7 +56,7 @@ def counts(bench, *names):
     [Basic.Ack(1), Basic.Ack(1, True), Basic.Ack(0, True), Basic.Reject(1, False)],
     ids=["ack", "multiple", "all", "reject"],
 )
-def test_a_commit_fails_after_its_input_timed_out(bench, answer, gets):
+def test_a_commit_fails_if_a_delivery_that_it_acks_has_timed_out(bench, answer, gets):
     ch = with_input(bench, gets=gets)
     bench.advance(2)
     if not gets:

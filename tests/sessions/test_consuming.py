@@ -204,7 +204,9 @@ def test_a_message_requeued_by_a_blocked_channel_goes_to_another_consumer(
     ch.expect_delivery(b"3", tag="high")
 
 
-def test_a_message_requeued_by_a_channel_that_never_blocked_returns_to_it(node: MemoryNode) -> None:
+def test_a_nacked_message_returns_to_the_high_priority_consumer_if_its_channel_never_blocked(
+    node: MemoryNode,
+) -> None:
     """The queue had no further message, so it never found the channel at its limit."""
     ch, _ = high_and_low(node, 1)
     ch.publish(b"1", key="q")
@@ -232,7 +234,7 @@ def test_cancelling_a_channels_last_consumer_clears_its_blocked_state(node: Memo
 def test_messages_requeued_by_a_blocked_channels_commit_go_to_other_consumers(
     node: MemoryNode,
 ) -> None:
-    """This holds for all of them, even if they were nacked individually."""
+    """This holds for every message, even if each was nacked individually."""
     ch, other = high_and_low(node, 2)
     ch.call(Tx.Select(), Tx.SelectOk)
     for body in (b"1", b"2", b"3"):

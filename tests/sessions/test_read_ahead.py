@@ -156,7 +156,7 @@ def test_buffered_gets_and_consumes_are_skipped_after_a_disconnect(bench):
     assert (ready(bench, "in"), ready(bench, "out")) == (2, 1)
 
 
-def test_a_disconnect_frees_an_exclusive_queue_despite_buffered_input(bench):
+def test_an_exclusive_queue_is_deleted_on_disconnect_even_if_publishes_are_still_buffered(bench):
     ch = bench.channel()
     ch.declare_queue("own", exclusive=True)
     limit(bench, 0)
@@ -322,7 +322,9 @@ def test_publishes_blocked_by_an_alarm_are_discarded_and_logged_on_disconnect():
 
 
 @pytest.mark.parametrize("is_redeclared", [False, True])
-def test_buffered_declares_do_not_clash_with_a_recreated_exclusive_queue(is_redeclared):
+def test_a_closed_connections_buffered_declare_does_not_clash_with_a_new_exclusive_queue(
+    is_redeclared,
+):
     bench = Bench(NodeBroker())
     ch = bench.channel()
     ch.declare_queue("out", durable=True)

@@ -101,7 +101,7 @@ def test_a_token_does_not_change_an_internal_users_rights(node):
     peer.open_channel().declare_queue("q")
 
 
-def test_a_client_cannot_renew_with_a_qualified_name(node):
+def test_a_client_cannot_pass_another_users_qualified_name_as_its_new_token(node):
     log_in(node, node.issuer.token())
     (privileged,) = node.node.broker.clients.values()
     peer = log_in(node, node.issuer.token("read:*/nothing"))

@@ -76,7 +76,9 @@ def assert_stalled_commit_fails(cluster, node, commits_in_stall):
 
 @both_ways
 @pytest.mark.parametrize("answer", ["ack", "reject", "close"])
-def test_settling_a_revoked_delivery_after_a_failover_keeps_its_group_blocked(homes, answer):
+def test_a_late_settlement_of_a_timed_out_delivery_does_not_unblock_its_group_after_a_failover(
+    homes, answer
+):
     cluster = start(GROUPS | TIMEOUT)
     late, late_tag = take(cluster, homes[0])
     cluster.advance(9.5)
@@ -126,7 +128,7 @@ def test_a_claimed_delivery_that_times_out_is_not_claimed_again(homes):
 
 
 @both_ways
-def test_a_refused_claim_is_not_repeated_after_a_failover(homes):
+def test_a_delivery_reassigned_during_a_stall_is_not_reclaimed_after_a_failover(homes):
     cluster = start(GROUPS)
     late, late_tag = take(cluster, homes[0])
     stall(cluster, homes[0])
@@ -139,19 +141,21 @@ def test_a_refused_claim_is_not_repeated_after_a_failover(homes):
 
 @pytest.mark.parametrize("arguments", [QUORUM, None, {"x-group-header": "g"}])
 @pytest.mark.parametrize("commits_in_stall", [False, True])
-def test_a_commit_fails_if_its_input_was_requeued_while_its_node_stalled(
+def test_a_commit_fails_if_its_acked_message_was_requeued_while_the_clients_node_stalled(
     arguments, commits_in_stall
 ):
     assert_stalled_commit_fails(start(arguments), "b", commits_in_stall)
 
 
 @pytest.mark.parametrize("commits_in_stall", [False, True])
-def test_a_commit_fails_if_its_node_led_the_queue_and_was_replaced(commits_in_stall):
+def test_a_commit_fails_if_the_clients_node_stalled_and_lost_the_queues_leadership(
+    commits_in_stall,
+):
     assert_stalled_commit_fails(start(QUORUM), "a", commits_in_stall)
 
 
 @pytest.mark.parametrize("version", [None, "0.3.0"])
-def test_a_commit_succeeds_after_a_stall_if_its_input_was_not_redelivered(version):
+def test_a_commit_succeeds_after_a_stall_if_its_acked_message_was_not_redelivered(version):
     cluster = start(QUORUM)
     ch, tag = take(cluster, "b", in_transaction=True)
     stall(cluster, "b")

@@ -213,7 +213,7 @@ def test_a_transient_segment_is_deleted_as_soon_as_it_is_read() -> None:
 
 
 def test_drop_unread_removes_only_the_unread_messages() -> None:
-    """They are in the segment being read, in a later one, and in one that is not written yet."""
+    """The unread messages are in three segments: one being read, a later one, an unwritten one."""
     store = SegmentStore(FakeDisk())
     for first in range(0, 8, 2):
         store.move(store.put(first, first + 1))
@@ -284,7 +284,7 @@ def test_segments_of_an_undefined_queue_are_deleted_at_startup() -> None:
 
 
 def test_rereading_evicted_transient_messages_loses_no_durable_message() -> None:
-    """They were evicted while their segment had only transient messages."""
+    """The transient messages were evicted while their segment held no durable message."""
     store = SegmentStore(FakeDisk())
     for number in (1, 2):
         store.move(store.put(number, transient=True))

@@ -93,7 +93,7 @@ def test_unwritten_or_deleted_messages_need_no_delivery_count_record() -> None:
 
 
 def test_a_snapshot_keeps_the_delivery_counts_of_messages_in_segments() -> None:
-    """They survive the deletion of the journal file that recorded them."""
+    """The counts survive the deletion of the journal file that recorded them."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=100)
     log = store.logs[1]

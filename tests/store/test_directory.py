@@ -197,7 +197,7 @@ def test_missing_oldest_journal_files_are_reported(gone: int, stops: bool) -> No
     assert Store(disk).recovered.problems == []
 
 
-def test_deleted_files_are_not_reported_if_the_journal_mark_did_not_fit(
+def test_deleted_journal_files_are_not_reported_missing_if_a_full_disk_refused_the_new_mark(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     disk = FakeDisk()
@@ -552,7 +552,7 @@ def test_a_damaged_journal_file_is_renamed_instead_of_deleted(holds: bool) -> No
 
 
 def test_a_batch_that_a_snapshot_covers_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Renaming an obsolete damaged file can still fail for lack of space after that."""
+    """After the snapshot is written, renaming an obsolete damaged file fails for lack of space."""
     disk = FakeDisk()
     damage_first_file(disk)
     recovered, journal, files = open_directory(disk, SEED, 40)

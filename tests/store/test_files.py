@@ -70,7 +70,7 @@ def test_every_startup_uses_a_new_random_seed(tmp_path: Path) -> None:
 
 
 def test_foreign_files_with_journal_like_names_are_left_alone(tmp_path: Path) -> None:
-    """They must neither stop the startup nor hide the segments."""
+    """Foreign files must neither stop the startup nor hide the segments."""
     open_data_directory(tmp_path).close()
     names = ["journal-0000000000001", "journal-" + "9" * 20]
     for name in names:
@@ -313,7 +313,7 @@ def test_cached_reads_return_none_without_rwf_nowait(
 
 @needs_cached_reads
 def test_a_cached_read_succeeds_after_a_blocking_read_fills_the_cache(tmp_path: Path) -> None:
-    """Before that, it may return None instead of waiting for the device."""
+    """Before the blocking read, a cached read may return None rather than wait for the device."""
     path = tmp_path / "file"
     with path.open("wb") as file:
         file.write(bytes(64 * 1024))

@@ -132,7 +132,7 @@ def test_records_match_the_documented_layout(
     assert read(fields(text, kind), data) == expected
 
 
-def test_the_record_of_kind_same_matches_the_documented_layout() -> None:
+def test_the_record_that_repeats_the_previous_message_matches_the_documented_layout() -> None:
     writer = BlockWriter(0)
     writer.begin(0)
     writer.message(entry())

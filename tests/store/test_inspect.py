@@ -220,7 +220,7 @@ def messages_with(content: bytes) -> tuple[list[StoredMessage], list[tuple[str, 
 
 
 def test_a_segment_overwritten_with_another_is_reported() -> None:
-    """Both are from the same queue and run, so the block checksums are valid."""
+    """Both segments are from the same queue and run, so the block checksums are valid."""
     disk = FakeDisk()
     store = Store(disk)
     for _ in range(2):

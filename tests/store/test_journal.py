@@ -490,7 +490,7 @@ def test_an_index_is_not_reused_after_all_files_of_its_queue_are_deleted() -> No
 
 
 def test_settlements_skipped_by_a_segment_only_batch_are_written_later() -> None:
-    """That batch writes transient messages to a segment, and nothing to the journal."""
+    """A batch that only writes transient messages to a segment writes nothing to the journal."""
     disk = FakeDisk()
     store = SegmentStore(disk)
     (old,) = store.publish(b"old", 2)

@@ -69,8 +69,8 @@ def cut_power_in_a_sync(store: Store, kept: int) -> None:
     store.disk.crash(overwrites=kept)
 
 
-def test_the_file_only_grows_after_truncate_padding() -> None:
-    """A backup relies on this."""
+def test_a_journal_file_is_only_appended_to_once_its_padding_is_truncated() -> None:
+    """A backup relies on the existing bytes not changing."""
     disk = FakeDisk()
     store, sent = store_with_padding(disk)
     store.files.truncate_padding()

@@ -77,7 +77,7 @@ def test_a_space_freeing_batch_does_not_settle_a_superseded_entry() -> None:
 
 
 def test_a_small_superseded_entry_does_not_block_file_deletion() -> None:
-    """It is rewritten to a newer file."""
+    """The entry is rewritten to a newer journal file."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     (old,) = store.publish(b"old", 1)
@@ -134,7 +134,7 @@ def test_a_superseded_entry_stays_in_its_file_if_its_rewrite_is_refused() -> Non
 
 
 @pytest.mark.parametrize("is_deleted", [False, True])
-def test_deleting_the_queue_of_a_superseded_entry_releases_the_entry(is_deleted: bool) -> None:
+def test_deleting_a_queue_releases_its_superseded_entries(is_deleted: bool) -> None:
     disk = FakeDisk()
     store = Store(disk)
     (old,) = store.publish(b"old", 1)

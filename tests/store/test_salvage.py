@@ -69,7 +69,7 @@ def test_a_node_starts_despite_any_fault_in_a_journal_file(name, fault, is_encry
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("name", [*SNAPSHOT_NAMES, MARK_NAME])
-def test_damage_to_journal_last_or_one_snapshot_is_not_journal_damage(name, fault):
+def test_damage_to_the_journal_mark_or_to_one_snapshot_copy_is_not_journal_damage(name, fault):
     disk = filled_disk()
     FAULTS[fault](disk, name)
     recovered = start(disk)[0]

@@ -178,7 +178,9 @@ def test_paged_out_unacked_messages_are_read_only_after_a_requeue() -> None:
     assert bodies_of(store.read_all()) == [1, 2, 5, 6]
 
 
-def test_settling_a_hole_in_an_unacked_segment_twice_is_harmless() -> None:
+def test_settling_the_messages_missing_from_a_segment_of_unacked_ones_loses_no_other_message() -> (
+    None
+):
     store = SegmentStore(FakeDisk())
     taken = store.put(*range(9))
     store.commit()

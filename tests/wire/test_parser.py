@@ -47,7 +47,9 @@ def test_messages_with_the_same_properties_share_their_header() -> None:
     assert fifth == first
 
 
-def test_a_publish_keeps_its_address_flags_and_header_as_received() -> None:
+def test_the_parser_preserves_the_exchange_routing_key_flags_and_content_header_of_a_publish() -> (
+    None
+):
     parser = make()
     method = encode_method(
         7, methods.BasicPublish(exchange="ex", routing_key="rk", mandatory=True, immediate=True)

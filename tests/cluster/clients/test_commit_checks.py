@@ -49,7 +49,7 @@ def test_a_refused_commit_publishes_nothing(home):
     assert count(cluster, "debits") == 0
 
 
-def test_a_commit_succeeds_if_its_queue_fills_up_after_the_check():
+def test_a_commit_succeeds_if_its_queue_fills_up_after_the_capacity_check():
     cluster = bank(QUORUM | MAX_LENGTH_ONE)
     ch = transfer(cluster, "c")
     cluster.late.add(("a", "c"))
@@ -60,7 +60,7 @@ def test_a_commit_succeeds_if_its_queue_fills_up_after_the_check():
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 2)
 
 
-def test_a_checked_commit_succeeds_after_the_leader_refuses_another_publish():
+def test_a_commit_that_passed_its_capacity_check_succeeds_despite_another_refused_publish():
     cluster = bank(credits=MAX_LENGTH_ONE)
     ch, other = transfer(cluster, "c"), channel(cluster, "c")
     cluster.late.add(("b", "c"))
@@ -114,7 +114,7 @@ def test_a_commit_publishes_nothing_if_a_target_has_too_few_replicas():
     assert queue(cluster, "a", "debits").ready_count() == 0
 
 
-def test_a_commit_completes_if_the_client_disconnects_during_its_check():
+def test_a_commit_completes_if_the_client_disconnects_during_the_capacity_check():
     cluster = bank()
     ch = transfer(cluster, "c")
     cluster.late.add(("b", "c"))
@@ -126,7 +126,7 @@ def test_a_commit_completes_if_the_client_disconnects_during_its_check():
     assert ch.peer.transport._id not in cluster.nodes["c"].node.broker.clients
 
 
-def test_a_leader_on_release_0_3_skips_the_check_but_enforces_its_limit():
+def test_a_leader_on_release_0_3_skips_the_commit_check_but_enforces_its_length_limit():
     cluster = bank()
     fill(cluster)
     run_version(cluster, "b", "0.3.0")

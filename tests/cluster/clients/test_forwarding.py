@@ -184,8 +184,8 @@ def test_a_dead_letter_in_flight_to_a_crashed_node_arrives_after_its_restart(arr
     assert ch.get_bodies("q") == []
 
 
-def test_a_full_queue_delays_a_nack_until_no_mirror_can_have_the_publish():
-    """The publisher's node is a mirror and reconnects, so the leader must query it first."""
+def test_a_full_queue_nacks_a_resent_publish_only_after_checking_that_no_mirror_has_it():
+    """The publisher's node is itself a mirror, and has just reconnected to the leader."""
     cluster = MemoryCluster()
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish"}
     declared(cluster, "b", **arguments).publish(b"1", key="q")
@@ -219,8 +219,8 @@ def test_a_publish_that_reaches_a_resigned_leader_is_not_nacked():
     assert answers(ch) == []
 
 
-def test_a_mirror_accepts_a_resent_publish_whose_message_it_dropped():
-    """No replica has the message, and the mirror is forced to lead before it has caught up."""
+def test_a_mirror_forced_to_lead_accepts_a_resent_publish_that_it_had_discarded():
+    """No replica has the message any more, and the mirror has not caught up yet."""
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)

@@ -134,7 +134,7 @@ def test_unacknowledged_publishes_are_resent_after_a_reconnect(publishing):
     assert not publishing.outgoing.publishes
 
 
-def test_a_refusal_pauses_a_queue_until_the_leader_sees_it_acknowledged(publishing):
+def test_publishes_to_a_queue_pause_until_its_leader_has_seen_our_ack_of_a_refusal(publishing):
     for name in "qqr":
         publishing.publish(name)
     publishing.sent()
@@ -190,14 +190,18 @@ def test_a_lost_connection_does_not_delay_confirms_for_other_leaders(publishing)
     assert publishing.outgoing.acked_up_to() == -1
 
 
-def test_a_buffered_dead_letter_holds_back_the_acked_position(publishing):
+def test_an_unconfirmed_dead_letter_holds_back_the_acked_position_after_a_connection_reset(
+    publishing,
+):
     publishing.publish("q")
     publishing.publish("q", publisher=False)
     publishing.reset_connection()
     assert publishing.outgoing.acked_up_to() == 1
 
 
-def test_a_leader_silent_for_a_second_stops_delaying_other_confirms(publishing):
+def test_a_leader_that_is_silent_for_a_second_no_longer_delays_confirms_for_other_leaders(
+    publishing,
+):
     outgoing = publishing.outgoing
     publishing.publish("q")
     outgoing.check_progress(10.0)
@@ -240,7 +244,9 @@ def test_a_transactional_publish_is_refused_with_too_few_replicas(publishing):
 
 
 @pytest.mark.parametrize("is_led_anew", [False, True])
-def test_the_too_few_replicas_state_is_reset_by_a_reconnect_or_new_leader(publishing, is_led_anew):
+def test_a_reconnect_or_a_new_leader_clears_the_mark_that_a_queue_has_too_few_replicas(
+    publishing, is_led_anew
+):
     publishing.publish("q")
     found = publishing.queues["q"]
     publishing.outgoing.set_too_few_replicas(found.id, True)

@@ -100,7 +100,7 @@ def test_a_publish_waits_for_the_declaration_of_its_queue():
     scripted_confirms.publish_during_declaration()
 
 
-def test_a_publish_waits_for_a_policy_that_relaxes_replication(cluster):
+def test_a_confirm_waits_until_a_policy_that_makes_replication_async_is_committed(cluster):
     ch = confirming(cluster, "a")
     stall(cluster)
     set_policy(cluster.administered, "/", "all", "^needs", {"replication": "async"})

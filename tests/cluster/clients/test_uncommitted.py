@@ -72,7 +72,7 @@ def test_a_command_in_flight_is_executed_after_its_proxy_is_aborted():
 
 @pytest.mark.parametrize("consumes", [False, True])
 def test_a_client_is_disconnected_if_its_proxy_loses_a_consumer_or_delivery(consumes):
-    """The replaced controller still leads the queue."""
+    """The controller has been replaced, but its node still leads the queue."""
     cluster = MemoryCluster()
     leading, ch = channel(cluster, "a"), channel(cluster, "c")
     leading.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})

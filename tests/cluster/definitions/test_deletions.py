@@ -6,7 +6,7 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 
 
-def test_a_deletion_is_resent_if_the_controller_did_not_know_its_role_yet():
+def test_a_queue_deletion_is_resent_if_it_reached_a_node_not_yet_aware_of_being_the_controller():
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q", durable=True)
     controller = cluster.administered.cluster.nodes

@@ -134,7 +134,7 @@ def change(definition_log, values, **named):
     return definition_log.log_applied_changes(changes(**named))
 
 
-def test_a_lagging_member_gets_missing_entries_and_an_unknown_one_a_snapshot(values):
+def test_a_lagging_member_is_sent_the_missing_entries_and_an_unknown_member_a_snapshot(values):
     definition_log = controller(values)
     for number in range(3):
         change(definition_log, values, a=str(number))
@@ -215,7 +215,7 @@ def test_a_diverged_log_is_not_mistaken_for_an_empty_one(values):
 # The in-sync set and the commit point.
 
 
-def test_a_proposed_node_counts_as_in_sync_until_the_next_version():
+def test_a_node_proposed_for_the_in_sync_set_counts_as_in_sync_until_the_sets_next_version():
     in_sync = InSyncSet(3, frozenset("ab"))
     in_sync.propose(frozenset("ac"))
     assert in_sync.all_nodes() == frozenset("abc")

@@ -37,7 +37,7 @@ def election(me, found=None, remembered=None, now=100.0):
     return made
 
 
-def test_a_running_member_restores_the_register_with_all_members():
+def test_a_running_member_restores_a_lost_register_with_all_its_members():
     node = election(B, register(A, B, C))
     node.restore_register(100.0)
     made = node.proposal
@@ -45,7 +45,7 @@ def test_a_running_member_restores_the_register_with_all_members():
     assert made.epoch == 3 + 1 + RESTORE_EPOCH_SKIP
 
 
-def test_a_cut_off_member_restores_the_register_as_a_forced_takeover():
+def test_a_cut_off_member_that_restores_the_register_skips_epochs_as_in_a_forced_takeover():
     node = election(B, register(A, B, C))
     node.restore_register(100.0 + CONTACT_TIMEOUT_S + 1)
     assert node.proposal.epoch == 3 + 1 + TAKEOVER_EPOCH_SKIP
@@ -248,7 +248,7 @@ def test_a_node_in_a_minority_waits_longer_before_standing_for_election():
     assert taken_at == pytest.approx(103.0 + RANK_DELAY_S, abs=0.03)
 
 
-def test_a_node_refused_by_both_peers_waits_for_the_minority_delay():
+def test_a_node_whose_peers_both_refuse_connections_waits_longer_to_stand_for_election():
     node = election(B, register(A, B, C))
     for name in "ac":
         dies(node, name, 100.0)

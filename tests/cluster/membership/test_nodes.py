@@ -6,7 +6,7 @@ from amqbroker.cluster.membership.register import Member
 from tests.support.cluster.memory import MemoryCluster
 
 
-def test_a_shared_node_name_resolves_to_the_running_or_the_absent_member():
+def test_a_name_that_two_members_share_resolves_to_the_running_or_the_absent_one_as_requested():
     """After a disk replacement, the absent old member has the same name as the new one."""
     cluster = MemoryCluster()
     nodes = cluster.nodes["b"].node.cluster.nodes

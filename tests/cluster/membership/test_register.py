@@ -53,7 +53,7 @@ def test_a_former_member_is_listed_as_absent_until_it_is_forgotten():
     assert found.next(alone, forgotten=["i1"]).absent_members == {}
 
 
-def test_a_lost_member_keeps_number_zero_in_a_round_trip():
+def test_a_lost_members_number_stays_zero_when_the_register_is_encoded_and_decoded():
     lost = {"i3": Member("i3", "three", "host:3", 0)}
     found = decode(Register(7, "c", 3, "i2", 9, MEMBERS, 3, 7, lost).encode(), 7)
     assert found.absent_members["i3"].number == 0

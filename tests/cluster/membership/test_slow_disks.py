@@ -46,7 +46,7 @@ def test_a_mirror_that_is_slow_only_under_load_rejoins_with_backoff():
     scripted_mirrors.rejoin_with_backoff()
 
 
-def test_a_single_slow_write_removes_no_mirror(traffic):
+def test_a_single_slow_write_removes_no_mirror_from_the_in_sync_set(traffic):
     slow_down(traffic.cluster.nodes["c"], 2.5)
     traffic.run(2)
     restore_speed(traffic.cluster.nodes["c"])
@@ -79,14 +79,14 @@ def test_a_slow_mirror_stays_in_sync_if_required_or_asynchronous(traffic, policy
     assert traffic.logged(SLOW_TEXT) == 1
 
 
-def test_no_mirror_leaves_if_the_leader_is_slow_too(traffic):
+def test_no_mirror_leaves_the_in_sync_set_if_the_leaders_disk_is_slow_too(traffic):
     for node in "bc":
         slow_down(traffic.cluster.nodes[node], 1.5)
     traffic.run(20)
     assert traffic.history == ["abc"]
 
 
-def test_a_slow_mirror_rejoins_when_the_queue_needs_it():
+def test_a_slow_mirror_rejoins_the_in_sync_set_when_the_queue_has_too_few_replicas():
     traffic = without_slow_mirror()
     traffic.cluster.nodes["a"].stop()
     traffic.run(30)
@@ -99,7 +99,7 @@ def test_a_slow_mirror_rejoins_when_the_queue_needs_it():
     assert traffic.cluster.nodes["c"].has_on_disk(b"last")
 
 
-def test_a_restarted_leader_learns_of_the_slow_disk():
+def test_a_restarted_leader_learns_that_a_mirrors_disk_is_slow():
     traffic = without_slow_mirror()
     cluster = traffic.cluster
     cluster.nodes["b"].stop()

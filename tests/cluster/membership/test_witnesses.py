@@ -125,7 +125,7 @@ def test_a_definition_on_the_last_node_survives_damage_to_its_messages():
     assert cluster.nodes["a"].set_aside_reasons == []
 
 
-def test_a_newer_node_that_cannot_reach_zookeeper_does_not_block_the_election():
+def test_a_node_with_newer_definitions_but_no_zookeeper_access_does_not_block_the_election():
     cluster = MemoryCluster()
     cluster.late = {("a", "b"), ("a", "c")}
     set_policy(cluster.administered, "/", "uncommitted", "^x", {"max-length": 1})
@@ -140,7 +140,7 @@ def test_a_newer_node_that_cannot_reach_zookeeper_does_not_block_the_election():
     assert cluster.register.controller == "b"
 
 
-def test_a_deposed_controller_with_an_abandoned_change_is_a_witness():
+def test_a_deposed_controller_with_an_uncommitted_change_still_counts_as_a_witness():
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     stop_in_turn(cluster, "c")

@@ -225,7 +225,7 @@ def test_each_register_is_restricted_to_the_user_of_its_cluster(server, first):
     assert written(server, f"{parent}/west", "carl") is True
 
 
-def test_zookeeper_user_added_later_protects_the_cluster(server):
+def test_adding_a_zookeeper_user_to_a_running_cluster_restricts_access_to_its_register(server):
     assert written(server, "/later/east") is True
     assert written(server, "/later/east", "ann") is True
     assert is_protected(server, "/later/east")
@@ -243,7 +243,7 @@ def test_a_zookeeper_user_can_be_added_in_a_rolling_restart(server, tmp_path):
         assert is_protected(server, f"/amqbroker/{cluster.name}")
 
 
-def test_a_legacy_register_opens_its_parent_path_to_other_clusters(server):
+def test_rewriting_an_older_releases_register_lets_other_clusters_use_its_parent_path(server):
     with kazoo(server, "ann") as client:
         client.create("/first/east", b"old", makepath=True)
     said = written(server, "/first/west", "bob")

@@ -32,7 +32,9 @@ def test_the_confirmed_position_follows_the_slowest_mirror():
 
 
 @pytest.mark.parametrize("limit", ["x-max-length", "x-max-length-bytes"])
-def test_a_rejoining_mirror_drops_the_head_only_after_storing_its_replacement(limit):
+def test_a_rejoining_mirror_drops_the_oldest_message_only_after_storing_the_one_displacing_it(
+    limit,
+):
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{limit: 1})
     ch.publish(b"1", key="q")
@@ -49,7 +51,7 @@ def test_a_rejoining_mirror_drops_the_head_only_after_storing_its_replacement(li
     assert bodies(cluster, "c") == [b"2"]
 
 
-def test_mirrors_drop_the_head_only_after_all_have_stored_its_replacement():
+def test_mirrors_drop_the_oldest_message_only_after_all_have_stored_the_one_displacing_it():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 1})
     ch.publish(b"1", key="q")
@@ -73,7 +75,7 @@ def test_draining_a_node_does_not_wait_for_single_replica_queues():
 
 
 def test_a_nested_trace_publish_does_not_clear_the_outer_publish_number():
-    """Without the number, a promoted mirror would accept the publish again when it is resent."""
+    """Without its number, a promoted mirror would store the publish again when it is resent."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 1, "x-overflow": "reject-publish"})
     declared(cluster, "b", "traces").bind("traces", "amq.rabbitmq.trace", "deliver.#")

@@ -159,7 +159,7 @@ def test_a_queue_declared_on_the_last_running_node_nacks_until_a_second_starts(p
 
 
 @pytest.mark.parametrize("remedy", ["forget", "policy"])
-def test_the_last_node_confirms_after_a_forget_or_a_lower_min_in_sync(remedy):
+def test_the_last_node_confirms_once_the_others_are_forgotten_or_min_in_sync_is_lowered(remedy):
     cluster = MemoryCluster()
     ch = declared(cluster, "a")
     arguments = {"x-delayed-type": "direct"}

@@ -61,7 +61,7 @@ def test_publish_numbers_are_tracked_per_queue_and_source():
         assert not numbers.has_received(*place, last[place] + 1)
 
 
-def test_a_catch_up_records_only_the_numbers_of_messages_before_the_gap():
+def test_a_mirror_that_is_catching_up_ignores_the_publish_numbers_of_live_messages():
     numbers = PublishNumbers(MemoryDisk().open()[0], {}, OWN_SOURCE)
     numbers.begin_catch_up(QUEUE)
     numbers.record_replicated(QUEUE, SOURCE, 9, is_catch_up=False)
@@ -91,7 +91,7 @@ def test_a_dropped_publish_number_is_erased_even_when_the_disk_is_full(leaders_n
     assert not PublishNumbers(journal, recovered.numbers, OWN_SOURCE).has_received(QUEUE, SOURCE, 5)
 
 
-def test_two_number_replacements_in_one_batch_both_reach_the_disk():
+def test_replacing_a_queues_publish_numbers_twice_in_one_batch_survives_a_restart():
     disk = MemoryDisk()
     numbers = replica_with_publish_5(disk)
     numbers.replace(QUEUE, {}, is_complete=False)

@@ -7,11 +7,11 @@ from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 
 
-def test_a_publish_that_reached_a_mirror_only_by_an_unfinished_catch_up_is_not_repeated():
+def test_a_resent_publish_is_not_duplicated_on_a_mirror_that_got_it_in_an_unfinished_catch_up():
     scripted.a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight()
 
 
-def test_origins_are_forgotten_once_the_mirrors_have_stored_their_messages():
+def test_publish_origins_are_forgotten_once_the_mirrors_have_stored_the_messages():
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     origins = broker(cluster, "b").cluster.queue_leaders.recent_origins

@@ -81,7 +81,7 @@ def test_a_damaged_mirror_is_not_in_sync_until_it_is_repaired(cluster):
     assert sorted(placements.latest_placement(queue(cluster, "a")).in_sync) == ["b", "c"]
 
 
-def test_a_restart_during_the_repair_does_not_hide_the_damage(cluster):
+def test_a_restart_during_a_mirrors_repair_does_not_hide_its_damage(cluster):
     find_damage(cluster, "a")
     cluster.until(
         lambda: any(name.endswith(".damaged") for name in cluster.nodes["a"]._disk.segments)
@@ -94,7 +94,7 @@ def test_a_restart_during_the_repair_does_not_hide_the_damage(cluster):
     assert contents(cluster, "c") == list(range(6))
 
 
-def test_the_last_in_sync_replica_waits_for_an_eligible_one_to_repair_it(cluster):
+def test_a_damaged_last_in_sync_replica_waits_to_be_repaired_from_an_eligible_replica(cluster):
     stop_in_turn(cluster, "cb")
     find_damage(cluster, "a")
     cluster.advance(HEAL_S)

@@ -34,7 +34,9 @@ def test_a_data_directory_records_all_its_former_node_ids():
 @pytest.mark.parametrize(
     ("node", "name", "expected"), [("new", "b", ["old"]), ("new", "c", []), ("old", "b", [])]
 )
-def test_an_older_releases_former_id_is_found_by_node_name(node, name, expected):
+def test_a_node_restored_from_an_older_releases_backup_finds_its_former_id_by_name(
+    node, name, expected
+):
     other = Member("other", "a", "a:1", 1)
     remembered = register(other, OLD)
     me = Member(node, name, "b:1", 0)

@@ -79,7 +79,7 @@ def test_a_named_stream_offset_survives_the_revert_of_one_replica():
     assert [(row.name, row.offset) for row in stream.named_offsets()] == [("billing", 1)]
 
 
-def test_a_replica_reverted_to_its_removed_state_is_not_chosen_as_leader():
+def test_a_replica_whose_disk_reverts_to_when_it_had_been_removed_is_not_chosen_as_leader():
     cluster = MemoryCluster()
     everywhere = {"ha-mode": "all"}
     set_policy(cluster.administered, "/", "ha", "^q", everywhere)
@@ -119,7 +119,7 @@ def test_a_queue_waits_for_a_witness_only_if_its_confirms_need_two_disks(definit
     assert contents(cluster, "d") == [0]
 
 
-def test_the_replica_that_left_last_stays_eligible_until_two_are_in_sync_again():
+def test_the_last_replica_to_leave_the_in_sync_set_stays_eligible_until_the_set_has_two_again():
     cluster = MemoryCluster()
     declared(cluster, "a")
     stop_in_turn(cluster, "cb")

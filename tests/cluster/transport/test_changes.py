@@ -81,7 +81,7 @@ def test_messages_settled_before_sending_are_omitted_from_the_append_run():
 
 
 @pytest.mark.parametrize("needed", [0, 1])
-def test_a_message_that_the_mirror_needs_is_not_omitted(needed):
+def test_a_settled_message_stays_in_the_append_run_if_it_was_not_marked_as_omittable(needed):
     connection = PeerLink("b", 0.0)
     for index in range(2):
         append(connection, index, may_omit=index != needed)

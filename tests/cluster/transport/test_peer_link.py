@@ -50,7 +50,7 @@ def test_acks_report_the_seen_stored_and_done_positions():
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 12, 12)
 
 
-def test_an_unawaited_ack_is_piggybacked_on_the_next_packet():
+def test_an_ack_that_the_peer_is_not_waiting_for_is_piggybacked_on_the_next_packet():
     connection = PeerLink("b", 0.0)
     record_processed(connection, 10, 1, is_awaited=False)
     connection.advance_acks(1, 1)
@@ -69,7 +69,7 @@ def test_an_unawaited_ack_is_piggybacked_on_the_next_packet():
     assert not connection.is_packet_due()
 
 
-def test_an_awaited_ack_is_sent_even_if_unawaited_packets_follow():
+def test_an_ack_that_the_peer_is_waiting_for_is_sent_even_if_ordinary_packets_follow():
     connection = PeerLink("b", 0.0)
     record_processed(connection, 10, 1)
     record_processed(connection, 11, 2, is_awaited=False)

@@ -46,7 +46,9 @@ def test_reads_in_flight_count_towards_the_budget(node, memory):
     assert [reader.numbers() for reader in readers] == [[0]] * 8
 
 
-def test_deleting_a_stream_passes_its_memory_to_waiting_readers(node, memory):
+def test_deleting_a_stream_frees_its_read_buffers_for_the_waiting_readers_of_other_streams(
+    node, memory
+):
     node.disk_is_slow = True
     *_, last = [Reader(node.channel(), prefetch=1, name=name) for name in "ssssst"]
     node.channel().send(Queue.Delete(queue="s"))

@@ -127,7 +127,7 @@ class TransactionalPublisher(Client):
 class Consumer(Client):
     """A client that keeps one consumer, sometimes replaces it, and settles in any order.
 
-    With a `template`, all its consumers have that name, start and filter.
+    If `template` is given, every consumer takes its name, start offset and filter from it.
     """
 
     def __init__(self, workload, stream, template=None):
