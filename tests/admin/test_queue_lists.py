@@ -34,7 +34,7 @@ def test_each_queue_is_listed_once():
     assert listed(asked, [row("twice")], columns=(), name="twice") == [["twice", 7]]
 
 
-def test_a_queue_is_listed_as_down_without_its_leader_and_the_controller():
+def test_a_queue_is_listed_as_down_while_its_leader_is_down_and_there_is_no_controller():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
         first = nodes._nodes[0]

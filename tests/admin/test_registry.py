@@ -27,7 +27,7 @@ def check(**given: object) -> dict[str, object]:
     return commands["sample"].check(given)
 
 
-def test_defaults_are_filled_in_and_pass_the_check_on_the_executing_node() -> None:
+def test_command_arguments_with_their_defaults_filled_in_pass_a_second_validation() -> None:
     arguments = check(name="q")
     assert arguments == {"name": "q", "count": 1, "force": False, "tags": [], "table": None}
     assert check(**arguments) == arguments
@@ -46,7 +46,7 @@ def test_defaults_are_filled_in_and_pass_the_check_on_the_executing_node() -> No
         ({"name": "q", "self": 1}, "no argument 'self'"),
     ],
 )
-def test_a_bad_argument_is_named(given: dict[str, object], text: str) -> None:
+def test_the_error_for_a_bad_command_argument_names_it(given: dict[str, object], text: str) -> None:
     with pytest.raises(ManagementError) as caught:
         check(**given)
     assert (caught.value.code, caught.value.text) == ("bad-argument", f"sample takes {text}")

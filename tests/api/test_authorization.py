@@ -106,7 +106,7 @@ def user(api, service):
     return api.as_user(next(names))
 
 
-def test_the_table_has_every_request_that_changes_a_virtual_host():
+def test_the_authorization_tests_cover_every_request_that_changes_a_virtual_host():
     untested = [
         (method, "/".join(route.parts))
         for route in ROUTES

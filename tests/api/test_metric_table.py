@@ -26,7 +26,9 @@ def test_a_failed_link_raises_an_alert(api, metrics_url, tmp_path):
 
 
 @needs_promtool
-def test_an_unconsumed_queue_raises_an_alert_beside_a_consumed_one(api, metrics_url, tmp_path):
+def test_an_unconsumed_queue_raises_an_alert_even_if_another_queue_has_a_consumer(
+    api, metrics_url, tmp_path
+):
     with api.connect() as connection:
         channel = connection.channel()
         channel.confirm_delivery()

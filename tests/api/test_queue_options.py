@@ -3,7 +3,7 @@
 from amqbroker.queue_options import OPTIONS
 
 
-def test_a_management_user_gets_every_option(api):
+def test_a_management_user_can_list_every_queue_option(api):
     found = {item["name"]: item for item in api.as_user("management").get("queue-options")}
     assert found.keys() == OPTIONS.keys()
     assert "milliseconds" in found["message-ttl"].pop("help")

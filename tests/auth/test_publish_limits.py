@@ -39,7 +39,7 @@ def test_a_large_message_delays_the_next_publish():
     assert limit.has_allowance(105.0)
 
 
-def test_changing_the_limit_clears_the_debt():
+def test_changing_a_publish_rate_limit_forgets_earlier_excess_traffic():
     limit = PublishLimit()
     limit.change(NO_LIMIT, 1000, 100.0)
     limit.count(10**9, 100.0)

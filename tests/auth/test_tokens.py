@@ -123,7 +123,7 @@ def test_a_name_may_contain_special_spaces_and_joiners(name):
         ({"iss": "https://v1.test/"}, {"additional_issuers": ("https://v1.test/",)}),
     ],
 )
-def test_a_setting_relaxes_only_its_own_check(claims, settings):
+def test_turning_off_the_issuer_or_audience_check_leaves_the_other_check_on(claims, settings):
     assert user(ISSUER.claims(**claims), **settings).name == "svc"
     with pytest.raises(TokenError):
         user(ISSUER.claims(**claims))

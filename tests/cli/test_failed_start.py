@@ -26,7 +26,7 @@ def looks(watch, *numbers):
     return [watch.has_exited(BEGAN + number * POLL_INTERVAL_S) for number in numbers]
 
 
-def test_a_start_that_still_runs_is_awaited(tmp_path):
+def test_a_start_counts_as_failed_only_after_it_has_released_the_data_directory_lock(tmp_path):
     watch = FailedStartDetector(tmp_path, BEGAN)
     assert looks(watch, 1, 2) == [False, False]
     lock = start(tmp_path, BEGAN + 1)
@@ -35,7 +35,7 @@ def test_a_start_that_still_runs_is_awaited(tmp_path):
     assert looks(watch, 5, 5.5, 6) == [False, False, True]
 
 
-def test_an_earlier_run_does_not_count(tmp_path):
+def test_a_broker_run_that_ended_earlier_is_not_mistaken_for_a_failed_start(tmp_path):
     start(tmp_path, BEGAN - RECENT_START_S - 1).release()
     assert looks(FailedStartDetector(tmp_path, BEGAN), 1, 2, 3) == [False] * 3
 

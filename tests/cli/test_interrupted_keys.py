@@ -83,7 +83,9 @@ def test_a_command_on_a_stopped_node_can_be_interrupted_and_repeated(
 
 
 @every_fault
-def test_a_converted_copy_can_be_interrupted_and_repeated(tmp_path, interrupt, fault) -> None:
+def test_an_interrupted_conversion_into_a_new_directory_can_be_repeated(
+    tmp_path, interrupt, fault
+) -> None:
     for step in count():
         node, copy = NodeFiles(tmp_path / str(step), 2, 1), NodeFiles(tmp_path / f"{step}-copy", 2)
         bodies = node.fill()

@@ -175,7 +175,9 @@ def test_a_running_broker_changes_its_key(tmp_path: Path) -> None:
         assert process.channel().get_bodies("q") == [b"old"]
 
 
-def test_the_key_of_a_broker_that_reads_a_copy_of_the_file_is_kept(tmp_path: Path) -> None:
+def test_a_key_is_not_retired_while_a_running_broker_that_ignores_the_key_file_uses_it(
+    tmp_path: Path,
+) -> None:
     node = NodeFiles(tmp_path, 1)
     with broker_process(node.data, encryption={"keys": make_key(1).hex()}):
         assert "restart it to use the new key" in node.run("keys rotate").stdout

@@ -34,7 +34,7 @@ def test_an_exchange_without_bindings_routes_nowhere() -> None:
 
 
 @given(order=st.permutations([A, B, C]), key=st.text(max_size=10))
-def test_the_hash_indexes_the_sorted_list_of_destinations(
+def test_the_routing_key_hash_selects_a_destination_regardless_of_binding_order(
     order: list[Destination], key: str
 ) -> None:
     assert make(*order).route(key, None) == [[A, B, C][hash_text(key) % 3]]

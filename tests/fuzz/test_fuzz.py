@@ -33,7 +33,9 @@ def test_links_survive_a_hostile_server() -> None:
     assert [report for report in reports if report] == []
 
 
-def test_streams_reach_deliveries_returns_and_errors(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzed_input_triggers_deliveries_returns_and_errors(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     methods: dict[int, int] = {}
     restarts: list[bytes] = []
     real = targets.restart

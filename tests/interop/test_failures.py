@@ -64,7 +64,7 @@ def test_reordering_within_a_connection_is_reported(record):
     assert len(record.problems) == 3
 
 
-def test_a_pulse_measures_both_finished_and_ongoing_pauses():
+def test_the_longest_client_pause_is_measured_whether_it_has_ended_or_not():
     pulse = Pulse("a", "client", 0.0)
     pulse.beat(1.0)
     pulse.beat(5.0)

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 
-def test_the_declarations_do_not_import_the_broker() -> None:
+def test_the_queue_column_declarations_do_not_import_the_broker() -> None:
     code = (
         "import sys, amqbroker.management.queue_columns\n"
         "assert not {'amqbroker.core.broker', 'amqbroker.queues.queue', 'pamqp'} & set(sys.modules)"

@@ -3,7 +3,7 @@
 from amqbroker.management.down_queues import LEADER_ONLY_COLUMNS, down_queues_notice
 
 
-def test_statistics_are_hidden_and_the_definition_is_shown() -> None:
+def test_a_down_queue_shows_its_definition_but_no_statistics() -> None:
     assert {"messages", "consumers", "ready_samples"} <= LEADER_ONLY_COLUMNS
     assert not LEADER_ONLY_COLUMNS & {
         "name",

@@ -6,7 +6,7 @@ from tests.support.links.parameters import SHOVEL
 from tests.support.node import MemoryNode
 
 
-def test_reports_are_merged_with_the_definitions():
+def test_link_rows_merge_the_reports_of_the_nodes_with_the_link_definitions():
     node = MemoryNode()
     broker, relay = node.broker, node.node.relay
     for name in ("twice", "unreported", "deleted"):

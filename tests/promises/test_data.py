@@ -65,7 +65,9 @@ def test_deduplication_ids_from_an_earlier_release_still_match(
 
 
 @pytest.mark.parametrize("release", SINCE_0_4)
-def test_a_stream_consumer_resumes_and_offsets_continue(release: str, tmp_path: Path) -> None:
+def test_a_named_stream_consumer_resumes_at_the_offset_that_an_earlier_release_stored(
+    release: str, tmp_path: Path
+) -> None:
     start = recorded(release)["stream_offsets"]["events search"]
     with opened(release, tmp_path) as running, connected(running) as channel:
         publish(channel, "events", b"new")
@@ -78,7 +80,9 @@ def test_a_stream_consumer_resumes_and_offsets_continue(release: str, tmp_path: 
 
 
 @pytest.mark.parametrize("release", SINCE_0_4)
-def test_link_ids_are_unchanged_and_still_remembered(release: str, tmp_path: Path) -> None:
+def test_link_ids_from_an_earlier_release_are_unchanged_and_still_remembered(
+    release: str, tmp_path: Path
+) -> None:
     with opened(release, tmp_path) as running, connected(running) as channel:
         publish(channel, "linked", b"duplicate", headers={"x-link-id": REMEMBERED_LINK_ID})
         assert link_ids(channel, "linked") == recorded(release)["link_ids"]

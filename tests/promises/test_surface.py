@@ -89,7 +89,9 @@ def test_the_released_public_interface_still_exists(release: Path, offered: set[
     assert not gone, "\n".join(["put this back, or say in CORRECTED why it was wrong:", *gone])
 
 
-def test_every_corrected_line_was_released_and_is_now_gone(offered: set[str]) -> None:
+def test_every_interface_line_listed_as_corrected_was_released_and_is_no_longer_offered(
+    offered: set[str],
+) -> None:
     released = {line for file in RELEASED for line in file.read_text().splitlines()}
     assert released >= CORRECTED.keys()
     assert offered.isdisjoint(CORRECTED)

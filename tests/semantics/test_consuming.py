@@ -565,7 +565,7 @@ def test_fact_194_exclusive_consumers_are_refused(bench: Bench) -> None:
 
 
 @fact(194)
-def test_fact_194_next_is_chosen_by_priority_then_age(bench: Bench) -> None:
+def test_fact_194_the_next_active_consumer_is_chosen_by_priority_then_age(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -580,7 +580,7 @@ def test_fact_194_next_is_chosen_by_priority_then_age(bench: Bench) -> None:
 
 
 @fact(195)
-def test_fact_195_higher_priority_does_not_take_over(bench: Bench) -> None:
+def test_fact_195_a_higher_priority_consumer_does_not_replace_the_active_one(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})

@@ -169,7 +169,7 @@ def test_fact_202_drop_head_drops_highest_priority_first(bench: Bench) -> None:
 
 
 @fact(203)
-def test_fact_203_delivery_precedes_drop_head(bench: Bench) -> None:
+def test_fact_203_a_waiting_consumer_gets_a_message_before_drop_head_applies(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=0)
     ch.qos(2)
     ch.consume(queue, "c")
@@ -181,7 +181,9 @@ def test_fact_203_delivery_precedes_drop_head(bench: Bench) -> None:
 
 
 @fact(203)
-def test_fact_203_reject_publish_precedes_delivery(bench: Bench) -> None:
+def test_fact_203_reject_publish_refuses_a_message_even_if_a_consumer_is_waiting(
+    bench: Bench,
+) -> None:
     ch, queue = _limited(bench, max_length=0, overflow="reject-publish")
     ch.consume(queue, "c")
     ch.confirm()

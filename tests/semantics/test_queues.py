@@ -85,7 +85,7 @@ def test_fact_112_exclusive_queues_match_with_either_durable_flag(bench: Bench) 
 
 
 @fact(113, 116)
-def test_fact_113_first_difference_is_reported(bench: Bench) -> None:
+def test_fact_113_a_redeclaration_error_reports_only_the_first_difference(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-expires": 60000})
@@ -192,7 +192,9 @@ def test_fact_117_redeclaring_with_an_added_or_missing_argument_fails(bench: Ben
 
 @fact(117)
 @differs_on_reference("RabbitMQ names the width that the integer had on the wire")
-def test_fact_117_errors_derive_integer_type_from_value(bench: Bench) -> None:
+def test_fact_117_an_inequivalence_error_names_the_integer_type_by_the_value_not_its_encoding(
+    bench: Bench,
+) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

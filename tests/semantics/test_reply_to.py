@@ -123,7 +123,7 @@ def test_fact_224_replies_do_not_wait_for_a_commit(bench: Bench) -> None:
 
 
 @fact(224)
-def test_fact_224_every_routing_key_may_be_an_address(bench: Bench) -> None:
+def test_fact_224_a_reply_address_also_works_as_a_cc_or_bcc_key(bench: Bench) -> None:
     ch, responder, queue, address = _requester(bench)
     for name in ("CC", "BCC"):
         responder.publish(
@@ -136,7 +136,9 @@ def test_fact_224_every_routing_key_may_be_an_address(bench: Bench) -> None:
 
 
 @fact(225)
-def test_fact_225_declaring_reply_address_checks_its_consumer(bench: Bench) -> None:
+def test_fact_225_declaring_a_reply_address_succeeds_only_while_its_consumer_exists(
+    bench: Bench,
+) -> None:
     ch, responder, _, address = _requester(bench)
     for bits in (PASSIVE, 0):
         responder.peer.send_raw(wire.queue_declare(responder.number, address, {}, bits))
@@ -150,7 +152,7 @@ def test_fact_225_declaring_reply_address_checks_its_consumer(bench: Bench) -> N
 
 @fact(226)
 @differs_on_reference("RabbitMQ looks for a queue of that name and finds none")
-def test_fact_226_binding_the_address_is_ignored(bench: Bench) -> None:
+def test_fact_226_binding_a_reply_address_has_no_effect(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     arguments = b"\0\0" + wire.short_string(address) + wire.short_string("amq.fanout")
     responder.peer.send_raw(wire.method(responder.number, 50, 20, arguments + bytes(6)))

@@ -517,7 +517,7 @@ def test_skipped_messages_need_no_credit(stream):
 
 
 @differs_on_reference("RabbitMQ delivers whole chunks, so its clients must filter again")
-def test_filters_are_exact_and_last_is_one_message(stream):
+def test_a_filter_and_the_offset_last_both_select_single_messages_within_a_batch(stream):
     stream.declare()
     stream.ch.call(Tx.Select(), Tx.SelectOk)
     for number in range(40):
@@ -683,7 +683,7 @@ def test_messages_offsets_and_names_survive_a_restart(memory_bench, stream, clea
 
 
 @fact(232)
-def test_fact_232_stream_offset_is_rejected(bench: Bench) -> None:
+def test_fact_232_a_classic_queue_rejects_x_stream_offset(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -696,14 +696,14 @@ def test_fact_232_stream_offset_is_rejected(bench: Bench) -> None:
 
 
 @fact(233)
-def test_fact_233_stream_retention_arguments_are_rejected(bench: Bench) -> None:
+def test_fact_233_a_classic_queue_rejects_stream_retention_arguments(bench: Bench) -> None:
     ch = bench.channel()
     for argument, value in (("x-max-age", "1h"), ("x-stream-max-segment-size-bytes", 1_000_000)):
         ch.fails(Queue.Declare(queue=bench.name(), arguments={argument: value}), 406)
 
 
 @fact(232)
-def test_fact_232_settling_removes_a_message(bench: Bench) -> None:
+def test_fact_232_settling_removes_a_message_from_a_classic_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

@@ -174,7 +174,9 @@ def test_nesting_beyond_the_depth_limit_is_refused(kind: bytes) -> None:
 
 
 @pytest.mark.parametrize("depth", [DEPTH_MAX - PEER_DEPTH - 1, DEPTH_MAX - PEER_DEPTH])
-def test_the_deepest_table_of_a_peer_can_be_wrapped_by_the_broker(depth: int) -> None:
+def test_a_peers_table_is_limited_in_depth_so_that_the_broker_can_nest_it_further(
+    depth: int,
+) -> None:
     table: FieldTable = {}
     for _ in range(depth):
         table = {"k": table}

@@ -168,7 +168,9 @@ def test_follow_moves_new_queues_until_it_is_interrupted(running, source, channe
     assert "queue 'late' in vhost '/', deleted at the source" in result.stderr
 
 
-def test_a_rollback_ignores_the_ledger_of_a_killed_cutover(running, source):
+def test_a_rollback_ignores_the_message_counts_recorded_by_an_interrupted_migration(
+    running, source
+):
     with connect(running) as connection:
         here = connection.channel()
         here.confirm_delivery()

@@ -39,7 +39,7 @@ def test_messages_that_vanish_at_the_source_count_as_lost_or_unverified(source, 
     assert outcome(5, 3, source, here(), here(3, held=3)) == expected
 
 
-def test_a_shortfall_without_an_interruption_is_unverified_but_not_lost():
+def test_missing_messages_count_as_unverified_rather_than_lost_if_nothing_was_interrupted():
     assert outcome(5, 3, QueueState(), here(), here(3, held=3), was_interrupted=False) == (0, 1)
 
 
@@ -55,7 +55,7 @@ def test_a_shortfall_without_an_interruption_is_unverified_but_not_lost():
         ("damage", QueueState(), {}, 0, 2),
     ],
 )
-def test_a_drop_is_a_loss_if_the_source_would_have_kept_the_message(
+def test_a_drop_at_the_destination_is_a_loss_if_the_source_would_have_kept_the_message(
     reason, source, arguments, held, lost
 ):
     before = here(held=held, arguments=arguments)
@@ -64,7 +64,9 @@ def test_a_drop_is_a_loss_if_the_source_would_have_kept_the_message(
 
 
 @pytest.mark.parametrize(("delay_s", "lost"), [(1, 2), (CONSUMER_DELAY_S + 1, 0)])
-def test_a_consumer_that_is_reported_late_turns_a_recent_drop_into_a_loss(delay_s, lost):
+def test_a_recent_drop_counts_as_a_loss_if_the_source_then_turns_out_to_have_a_consumer(
+    delay_s, lost
+):
     account, after = Account({}, None), here(3, held=1, removed={"expired": 2})
     account.update(0, QueueState(), here(), 0)
     account.update(3, QueueState(), after, 1)
@@ -78,7 +80,7 @@ def test_after_a_restart_losses_are_counted_from_the_ledger(recovered, lost):
     assert outcome(5, 3, QueueState(), here(), here(3, held=3), restarted) == (lost, 0)
 
 
-def test_drops_between_two_runs_are_counted_by_the_second():
+def test_drops_between_two_migration_runs_are_counted_by_the_second_run():
     account = Account({}, here().ledger)
     account.update(0, QueueState(consumers=1), here(3, held=1, removed={"expired": 2}), 0)
     assert account.losses.total() == 2
@@ -110,7 +112,9 @@ def test_dead_letters_without_a_route_are_unverified():
 
 
 @pytest.mark.parametrize(("recovered", "doubts"), [(3, 0), (0, 1)])
-def test_a_restart_between_two_runs_is_unverified_if_it_removes_messages(recovered, doubts):
+def test_messages_that_a_restart_removes_between_two_migration_runs_count_as_unverified(
+    recovered, doubts
+):
     first = Account({}, None)
     first.update(3, QueueState(), here(3, held=3), 0)
     second = Account({}, None, first.holding)

@@ -36,7 +36,7 @@ def test_a_stream_is_complete_once_its_shovel_is_idle_at_a_known_end():
     assert queue.is_complete
 
 
-def test_an_idle_stream_is_incomplete_below_an_offset_that_exists():
+def test_a_stream_copy_is_unfinished_if_its_shovel_is_idle_before_a_known_offset():
     queue = progress("stream", None)
     queue.offset, queue.end.lower_bound = 5, 6
     queue.observe(status(backlog=None), IDLE_S)
@@ -50,7 +50,7 @@ def test_a_restarted_shovel_counts_from_zero():
     assert queue.moved == 35
 
 
-def test_interruptions_do_not_prevent_the_check_of_a_queue_that_looks_empty():
+def test_earlier_interruptions_count_towards_the_delivery_limit_only_once_a_message_arrives():
     queue = QueueProgress(QueueKey("/", "q"), QueueState("quorum", delivery_limit=1))
     queue.count_interruption(has_happened=True)
     assert not queue.is_at_delivery_limit

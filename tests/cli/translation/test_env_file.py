@@ -3,7 +3,7 @@
 import pytest
 
 
-def test_the_address_applies_unless_the_main_file_has_listeners(translate):
+def test_the_address_in_the_env_file_applies_unless_rabbitmq_conf_has_listeners(translate):
     files = {
         "rabbitmq-env.conf": "# local\nNODE_IP_ADDRESS=127.0.0.1\nexport RABBITMQ_NODE_PORT='1'"
     }
@@ -12,7 +12,7 @@ def test_the_address_applies_unless_the_main_file_has_listeners(translate):
     assert list(map(str, config.listeners)) == ["10.0.0.1:2"]
 
 
-def test_the_default_user_overrides_the_main_file(translate):
+def test_the_default_password_in_the_env_file_overrides_rabbitmq_conf(translate):
     script = (
         'DEFAULT_PASS=a#b # new\nNODENAME=rabbit@$(hostname -f)\nSERVER_ADDITIONAL_ERL_ARGS="+S 2"'
     )
@@ -42,7 +42,7 @@ def test_a_password_from_a_command_is_invalid(translate):
     assert outcome.keys("invalid") == ["default_pass"]
 
 
-def test_the_prefixed_name_wins(translate):
+def test_a_variable_with_the_rabbitmq_prefix_overrides_the_one_without_it(translate):
     script = "RABBITMQ_NODE_IP_ADDRESS=127.0.0.1\nNODE_IP_ADDRESS=0.0.0.0"
     listeners = translate(files={"rabbitmq-env.conf": script}).config.listeners
     assert list(map(str, listeners)) == ["127.0.0.1:5672"]

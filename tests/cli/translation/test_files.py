@@ -14,7 +14,7 @@ def test_later_files_override_earlier_ones(translate):
     assert "30-c.conf.bak is ignored" in outcome.messages
 
 
-def test_a_file_in_conf_d_is_not_the_whole_configuration(translate):
+def test_translating_only_one_file_from_conf_d_is_reported_as_unsafe(translate):
     outcome = translate(files={"conf.d/a.conf": "heartbeat = 1"}, path="conf.d/a.conf")
     assert outcome.keys("unsafe") == ["conf.d"]
 

@@ -47,7 +47,7 @@ def test_a_list_of_unsupported_algorithms_does_not_allow_all_others(translate):
     assert "a public-key algorithm" in outcome.messages
 
 
-def test_single_sign_on_already_requests_the_audience(translate):
+def test_the_single_sign_on_audience_parameter_is_not_reported_as_unsupported(translate):
     outcome = translate(
         *(*OAUTH, "management.oauth_enabled = true", "management.oauth_client_id = web"),
         "management.oauth_authorization_endpoint_params.audience = rabbitmq",

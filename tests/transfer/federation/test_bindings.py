@@ -41,7 +41,7 @@ def test_a_recreated_upstream_exchange_is_bound_again():
     assert down.get_bodies("q") == [b"m"]
 
 
-def test_waiting_messages_survive_a_policy_that_hides_the_link():
+def test_messages_waiting_upstream_survive_clearing_and_restoring_the_federation_policy():
     sites, up, down = federate("fanout", queue=FULL)
     for body in numbers(4):
         up.publish(body, exchange="e")

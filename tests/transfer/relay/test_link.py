@@ -121,7 +121,7 @@ def test_a_message_that_is_always_refused_does_not_cause_a_busy_loop(sites):
     assert sites.log().count("has failed") == 1
 
 
-def test_a_refused_message_does_not_repeat_the_messages_before_it_forever(sites):
+def test_messages_before_an_oversized_one_are_not_resent_forever(sites):
     # The destination stores persistent messages, but closes the channel before it confirms them.
     sites.here.declare_queue("in", durable=True)
     sites.send(sites.here, numbers(6), properties=Basic.Properties(delivery_mode=2))

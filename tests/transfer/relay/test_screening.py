@@ -22,7 +22,7 @@ def message(size=5, address=b"\x01e\x01k", **properties):
         message(headers={"h": "x" * 5000}),
     ],
 )
-def test_a_new_kind_of_message_is_unfamiliar_until_it_is_accepted(odd):
+def test_a_new_kind_of_message_needs_screening_until_the_destination_has_accepted_one(odd):
     screening = Screening()
     screening.learn(message())
     assert screening.is_familiar(message(4, b"\x01e\x05other"))
@@ -32,7 +32,7 @@ def test_a_new_kind_of_message_is_unfamiliar_until_it_is_accepted(odd):
 
 
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf])
-def test_a_header_that_is_not_a_finite_number_is_never_familiar(value):
+def test_a_message_with_a_non_finite_number_in_a_header_always_needs_screening(value):
     screening = Screening()
     screening.learn(message(headers={"h": value}))
     assert screening.is_familiar(message(headers={"h": 1.5}))

@@ -55,7 +55,7 @@ def test_nothing_new_is_sent_while_a_rejected_message_is_pending():
     assert (sent(window), released(window)) == ([3], [(2, True)])
 
 
-def test_closing_acknowledges_the_messages_behind_a_rejected_one():
+def test_closing_a_link_acknowledges_confirmed_messages_that_follow_a_rejected_one():
     window = wide_window()
     window.receive(deliveries([1, 2, 3]), 0)
     sent(window)

@@ -33,7 +33,7 @@ def test_a_yielding_shovel_consumes_only_while_the_queue_has_no_other_consumer(s
     assert sites.here.get_bodies("out") == numbers(3)
 
 
-def test_a_fanout_exchange_keeps_the_routing_key_and_is_deleted_with_its_queue(sites):
+def test_dest_via_exchange_keeps_the_routing_key_and_is_deleted_with_the_destination_queue(sites):
     sites.push(dest_via_exchange="via", dest_queue="in")
     sites.here.bind("in", "amq.direct", "k")
     sites.send(sites.here, [b"routed"], "k", exchange="amq.direct")

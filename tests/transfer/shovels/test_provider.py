@@ -60,7 +60,7 @@ def test_cc_applies_at_a_destination_exchange(sites):
     assert sites.far.get_bodies("copy") == [b"m"]
 
 
-def test_a_predeclared_queue_is_awaited(sites):
+def test_a_shovel_with_src_predeclared_waits_until_its_source_queue_exists(sites):
     sites.pull(src_predeclared=True)
     assert "NOT_FOUND - no queue 'in'" in sites.status.reason
     sites.far.declare_queue("in")
