@@ -122,6 +122,11 @@ class Account:
                 self.losses[cause] += missing
         if has_ledger and self.is_count_exact and not self.losses and self._entered < self._moved:
             self.losses["confirmed, but not added to the queue"] += self._moved - self._entered
+        # RabbitMQ's sample of a stream's length can be late, but it had all that were copied.
+        if self._last is not None and (self._last.stream_length or 0) < self._moved:
+            trimmed = self._doubtful.pop(_TRIMMED, 0)
+            if trimmed:
+                self._lose("retention", trimmed)
         if not has_ledger and self._moved:
             doubts += self._compare_lengths(source)
         return doubts + [

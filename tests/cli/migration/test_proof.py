@@ -99,11 +99,13 @@ def test_without_a_ledger_losses_are_inferred_from_the_queue_length(after, expec
     assert outcome(3, 3, QueueState(), QueueState(), after) == expected
 
 
-@pytest.mark.parametrize(("kept", "expected"), [(3, (2, 0)), (1, (0, 1))])
-def test_retention_is_a_loss_if_the_source_stream_keeps_more(kept, expected):
+@pytest.mark.parametrize(
+    ("kept", "moved", "expected"), [(3, 1, (2, 0)), (0, 3, (2, 0)), (1, 1, (0, 1))]
+)
+def test_retention_is_a_loss_if_the_source_stream_keeps_more(kept, moved, expected):
     source = QueueState("stream", messages=None, stream_length=kept)
     after = here(3, held=1, removed={"retention": 2}, stream_length=1)
-    assert outcome(0, 3, source, here(), after) == expected
+    assert outcome(0, moved, source, here(), after) == expected
 
 
 def test_dead_letters_without_a_route_are_unverified():
