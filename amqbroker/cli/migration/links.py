@@ -100,8 +100,11 @@ class Links:
         """Delete an upstream again if its links have outlived an interrupted request to do so."""
         if not self._rabbitmq.federation_links(key_of(upstream)):
             return
-        parameters = exported_definitions()["parameters"]
-        link = next(item for item in parameters if _address(item) == _address(upstream))
+        link = next(
+            item
+            for item in links_in(exported_definitions())
+            if _address(item) == _address(upstream)
+        )
         with self._bridge(link):
             self._start_in_rabbitmq(link)
         self._rabbitmq.send("DELETE", _path(link))
