@@ -42,8 +42,9 @@ EMPTY_QUIET_S: Final = 0.25
 QUIET_S: Final = 2.0
 # A version 1 classic queue of RabbitMQ 3 stores its acks only after 200 ms without activity.
 REST_S: Final = 0.6
-# The number of messages between two rests of a shovel that migrates such a queue.
-MIGRATION_REST_AFTER: Final = 2000
+# The number of messages between two rests of a shovel that migrates such a queue. A crash of
+# RabbitMQ repeats up to this many messages of each queue.
+MIGRATION_REST_AFTER: Final = 1000
 # The number of messages after which the window's moving average of their sizes has settled.
 SIZE_SAMPLE_COUNT: Final = 32
 # A server drops a dead connection within this many heartbeat intervals.
