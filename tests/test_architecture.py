@@ -366,7 +366,7 @@ def state_problems(text: str, name: str, recorded: int) -> list[str]:
 
 
 def stream_tests(text: str) -> int:
-    """Count the comparisons of a queue's stream with None."""
+    """Count the `.stream is None` and `.stream is not None` comparisons in source text."""
     return len(re.findall(r"\.stream is (?:not )?None\b", text))
 
 

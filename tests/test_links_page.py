@@ -15,7 +15,7 @@ USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS, REMOVAL = blocks(ROOT / "docs" / "
 
 
 def run(script, sites):
-    """Run each command on the sites that the preceding comment names."""
+    """Run a script from the page. Each command runs on the sites named in the comment above it."""
     for name, site in sites.items():
         script = script.replace(f"{name}.example.com", f"{site.host}:{site.port}")
     assert "example.com" not in script

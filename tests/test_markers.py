@@ -1,4 +1,4 @@
-"""The markers plugin tells io tests from deterministic ones, and records them."""
+"""The markers plugin distinguishes `io` tests from deterministic ones, and records them."""
 
 import os
 import subprocess

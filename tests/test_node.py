@@ -300,7 +300,7 @@ def test_a_publisher_does_not_yield_to_a_consumer_on_its_own_connection(node: Me
 
 
 def outrun(node: MemoryNode, publisher: Channel) -> None:
-    """Publish enough messages in one turn for the queue to count as outpaced."""
+    """Publish so many messages in one turn that the publisher counts as outpacing the consumers."""
     node.paused = True
     for _ in range(OUTPACED_BACKLOG_MIN + 20):
         publisher.publish(key="q")

@@ -60,8 +60,8 @@ def test_the_commands_of_the_streams_page_work_on_the_event_log() -> None:
         assert running.stream_offsets("events") == {"billing": 3}
 
 
-def test_stopping_the_retry_worker_does_not_count_against_the_backlog() -> None:
-    """Without a prefetch, the worker would hold and then requeue all 20 messages."""
+def test_stopping_the_retry_worker_requeues_only_the_message_that_it_is_processing() -> None:
+    """Without a prefetch limit, the worker would hold all 20 messages, and requeue them on exit."""
     program = blocks(PAGE, "python")[0]
     publish = '    channel.basic_publish("", "payments"'
     program = program.replace(publish, f"    for _ in range(20):\n    {publish}")

@@ -73,7 +73,7 @@ class Call:
 
 
 class Runner:
-    """A fake runner that flushes every dispatcher after each turn."""
+    """A fake runner that flushes every node's command dispatcher after each turn."""
 
     def __init__(self):
         self.loop = asyncio.get_running_loop()
@@ -98,9 +98,10 @@ def slow_rows(count, made):
 
 
 async def ask(others, runner, name, *further):
-    """Send a command as another node would, and return each response and its `more` flag.
+    """Send a command as another node would, and return each response with its `more` flag.
 
-    Without `further`, the caller acts as a node that cannot receive partial responses.
+    `further` holds optional trailing fields of the request. Without them, the request looks like
+    one from a node that cannot receive partial responses.
     """
     answers = []
     others.send_control = lambda _node, kind, body: answers.append((kind, Unpacker(body)))

@@ -1,4 +1,4 @@
-"""The status and control of links over HTTP, and their findings and metrics."""
+"""Shovels and federation links in the HTTP API: status, control, findings and metrics."""
 
 import time
 
@@ -18,7 +18,7 @@ def api(api):
 
 
 def only(api, path, **wanted):
-    """Wait until the list has exactly one link with these fields, and return it."""
+    """Wait until the list at `path` has exactly one link with these fields, and return it."""
 
     def matching():
         return [each for each in api.get(path) if wanted.items() <= each.items()]

@@ -12,7 +12,7 @@ PEEK = {"count": 2, "ackmode": "ack_requeue_true", "encoding": "auto"}
 
 @pytest.fixture
 def channel(api):
-    """A channel with a prefetch of 2, and the stream `log` with five messages."""
+    """A channel with a prefetch of 2. The stream `log` exists and holds five messages."""
     assert api.put(LOG, {"durable": True, "arguments": ARGUMENTS}) == 201
     with api.connect() as connection:
         channel = connection.channel()

@@ -30,7 +30,10 @@ class NodeFiles:
             self.key_file.write_text("".join(f"{make_key(each).hex()}\n" for each in numbers))
 
     def fill(self, *, is_encrypted: bool = True, path: Path | None = None) -> list[bytes]:
-        """Store messages in the journal and a segment, with key 1. Return their bodies."""
+        """Store messages in the journal and in a segment, and return their bodies.
+
+        If `is_encrypted`, the files are encrypted with test key 1.
+        """
         disk, path = filled_disk(is_encrypted=is_encrypted), path or self.data
         (path / "queues").mkdir(parents=True)
         for name in disk.names():

@@ -48,7 +48,7 @@ def recovered_from_a_copy(node: NodeFiles, folder: Path) -> list[bytes]:
 
 
 def uses_old_keys(process: BrokerProcess) -> bool:
-    """Return whether the broker's files or its memory need a key other than the first."""
+    """Return whether the broker still uses any encryption key other than the first one listed."""
     _, *old_keys = ask(process, "status")["result"]["encryption_keys"]
     return any(key["in_use"] for key in old_keys)
 

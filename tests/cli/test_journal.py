@@ -58,7 +58,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def folder(made: Path, tmp_path: Path) -> Path:
-    """A copy of that directory, which the test may damage."""
+    """A copy of the `made` data directory, which the test may damage."""
     return shutil.copytree(made, tmp_path / "data")
 
 

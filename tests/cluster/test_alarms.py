@@ -20,7 +20,7 @@ def alarm_log_lines(cluster, node):
 
 
 def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
-    """The queue is unreplicated, so clients stay blocked after its node leaves the cluster."""
+    """The queue is unreplicated, so clients stay blocked even after its node leaves the cluster."""
     channel(cluster, "b").declare_queue("q", durable=True)
     publisher, committer = channel(cluster, "a"), channel(cluster, "c")
     publisher.confirm()
@@ -51,7 +51,7 @@ def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
 
 
 def test_an_alarm_is_cleared_when_its_node_stops(cluster):
-    """A client that later waits for a slow disk gets no connection.blocked."""
+    """A stale alarm would send connection.blocked to a client that later waits for a slow disk."""
     ch = channel(cluster, "c")
     channel(cluster, "a").declare_queue("q", durable=True)
     cluster.nodes["b"].measured(disk_is_low=True)

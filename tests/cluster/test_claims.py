@@ -15,7 +15,7 @@ from tests.support.messages import PERSISTENT
 
 
 def test_acks_that_a_failed_leader_missed_are_applied_to_all_its_queues():
-    """The leader hands one queue over, and crashes while it leads the other."""
+    """The leader has stopped serving one queue, and crashes while it still leads the other."""
     cluster = MemoryCluster()
     names = ("q", "r")
     for name in names:
@@ -146,7 +146,10 @@ def test_a_delivery_in_flight_across_a_new_term_arrives_once():
 
 @pytest.mark.parametrize("is_full", [False, True])
 def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
-    """Either consume-ok is delayed, or a delivery is delayed while the prefetch window is full."""
+    """When the term changes, either consume-ok or a delivery has not reached the client yet.
+
+    In the second case, the channel's prefetch limit is exhausted.
+    """
     cluster, ch, tag = consuming()
     ch.ack(tag)
     other = channel(cluster, "a")
@@ -202,7 +205,11 @@ def test_an_ack_across_a_connection_reset_settles_a_message_in_a_queue_with_retr
 
 
 def test_messages_that_a_new_leader_learns_of_from_a_late_claim_are_requeued_in_order():
-    """The order survives paging. An earlier message is ready because its client disconnected."""
+    """A claim tells the new leader which messages a node's clients hold.
+
+    The requeued messages must follow an earlier one whose client has disconnected, also after they
+    are paged out.
+    """
     cluster, first, _ = consuming()
     bodies = [b"%d" % number for number in range(9)]
     first.fill("q", *bodies, properties=PERSISTENT)
@@ -225,9 +232,9 @@ def test_messages_that_a_new_leader_learns_of_from_a_late_claim_are_requeued_in_
 
 @pytest.mark.parametrize("is_heard", [False, True])
 def test_a_nack_during_a_handover_increments_the_delivery_count_once(is_heard):
-    """The old leader gets the nack after it resigns, or before but without acknowledging it.
+    """The nack reaches the old leader too late, or the old leader's acknowledgement is delayed.
 
-    It keeps leading a second queue.
+    The old leader continues to lead a second queue, whose message is nacked too.
     """
     cluster = MemoryCluster()
     declared(cluster, "a").publish(b"q", key="q")

@@ -81,7 +81,7 @@ def test_dead_letters_wait_for_a_leaderless_queue_with_reject_publish_dlx():
 
 
 def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
-    """The next message reuses the refused message's index, and the deposed leader keeps it."""
+    """A later message reuses the refused message's index, and stays on the deposed leader."""
     cluster = MemoryCluster()
     arguments = {"x-max-length": 1, "x-overflow": "reject-publish-dlx", **TO_DEAD}
     ch = channel(cluster, "b")
@@ -102,7 +102,7 @@ def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
 
 
 def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_sync():
-    """Unlike a refused publish, the message has already been confirmed."""
+    """The delayed message was already accepted, so it must wait for the dead-letter queue."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})

@@ -91,7 +91,7 @@ def test_the_deduplication_id_of_an_unreplicated_publish_is_forgotten_after_a_fa
 
 
 def test_the_deduplication_id_of_an_unreplicated_publish_is_forgotten_after_two_failovers(cluster):
-    """The second new leader does not know which messages the first one discarded."""
+    """The second new leader does not know which messages the first new leader discarded."""
     leader = kill_leader_with_unreplicated_publish(cluster)
     confirmed(cluster, next(name for name in "abc" if name != leader), 2)
     name = kill_leader(cluster)
@@ -138,8 +138,11 @@ def test_a_mirror_promoted_while_it_receives_deduplication_ids_still_deduplicate
 
 
 def fail_over_with_a_stray_publish(cluster, **arguments):
-    """Kill the leader `b`, and wait until `a` leads. Only `c` has the unconfirmed message 1, with
-    index 1. Only `a` knows that the confirmed message 0 is consumed."""
+    """Kill the leader `b` while its mirrors differ, and wait until mirror `a` leads.
+
+    Message 1 (index 1) is unconfirmed, and has reached only mirror `c`. Message 0 is confirmed, and
+    only `a` knows that it has been consumed.
+    """
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE | arguments)
     # Node c leads more queues than a, so a is the next leader.
@@ -160,7 +163,7 @@ def indexes(cluster, node):
 
 
 def lead_again(cluster, node):
-    """Wait until this node leads, and then restart the other two."""
+    """Wait until `node` leads the queue, and then restart the nodes `a` and `b`."""
     cluster.advance(8.0)
     assert queue(cluster, node).leader == node
     for name in "ab":
@@ -214,7 +217,7 @@ def test_a_mirror_forgets_the_deduplication_id_of_an_unconfirmed_message_that_it
 
 
 def only_relief(node, monkeypatch):
-    """Make the node's disk accept only the batches that free space."""
+    """Make the node's disk act as full: it accepts only the journal batches that free space."""
     take_batch = node.node.take_batch
 
     def take(now):
@@ -289,7 +292,7 @@ def test_a_mirror_that_missed_a_term_forgets_the_publish_number_of_a_message_it_
 
 
 def test_a_mirror_follows_its_leader_only_once_the_discard_of_its_messages_is_on_disk(cluster):
-    """Otherwise, writing the discard would also remove the messages that the leader resends."""
+    """Otherwise the late discard record would also remove the messages that the leader resends."""
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     confirmed(cluster, "b", 0, 1, 2)

@@ -50,7 +50,7 @@ def test_a_token_renewal_updates_the_permissions_of_the_proxy():
 @pytest.mark.parametrize("client_node", "ac")
 @pytest.mark.parametrize("turns", [0, 1, 2, 4])
 def test_a_failover_does_not_restore_a_consumer_whose_permission_was_revoked(client_node, turns):
-    """The renewal arrives a given number of turns after the leader has died."""
+    """The client renews its token with fewer permissions, `turns` turns into the failover."""
     cluster, issuer = trusting_cluster()
     peer = log_in(cluster.nodes[client_node], issuer.token())
     ch = peer.open_channel()
@@ -124,7 +124,7 @@ def test_a_member_of_unknown_version_does_not_prevent_logins():
 
 
 def shovel_by(cluster, token):
-    """Start a shovel from `in` to `out` in the name of the token's user."""
+    """Start a shovel from the queue `in` to `out`, with the token's user as its author."""
     ch = channel(cluster, "b")
     for name in ("in", "out"):
         ch.declare_queue(name, durable=True, arguments=QUORUM)

@@ -62,7 +62,7 @@ def test_a_publish_on_a_cut_off_original_leader_is_confirmed_after_a_failover():
 
 
 def test_a_leader_that_restarts_while_its_queue_gets_its_first_mirrors_keeps_the_messages():
-    """The placement names the node's previous incarnation as the leader."""
+    """The new placement still names the leader's process from before the restart."""
     cluster = MemoryCluster()
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)

@@ -30,7 +30,7 @@ def test_the_io_layer_is_notified_of_a_lost_peer_connection():
 
 
 def test_a_transient_queue_is_deleted_if_its_node_restarts_during_an_election():
-    """The controller fails with that node, which is back before a new controller is elected."""
+    """The controller stops at the same time. The queue's node returns before the election ends."""
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("old")
     cluster.nodes["a"].stop()

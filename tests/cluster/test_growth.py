@@ -30,7 +30,7 @@ def is_accepted(cluster, ch):
 
 
 def publish_while_mirrors_catch_up(cluster, ch):
-    """Return whether a publish is confirmed while a queue has three replicas, but one in sync."""
+    """Publish while only one of three replicas is in sync, and return whether it is confirmed."""
     cluster.until(lambda: len(queue(cluster, "a").placement.replicas) == 3)
     assert in_sync(cluster) == "a"
     return is_accepted(cluster, ch)

@@ -27,7 +27,7 @@ def test_a_handover_picks_another_node_if_its_target_fails():
 
 
 def hand_over_slowly(cluster):
-    """Hand the queue over from `b` to `c`, and then release the delayed packets."""
+    """Hand the queue over from `b` to `c`, and release any delayed packets a second later."""
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
     cluster.advance(1.0)
     cluster.late = set()
@@ -61,7 +61,7 @@ def test_a_handover_loses_no_messages_with_async_replication():
 
 
 def test_a_handover_preserves_acks_that_the_new_leader_missed_while_cut_off():
-    """A queue with a length limit replicates removals only after the newer messages."""
+    """The queue has a length limit, so it replicates removals only after newer messages."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 10})
     ch.publish(b"m", key="q")

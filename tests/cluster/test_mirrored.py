@@ -608,7 +608,7 @@ def test_each_replica_counts_towards_its_nodes_memory_use(cluster):
 
 
 def test_a_publish_is_not_confirmed_if_its_mirrors_disconnect_in_that_turn():
-    """A resumed process reads from its clients before it notices its closed peer connections."""
+    """A process that resumes from a pause reads client input before it sees closed connections."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True, arguments=QUORUM)

@@ -164,7 +164,7 @@ def test_the_single_active_consumer_stays_active_after_a_failover():
 
 
 def test_a_new_term_of_one_queue_does_not_discard_the_claims_of_another():
-    """Both queues are waiting for the claims of node `d`."""
+    """The new leader of both queues is still waiting for node `d` to report its consumers."""
     cluster = MemoryCluster("abcd", front="d")
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^[qr]", definition)

@@ -115,7 +115,7 @@ def test_a_quick_controller_restart_keeps_other_nodes_transient_definitions(clus
 
 
 def test_a_new_controller_delays_declare_ok_until_the_queue_is_committed(cluster):
-    """The old controller has sent the change to two nodes, and one has not stored it yet."""
+    """The old controller sent the declaration to both other nodes, but one has not stored it."""
     cluster.slow_disks = {"c"}
     ch = channel(cluster, "b")
     ch.send(commands.Queue.Declare(queue="new", durable=True))
@@ -195,7 +195,7 @@ def test_a_segment_with_index_gaps_survives_role_changes(cluster):
 
 
 def test_a_segment_never_spans_a_message_that_is_still_in_the_journal(cluster):
-    """A segment treats every missing index in its range as settled."""
+    """Recovery treats every index that is missing from a segment's range as settled."""
     mirrored(cluster, "b")
     publish(cluster, "b", *(b"%d" % number for number in range(4)))
     line = queue(cluster, "b").line

@@ -278,7 +278,7 @@ def test_a_commit_fails_if_a_remote_queue_refuses_one_of_its_publishes(cluster):
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 def test_a_remote_queue_accepts_publishes_again_after_a_refusal(cluster, kind):
-    """A leader skips a node's publishes until that node has acknowledged the refusal."""
+    """After a refusal, the leader ignores a node's publishes until that node acknowledges it."""
     full = {"x-max-length": 1, "x-overflow": "reject-publish", "x-queue-type": kind}
     channel(cluster, "a").declare_queue("q", durable=True, arguments=full)
     ch = channel(cluster, "c")

@@ -40,7 +40,7 @@ def test_a_hung_node_does_not_delay_confirms_for_other_queues(cluster):
 
 
 def test_a_publish_to_a_crashed_node_is_nacked_and_not_resent_later(cluster):
-    """The confirm for another queue does not wait for the nack."""
+    """Meanwhile, a later publish to another queue is confirmed without waiting for the nack."""
     ch = confirming(cluster)
     cluster.late = {("c", "b")}
     publish(ch, "out", b"1")
@@ -74,7 +74,8 @@ def test_a_nack_for_a_closed_channel_does_not_reach_its_successor(cluster):
 def pause_leader_after_publish(cluster, arguments):
     """Pause leader `b` after it has accepted a publish, and resume it later.
 
-    Return the client's confirms during the pause, and the message in the queue afterwards.
+    Return the confirms that the client got during the pause, and the queue's first message
+    afterwards, or None.
     """
     ch = confirming(cluster)
     channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
@@ -103,7 +104,10 @@ def test_a_publish_nacked_by_the_new_leader_does_not_reappear(cluster):
 
 @pytest.mark.parametrize("node", "bd")
 def test_a_confirm_waits_for_enough_replicas(node):
-    """The last mirror fails before it stores the message. Other confirms are not delayed."""
+    """The queue's last mirror fails before it stores the message.
+
+    Confirms for other queues are not delayed meanwhile.
+    """
     cluster = MemoryCluster("abcd", front="d")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM)
     channel(cluster, "b").declare_queue("other", durable=True)
@@ -169,7 +173,7 @@ def test_a_leader_keeps_publish_origins_only_while_a_mirror_lags(cluster):
 
 
 def test_appends_ignored_by_a_mirror_do_not_count_as_stored(cluster):
-    """The mirrors learn of a new term before the leader does."""
+    """The mirrors ignore the appends because they learn of a new term before the leader does."""
     ch = confirming(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     cluster.advance(3.0)
@@ -187,7 +191,7 @@ def test_appends_ignored_by_a_mirror_do_not_count_as_stored(cluster):
 
 
 def test_a_node_delivers_no_messages_while_it_is_not_a_member():
-    """Other nodes may have nacked the messages that it holds."""
+    """Other nodes may already have nacked the publishes of the messages in its queues."""
     cluster = MemoryCluster()
     own = channel(cluster, "b")
     own.declare_queue("q", durable=True)

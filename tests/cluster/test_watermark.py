@@ -80,7 +80,7 @@ def test_committed_messages_are_delivered_while_later_ones_wait(cluster):
 
 
 def test_a_replicated_classic_queue_with_groups_delivers_only_committed_messages(cluster):
-    """Otherwise a failover could give the publisher's second attempt to another worker."""
+    """Otherwise, after a failover, a second worker could get a resent copy of the same message."""
     set_policy(cluster.administered, "/", "p", "^q$", {"ha-mode": "all"}, 0, "all")
     ch = declared(cluster, {"x-group-header": "customer"})
     worker = consumer(cluster)

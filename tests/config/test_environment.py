@@ -64,7 +64,7 @@ def test_a_list_variable_may_be_comma_separated_or_yaml(text: str) -> None:
 
 
 def test_an_empty_list_is_written_as_brackets() -> None:
-    """An empty variable counts as unset."""
+    """An empty string cannot be used, because an empty variable counts as unset."""
     assert load(environ={"AMQBROKER_LOOPBACK_USERS": "[]"}).loopback_users == ()
     assert load(environ={"AMQBROKER_LOOPBACK_USERS": ""}).loopback_users == ("guest",)
 

@@ -31,7 +31,7 @@ def _keys(kind: inspect.Type) -> list[str]:
 
 @pytest.mark.parametrize("key", _keys(inspect.type_info(Config)))
 def test_the_sample_shows_every_key(key: str) -> None:
-    """The keys of users and virtual hosts are commented out, because the default has none."""
+    """Commented-out keys count too, because the default has no users or virtual hosts."""
     assert re.search(rf"^[ #-]*{key}:", SAMPLE.read_text(encoding="utf-8"), re.MULTILINE)
 
 

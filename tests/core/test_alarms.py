@@ -196,7 +196,10 @@ def test_a_blocked_publisher_resumes_when_the_alarm_clears(node: MemoryNode) -> 
 
 
 def test_an_alarm_blocks_commands_only_from_the_first_publish_onwards(node: MemoryNode) -> None:
-    """The ack, the publishes and the queue.delete all arrive in one read."""
+    """An ack, 100 publishes and a queue.delete arrive in one read.
+
+    Only the ack is executed during the alarm.
+    """
     peer = node.connect()
     ch = peer.open_channel()
     ch.declare_queue("q")

@@ -40,7 +40,7 @@ def test_compaction_rewrites_the_live_entries_of_the_oldest_journal_file(
 
 
 def test_a_sparse_journal_file_is_compacted_immediately(node: MemoryNode, ch: Channel) -> None:
-    """Startup reads every file, so one idle queue must not keep old files alive."""
+    """Startup reads every journal file, so a few idle messages must not keep old files on disk."""
     journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, b"out", b"waits")
@@ -153,10 +153,10 @@ def test_a_long_tail_in_the_oldest_file_becomes_a_segment(node: MemoryNode, ch: 
     assert ch.get_bodies("q") == bodies
 
 
-def test_a_dead_letter_behind_an_evicted_one_does_not_block_compaction(
+def test_a_dead_letter_queued_behind_evicted_dead_letters_does_not_block_compaction(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """The dead letter waits for a full target, and still belongs to its source queue."""
+    """The dead letter waits for a full target queue, and meanwhile belongs to its source queue."""
     node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}

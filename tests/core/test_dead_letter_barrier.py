@@ -55,7 +55,7 @@ def test_isolating_a_node_duplicates_a_message_at_most_once(cluster, kind, turns
 
 @pytest.mark.parametrize("kind", ["delay", "dead letter"])
 def test_a_failover_with_a_stalled_mirror_duplicates_a_dead_letter_at_most_once(cluster, kind):
-    """The other mirror has a copy from every step of the chain, and none is settled."""
+    """While one mirror's disk stalls, the other keeps a copy in every queue of the chain."""
     publish = declare_chain(cluster, kind)
     cluster.slow_disks = {"c"}
     publish()

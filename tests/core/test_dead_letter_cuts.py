@@ -108,7 +108,10 @@ class DeadLetterWorkload:
         self.unconfirmed = []
 
     def count_copies(self) -> dict[int, int]:
-        """Count the copies of each message, and requeue them, which may dead-letter some."""
+        """Return the number of copies of each message in all queues.
+
+        The messages are requeued afterwards, which may dead-letter some of them.
+        """
         found: dict[int, int] = {}
         peek = self.node.channel()
         seen = -1

@@ -46,7 +46,10 @@ def test_publishes_to_a_full_disk_are_confirmed_once_space_is_freed(node: SmallD
 
 
 def test_a_publisher_waiting_for_a_confirm_gets_connection_blocked(node: SmallDiskNode) -> None:
-    """This starts the client's own blocked timeout. A fully confirmed publisher is not notified."""
+    """Clients start their blocked-connection timeout when they get this notification.
+
+    A publisher whose messages are all confirmed is not notified.
+    """
     waiting, idle = node.channel(), node.channel()
     waiting.declare_queue("q", durable=True)
     for ch in (waiting, idle):
@@ -126,7 +129,7 @@ def test_a_throttled_publisher_gets_connection_blocked_on_a_full_disk(node: Smal
 
 
 def test_the_disk_alarm_is_set_before_the_disk_is_full(node: SmallDiskNode) -> None:
-    """This holds at any publish rate, if free space is measured whenever the node asks."""
+    """The publisher is unthrottled, and the test measures free space whenever the node asks."""
     limit, room = 20_000_000, 50_000_000
     node.node.limit_disk(limit)
     node.leave_room(room)
@@ -213,7 +216,7 @@ def test_deleting_a_queue_frees_space_on_a_full_disk(node: SmallDiskNode) -> Non
 
 
 def test_a_purge_on_a_full_disk_frees_the_memory_of_pending_page_outs(node: SmallDiskNode) -> None:
-    """Some of the messages are in the refused batch, and some in the next one."""
+    """Some page-outs are in the batch that the disk refused, and others are in the next batch."""
     ch, other = node.channel(), node.channel()
     ch.declare_queue("q")
     memory = node.broker.memory
@@ -234,7 +237,7 @@ def test_a_purge_on_a_full_disk_frees_the_memory_of_pending_page_outs(node: Smal
 
 
 def test_messages_purged_during_a_refused_page_out_stay_purged(node: SmallDiskNode) -> None:
-    """The messages were already in the journal."""
+    """The messages are already in the journal when the full disk refuses their page-out."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", *[bytes(1000)] * 10, properties=PERSISTENT)
@@ -283,12 +286,12 @@ class FullLife(Life):
         super().begin()
 
     def end(self, *, cuts: bool) -> None:
-        """Free disk space, which the next check needs, and then stop or crash."""
+        """Free disk space so that the restart can be checked, and then stop or crash the node."""
         self.make_room()
         super().end(cuts=cuts)
 
     def step(self) -> None:
-        """Perform one random action. While the disk is full, skip those that wait for it."""
+        """Perform one random action. While the disk is full, skip actions that need a write."""
         random = self.random
         if random.random() < 0.25:
             if self.is_full:
@@ -328,7 +331,7 @@ class FullLife(Life):
             self.drop(name, delete=False)
 
     def hear(self) -> None:
-        """Also process connection.blocked and connection.unblocked."""
+        """Process the received confirms, connection.blocked and connection.unblocked."""
         super().hear()
         inbox = self.publisher.peer._inbox.get(0, [])
         for item in list(inbox):

@@ -149,7 +149,7 @@ def test_a_pending_commit_completes_when_disk_space_is_freed(node: SmallDiskNode
 
 
 def test_consumers_can_free_disk_space_while_a_commit_waits(node: SmallDiskNode) -> None:
-    """The commit's input is in the oldest journal file, but newer files can be deleted."""
+    """The message that the commit acks pins the oldest journal file, but not the newer ones."""
     ch = begin(node, size=30_000)
     publisher, consumer = node.channel(), node.channel()
     publisher.declare_queue("q", durable=True)
@@ -185,9 +185,9 @@ class Worker:
 
 
 class HandOvers:
-    """A workload that moves tokens between "in" and "out" in transactions.
+    """A workload that moves numbered messages (tokens) between "in" and "out" in transactions.
 
-    It also publishes increasing numbers to "last", which keeps only the newest.
+    It also publishes increasing numbers to the queue "last", which keeps only its newest message.
     """
 
     def __init__(self, seed: int) -> None:
@@ -287,7 +287,7 @@ class HandOvers:
                 self.publisher.publish(body, key="last", properties=PERSISTENT)
 
     def overflow_in_commit(self) -> None:
-        """Commit on a nearly full disk, with a requeue that pushes a number out of "last"."""
+        """Commit on a nearly full disk, with a requeue that makes the queue "last" overflow."""
         worker = self.random.choice(self.workers)
         self.publish()
         self.fetch(worker)

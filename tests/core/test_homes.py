@@ -1,4 +1,7 @@
-"""Outboxes: queues whose home is another cluster. tests/transfer/federation tests their links."""
+"""Queues whose home is another cluster, and which therefore act as outboxes for it.
+
+The federation links that empty them are tested in tests/transfer/federation.
+"""
 
 import pytest
 from pamqp.commands import Basic

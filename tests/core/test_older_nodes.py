@@ -43,7 +43,7 @@ def test_a_new_policy_key_is_refused_while_an_older_node_runs():
 
 @pytest.mark.parametrize("away_s", [0, 1])
 def test_an_older_node_cannot_join_while_a_queue_needs_a_newer_release(away_s):
-    """This holds even if the node returns before its absence is detected."""
+    """This holds even if the node restarts so quickly that the cluster does not see it leave."""
     cluster = MemoryCluster()
     ch = channel(cluster, "a")
     ch.declare_queue("q", durable=True, arguments=ARGUMENTS)

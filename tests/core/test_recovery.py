@@ -119,7 +119,7 @@ def test_recovery_logs_the_number_of_leftover_messages_of_deleted_queues(
 
 
 def damaged(*queue_ids: int) -> Recovered:
-    """Return a recovery result with damage, and one message in each undefined queue."""
+    """Return a recovery result with a damaged journal file, and one message per queue id."""
     recovered = Recovered()
     recovered.files.append(RecoveredFile(1, 100))
     recovered.files[0].blocks = 1

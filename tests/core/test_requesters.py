@@ -88,7 +88,10 @@ def test_a_move_fails_when_its_user_loses_access(revocable):
 
 @pytest.fixture
 def remote_queue():
-    """The clients of an administrator and of ann on one node, and the other node, which leads q."""
+    """API clients for an administrator and for `ann`, and the name of the node that leads `q`.
+
+    Both clients connect to the other node of a two-node cluster.
+    """
     with cluster(nodes=2, management=API_ONLY) as nodes:
         port = nodes._nodes[0].wait().http_listeners[0]["port"]
         first = SimpleNamespace(management_url=f"http://127.0.0.1:{port}")

@@ -40,7 +40,7 @@ def set_strategy_by_policy(node: MemoryNode) -> None:
 
 @pytest.fixture
 def waiting(ch: Channel) -> Channel:
-    """A channel on which three dead letters of the queue `q` have found no exchange."""
+    """A channel whose queue `q` holds three dead letters because their exchange is missing."""
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
     return ch

@@ -348,7 +348,7 @@ def test_names_that_are_not_utf_8_route_like_any_other() -> None:
 def test_events_about_deleting_a_subscribed_queue_reach_the_other_subscribers(
     node: MemoryNode, how: str
 ) -> None:
-    """The deleted queue is itself bound to these events."""
+    """The deleted queue is itself bound to the events that its deletion causes."""
     ch, other = node.channel(), node.channel()
     other.declare_queue("all")
     ch.declare_queue("q", exclusive=how == "lose", arguments={"x-expires": 1000})

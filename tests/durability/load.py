@@ -248,7 +248,7 @@ class Definer(Loader):
         self.deleted: set[int] = set()
 
     def work(self, client: Client) -> None:
-        """Declare and delete at random, keeping about five queues or more."""
+        """Declare and delete queues at random. Delete one only while at least five exist."""
         while True:
             if len(self.existing) < 5 or self.random.random() < 0.5:
                 number = next(self._numbers)
@@ -261,7 +261,7 @@ class Definer(Loader):
                 self.deleted.add(number)
 
     def handle_events(self, events: list[Event]) -> None:
-        """Ignore late replies, which prove nothing."""
+        """Ignore replies that are read only after the broker has died."""
 
 
 def name_of(number: int) -> str:

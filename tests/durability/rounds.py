@@ -106,7 +106,7 @@ class Rounds:
         time.sleep(seconds)
 
     def _while_down(self) -> list[str]:
-        """Work on the stopped broker's files, and return the problems found."""
+        """A hook that runs while the broker is stopped. Return any problems found in its files."""
         return []
 
     def _start(self) -> BrokerProcess:
@@ -168,7 +168,7 @@ class Rounds:
         )
 
     def _unbalanced(self) -> list[str]:
-        """Describe the broker's own ledgers that do not balance."""
+        """Describe each queue whose message ledger, as the broker reports it, does not balance."""
         rows = []
         with ControlClient(self._directory, WAIT_S) as client:
             answer = client.ask("list_queues", {"columns": ["name", "ledger"]}, rows.extend)
@@ -260,7 +260,7 @@ class Rounds:
         self._forget_definitions(definer.existing)
 
     def _forget_definitions(self, existing: set[int]) -> None:
-        """Delete all but ten definitions, so that later rounds do not slow down."""
+        """Delete all but ten of the declared queues and exchanges, to keep later rounds fast."""
         client = Client(self._broker.port)
         for number in sorted(existing)[10:]:
             delete(client, number)

@@ -45,7 +45,7 @@ def exchange(request: pytest.FixtureRequest) -> Exchange:
 
 @pytest.fixture(params=[name for name in EXCHANGE_TYPES if name not in CHOOSING])
 def copying(request: pytest.FixtureRequest) -> Exchange:
-    """An exchange of each type that routes to every matching destination."""
+    """An exchange of each type that routes to all matching destinations, not to just one."""
     return make_exchange("x", str(request.param), True, False, False, NEEDED)
 
 

@@ -20,7 +20,10 @@ NAMES = ("acknowledging.multiple", "queues.exclusive_goes_with_its_connection")
 
 @pytest.fixture(scope="module")
 def uris(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str, str]]:
-    """The URIs of two brokers with the scenarios' definitions, and of one without."""
+    """The URIs of three brokers.
+
+    Only the first two have the definitions that the scenarios need.
+    """
     path = tmp_path_factory.mktemp("beside") / "definitions.json"
     path.write_text(json.dumps(definitions.definitions()))
     known = {"definitions": {"file": str(path)}}

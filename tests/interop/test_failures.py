@@ -8,7 +8,7 @@ from interop.failures.record import Pulse, Record, make_body
 
 @pytest.fixture
 def record():
-    """One connection has published three messages to `q`."""
+    """A record of three confirmed publishes from one connection to the queue `q`."""
     record = Record()
     for number in (1, 2, 3):
         record.publish((1, number), "q")

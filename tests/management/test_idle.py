@@ -7,7 +7,10 @@ from amqbroker.management.idle import idle_reason
 
 @pytest.fixture
 def reasons(node, ch):
-    """A function that fills a queue, and returns a getter of its consumers' idle reasons."""
+    """A function that declares and fills the queue `q`.
+
+    That function returns another, which lists the idle reason of each of the queue's consumers.
+    """
 
     def find(**how):
         ch.declare_queue("q", **how)

@@ -1,4 +1,4 @@
-"""The ledgers of a cluster, and the documentation of their reasons."""
+"""The message ledgers of a cluster, and the documentation of the reasons that they count."""
 
 from pathlib import Path
 

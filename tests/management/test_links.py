@@ -1,4 +1,4 @@
-"""Every link has one row, whatever the nodes report."""
+"""The list of links has exactly one row per link, whatever the nodes report about it."""
 
 from amqbroker.management import links
 from amqbroker.management.parameters import set_parameter

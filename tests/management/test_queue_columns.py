@@ -1,4 +1,4 @@
-"""One declaration gives a queue column its getter, its API field and its gauges."""
+"""Each queue column is declared once, together with its getter, API field and gauges."""
 
 from amqbroker.api import metric_table
 from amqbroker.management.listing import QUEUES

@@ -140,7 +140,7 @@ def test_a_queue_is_still_paused_after_a_failover():
 
 
 def test_a_concurrent_pause_and_placement_change_both_take_effect():
-    """Both change the definition, and the second is proposed before the first is applied."""
+    """Both change the queue's definition, and one is proposed before the other is applied."""
     bench = Bench(MemoryCluster())
     ch = bench.channel()
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})

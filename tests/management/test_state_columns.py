@@ -34,7 +34,7 @@ LOOK = {"count": 10, "ackmode": "ack_requeue_true", "encoding": "auto"}
 
 
 def fill(channel):
-    """Put the messages of `BODIES` into their states in the queue `jobs`."""
+    """Fill the queue `jobs`, so that each message state has the bodies that `BODIES` lists."""
     channel.confirm_delivery()
     channel.queue_declare("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     channel.queue_declare("jobs", durable=True, arguments=ARGUMENTS)

@@ -1,4 +1,4 @@
-"""Changing and listing the offsets of consumer names."""
+"""Changing and listing the stored offsets of named stream consumers."""
 
 import pytest
 

@@ -140,8 +140,10 @@ class Broker:
         return view.find(queue, WAITING, message) is not None or self.order.deviates()
 
     def forget_returns(self, view):
-        """Adopt lower delivery counts from the node: counts that no rule needs are not stored on
-        disk."""
+        """Adopt the node's delivery counts where they are lower than the model's.
+
+        The node does not store a count on disk unless one of the queue's rules needs it.
+        """
         for queue in self.queues.values():
             for message in queue.messages:
                 shown = view.find(queue, message.state, message)
@@ -286,10 +288,10 @@ class Broker:
         return False
 
     def _next_in_line(self, first, view):
-        """Return the dead letter that the target of `first` accepts next.
+        """Return the dead letter that arrives next in the target queue of the dead letter `first`.
 
-        After a restart, the order between dead letters that the witness queue has already received
-        and the others is unknown.
+        Normally that is `first` itself. After a restart, however, the order is unknown between dead
+        letters that have already reached the `witness` queue and those that have not.
         """
         waiting = [each for each in self.letters if each.target is first.target]
         heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
@@ -340,10 +342,10 @@ class Broker:
         return True
 
     def _goes_first(self, unseen, seen):
-        """Return whether a dead letter that the witness queue missed precedes one that it received.
+        """Return whether the dead letter `unseen` arrives before `seen`.
 
-        The default is the order of dead-lettering, because a wrong guess may show only in a later
-        step.
+        Only `seen` has reached the `witness` queue. The default is the order in which they were
+        dead-lettered, because a wrong guess may show only in a later step.
         """
         died_earlier = self.letters.index(unseen) < self.letters.index(seen)
         return died_earlier != self.order.deviates()
@@ -365,7 +367,7 @@ class Broker:
 
 
 def _parts(actions, view):
-    """Run the actions of a step, yielding True after each part that ends a turn and at the end."""
+    """Run the actions of a step. Yield True wherever an action yields, and once at the end."""
     for action in actions:
         for _ in action(view) or ():
             yield True

@@ -55,16 +55,16 @@ class Transaction:
     has_lost_input: bool = False
 
     def settle(self, deliveries, outcome):
-        """Record a settlement. Consecutive ones with the same outcome merge, in tag order."""
+        """Record a settlement. Merge it with the previous one if both have the same outcome."""
         if self.settles and self.settles[-1][1] == outcome:
             deliveries = sorted(self.settles.pop()[0] + deliveries, key=lambda each: each.tag)
         self.settles.append((deliveries, outcome))
 
     def stays_predictable(self, deliveries, outcome):
-        """Return whether the commit still has a single valid result with this settlement added.
+        """Return whether the commit would still have only one valid result after this settlement.
 
-        An ack frees capacity that consumers may use in the middle of the commit: before a later
-        requeue, or before the ack for another consumer.
+        An ack frees prefetch capacity, which consumers may use in the middle of the commit: before
+        a later requeue, or before an ack for another consumer.
         """
         if outcome == ACK:
             earlier = self.settles[-1][0] if self.settles and self.settles[-1][1] == ACK else []
@@ -115,7 +115,7 @@ class Channel:
         return self.last_tag
 
     def set_limit(self, limit):
-        """Set the channel-wide prefetch limit. A new limit also counts existing deliveries."""
+        """Set the channel-wide prefetch limit. Deliveries made without a limit count towards it."""
         if not limit or not self.limit:
             for delivery in self.held():
                 delivery.is_limited = bool(limit)
@@ -142,10 +142,10 @@ class Channel:
             self.finish(deliveries, outcome)
 
     def finish(self, deliveries, outcome):
-        """Apply a settlement.
+        """Acknowledge, reject or requeue deliveries in their queues.
 
-        An ack that covers several consumers of a queue takes effect in consumer-tag order, and the
-        queue delivers in between.
+        An ack that covers several consumers of a queue takes effect for one consumer at a time, in
+        the order of their tags, and the queue may deliver in between.
         """
         consumers = {delivery.consumer for delivery in deliveries}
         if len(consumers) > 1 or any(delivery.is_limited for delivery in deliveries):
@@ -169,8 +169,11 @@ class Channel:
         self.finish(deliveries, how)
 
     def commit(self, view):
-        """Publish, then settle. A deduplicating queue may see the publishes last, as it ignores
-        messages until they are on disk."""
+        """Apply the transaction's publishes, and then its settlements.
+
+        A deduplicating queue may get the publishes last, because it ignores messages until they are
+        on disk.
+        """
         broker, transaction, self.transaction = self.broker, self.transaction, Transaction()
         broker.room_comes_in_turns = bool(transaction.publishes and transaction.settles)
         arrivals = broker.arrivals_of(transaction)

@@ -258,7 +258,7 @@ def _may_race(queue, transaction):
 
 
 def _may_fit(queue, contents):
-    """Return whether a commit fits if consumers immediately take all they can."""
+    """Return whether a commit's messages fit in the queue if its consumers take all they can."""
     room = sum(consumer.room() for consumer in queue.takers())
     free = sum(queue.unblocked([*(each.content for each in queue.having(WAITING)), *contents]))
     return not queue.refuses(*contents[min(room, free) :])
@@ -306,7 +306,7 @@ def cancel(run):
 
 
 def _get_after_deliveries(channel, queue, method, answer, _view):
-    """Complete a get that waited for a turn, in which its channel received other messages."""
+    """Apply a basic.get that the node answered only after other deliveries on the channel."""
     yield
     Shown.of_delivery(answer).check(queue.next(), queue.rules)
     assert answer.tag == channel.deliver(queue, queue.next(), None, method.no_ack)

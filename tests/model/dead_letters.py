@@ -153,7 +153,11 @@ class Broker:
         queue.remove(message, "dead_lettered" if has_arrived else message.drop_reason)
 
     def _finish(self, target, copy):
-        """Remove a dead letter from transit. The last copy removes the message from its source."""
+        """Remove one copy of a dead letter from transit.
+
+        Once no copy is left, the message leaves its source queue, unless it is `at-least-once` and
+        no target has accepted it.
+        """
         target.incoming.remove(copy)
         source, message = copy.source, copy.message
         message.copies_pending -= 1
@@ -175,7 +179,8 @@ class Broker:
     def delete(self, queue):
         """Delete a queue, and return the number of messages that are lost with it.
 
-        Without `at-least-once`, its dead letters that wait for a full target are still delivered.
+        Unless the queue is `at-least-once`, dead letters that are waiting for a full target queue
+        are still delivered.
         """
         count = self.purge(queue) if queue.keeps else 0
         del self.queues[queue.name]

@@ -204,8 +204,10 @@ def move(run):
 
 
 def _follow_move(queue, plan, answer, expected, view):
-    """Apply a move to the model. A refused message keeps its state, and the move stops soon
-    after."""
+    """Apply a move to the model.
+
+    A message that the target refuses keeps its state, and the move stops soon afterwards.
+    """
     # A moved message may be dead-lettered again, and then looks as if it had stayed.
     returned = [m for m, _ in plan if any(shown.is_of(m) for shown in view.deaths)]
     stayed = [m for m, _ in plan if view.find(queue, m.state, m) and m not in returned]
@@ -239,8 +241,7 @@ def _follow_move(queue, plan, answer, expected, view):
 
 
 def _home(run, queue, message):
-    """Return the queue that last dead-lettered a message, or None if there is no such other
-    queue."""
+    """Return the queue that last dead-lettered a message, or None if that is `queue` or is gone."""
     home = message.content.death and run.model.queues.get(message.content.death[0])
     return None if home is queue else home
 

@@ -29,7 +29,7 @@ class Order:
         return self._random.sample(items, len(items)) if self._random else items
 
     def deviates(self):
-        """Return whether to take the alternative at a point with two valid orders."""
+        """Return whether to depart from the default order where two orders are valid."""
         return bool(self._random) and self._random.random() < 0.5
 
     def exhaust(self, events):

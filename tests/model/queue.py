@@ -78,16 +78,18 @@ class Letter:
     refused_at: float = 0
 
     def may_wait(self):
-        """Return whether the dead letter waits when refused.
+        """Return whether the dead letter waits if its target queue refuses it.
 
-        Messages dropped by a length limit do not wait, as that would exceed the limit.
+        A message that was dropped by a length limit does not wait, because its source queue would
+        then exceed the limit.
         """
         return self.content.death[1] != "maxlen"
 
     def may_be_deleted_unseen(self):
-        """Return whether the source queue may have been deleted before this was dead-lettered.
+        """Return whether the source queue may have been deleted before it sent this dead letter.
 
-        Expiry and length limits act on a paged-out message only after reading it.
+        That is possible because expiry and length limits act on a paged-out message only after
+        reading it from disk.
         """
         is_by_rule = self.content.death[1] in ("expired", "maxlen")
         return is_by_rule and self.source.deleted and not self.target
@@ -123,7 +125,7 @@ class Queue:
         return [message for message in self.messages if message.state in states]
 
     def unblocked(self, contents):
-        """Yield whether each message's group has a free slot after the earlier messages."""
+        """Yield, for each of `contents` in order, whether its group is below the group limit."""
         taken = Counter(each.content.group for each in self.messages if each.has_slot)
         for content in contents:
             taken[content.group] += 1
@@ -133,8 +135,8 @@ class Queue:
     def candidates(self):
         """Yield the messages that may be delivered next.
 
-        Normally that is only the first unblocked one. If its group's slot was freed during this
-        step, messages of other groups may have been delivered first.
+        Normally that is only the first unblocked message. If its group was unblocked during this
+        step, messages of other groups may have been delivered before it.
         """
         alive = [] if self.paused else [m for m in self.having(WAITING) if not self.is_overdue(m)]
         passed = set()
@@ -146,7 +148,7 @@ class Queue:
             passed.add(message.content.group)
 
     def was_blocked(self, message):
-        """Return whether a waiting message depends on a slot that was freed in this step."""
+        """Return whether a waiting message was blocked by its group until this step."""
         group, waiting = message.content.group, self.having(WAITING)
         before = [m for m in self.messages if m.has_slot] + waiting[: waiting.index(message)]
         taken = sum(each.content.group == group for each in before) + self.freed.count(group)
@@ -157,10 +159,10 @@ class Queue:
         return next(self.candidates(), None)
 
     def depends_on_turns(self):
-        """Return whether the result of several publishes depends on their arriving in one turn.
+        """Return whether the result of several publishes depends on whether they share a turn.
 
-        Between turns, consumers free capacity, and a deduplicating queue commits its messages,
-        which subjects them to its rules.
+        Between turns, consumers free capacity. A deduplicating queue also commits its messages
+        between turns, and only then applies its rules to them.
         """
         if self.rules.deduplicates:
             return self.rules.refuses or self.rules.max_priority
@@ -179,15 +181,15 @@ class Queue:
         return len(contents) > self.rules.max_length or size > self.rules.max_bytes
 
     def refuses(self, *contents):
-        """Return whether the queue rejects publishes when full, and these do not fit."""
+        """Return whether the queue rejects publishes when full, and has no room for `contents`."""
         waiting = [message.content for message in self.having(WAITING)]
         return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
 
     def must_refuse(self, content):
-        """Return whether the message does not fit even after consumers take all they can.
+        """Return whether the queue must refuse the message in every order of events.
 
-        A deduplicating queue without groups counts their capacity as free while its messages are
-        uncommitted.
+        A deduplicating queue without groups may count the free capacity of its consumers as room
+        while its messages are uncommitted.
         """
         counts_on_takers = self.rules.deduplicates and not self.rules.has_groups
         room = sum(consumer.room() for consumer in self.takers()) if counts_on_takers else 0
@@ -195,8 +197,11 @@ class Queue:
         return self.rules.refuses and self.exceeds_limits([*left, content])
 
     def has_room_for(self, content):
-        """Return whether the message fits, after expiring messages, even those after blocked
-        ones."""
+        """Return whether the message fits.
+
+        If the queue is full, first drop expired messages, including those queued behind blocked
+        messages.
+        """
         if self.refuses(content):
             self.expire(also_new=True, behind=self.blocked)
         return not self.refuses(content)
@@ -236,8 +241,10 @@ class Queue:
         message.state, message.offered, message.has_slot = UNACKNOWLEDGED, True, True
 
     def remove(self, message, *, is_late=False):
-        """Remove a message. With `is_late`, other deliveries may precede the release of its
-        slot."""
+        """Remove a message.
+
+        With `is_late`, the node may deliver other messages before it unblocks this message's group.
+        """
         is_late = is_late or message.state != UNACKNOWLEDGED
         if self.rules.has_groups and message.has_slot and is_late:
             self.freed += [message.content.group] if message.content.group else []
@@ -274,7 +281,7 @@ class Queue:
         self.put_back(at_once)
 
     def put_back(self, messages):
-        """Requeue messages at their original positions. Each may cause a drop at the head."""
+        """Requeue messages at their original positions. Each may overflow a drop-head queue."""
         for message in messages:
             message.state, message.has_slot = WAITING, False
         self.drop_head(at_most=len(messages))
@@ -332,9 +339,9 @@ class Queue:
             self.die(message, "expired")
 
     def expire(self, *, also_new=False, behind=()):
-        """Expire messages at the head, skipping those in `behind`.
+        """Drop expired messages from the head of the queue, looking past the messages in `behind`.
 
-        Messages not yet offered to consumers expire only with `also_new`.
+        Messages that have not been offered to consumers yet expire only with `also_new`.
         """
         for message in [each for each in self.having(WAITING) if each not in behind]:
             if not self.has_expired(message) or not (message.offered or also_new):

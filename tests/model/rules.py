@@ -55,7 +55,7 @@ def draw_options(random, features, chance):
 
 
 def make_valid(name, options):
-    """Remove incompatible options, and keep dead-letter queues from dead-lettering in turn."""
+    """Remove incompatible options, and the dead-letter options of dead-letter queues."""
     unwanted = set()
     if name in DEAD_QUEUES:
         unwanted |= set(FEATURES["dead letters"])
@@ -131,8 +131,11 @@ class Rules:
         self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
 
     def id_of(self, content):
-        """Return the id by which a message is deduplicated, or None. A publisher's id takes
-        precedence over a link's."""
+        """Return the id by which a message is deduplicated, or None.
+
+        An id set by the publisher takes precedence over a link id, which a shovel or federation
+        link passes on.
+        """
         if self.has_publisher_ids and content.id not in (None, ""):
             return content.id
         return content.link_id if self.has_link_ids else None

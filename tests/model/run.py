@@ -39,7 +39,7 @@ class Run(Driver):
     # Connections.
 
     def watch(self):
-        """Connect the observer to a node that has just started."""
+        """Open the channel that reads the `witness` queue, on a node that has just started."""
         self.peers, self.wires = {}, {}
         self.observer = self.node.memory_node.channel()
         self.observer.declare_queue(WITNESS, durable=True)
@@ -62,7 +62,8 @@ class Run(Driver):
     def follow(self, *actions):
         """Observe the node, bring the model up to date, and compare the two.
 
-        Each of `actions` is a part of the step that can only be modelled with the node's `View`.
+        Each of `actions` is a function that updates the model, and needs the node's `View` to do
+        so.
         """
         self.hear()
         view, self.view = self.view, View()
@@ -85,9 +86,10 @@ class Run(Driver):
         self._compare(view)
 
     def _check_link_id(self, delivery, link_id):
-        """Check that only a link sees an id, and that the id identifies one message in one queue.
+        """Check that only consumers that ask for link ids (shovels, federation) get one.
 
-        Messages that arrived with the same id count as one.
+        The id must be unique per message and queue. Messages published with the same link id count
+        as one message.
         """
         message = delivery.message
         is_due = message.has_link_id and delivery.consumer.wants_link_ids

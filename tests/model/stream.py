@@ -50,7 +50,7 @@ class Reader:
         return self.tag
 
     def settle(self, tags, *, requeue):
-        """Free the credit of deliveries. Only a named consumer gets a requeued message again."""
+        """Settle deliveries. A requeued message is delivered again only to a named consumer."""
         for offset in [self.held.pop(tag) for tag in tags]:
             if requeue and self.name:
                 self.requeued.append(offset)

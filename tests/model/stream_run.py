@@ -52,7 +52,7 @@ class StreamRun(Driver):
         return round((WALL_AT_ZERO + self.node.now) * 1000)
 
     def set_age_of_future_stamps(self, age_ms):
-        """Set the age of the messages that were stamped by a wrong clock."""
+        """Set the age of the messages that were published while the clock was wrongly ahead."""
         self.stored_step_age_ms = age_ms
         for offset in self.future_offsets:
             message = self.stream.messages[offset]
@@ -180,7 +180,10 @@ def publish(run):
 
 
 def publish_with_wrong_clock(run):
-    """Publish while the clock is a year ahead. Such messages count as arriving at the last step."""
+    """Publish while the clock is a year ahead, and then correct the clock.
+
+    The messages count as having arrived at the moment of the correction.
+    """
     stream, node = run.stream, run.node
     # A forward clock jump would expire messages and deduplication ids, like a long suspend.
     if "max-age" in stream.options or "message-deduplication" in stream.options:
@@ -284,7 +287,7 @@ def recover(run):
 
 
 def cancel(run):
-    """Cancel a consumer. It keeps its name until it has settled its deliveries."""
+    """Cancel a consumer. Its consumer name stays in use until its deliveries are settled."""
     if reader := run.pick(run.stream.consumers):
         run.call(reader, Basic.Cancel(consumer_tag=reader.tag), Basic.CancelOk)
         run.stream.consumers.remove(reader)
@@ -338,7 +341,7 @@ def change_name(run):
 
 
 def inherit_name(run):
-    """Store a named offset far beyond the end of the stream, as release 0.4 could."""
+    """Store a consumer's offset far beyond the end of the stream, as release 0.4 allowed."""
     name = run.random.choice(NAMES)
     if not run.stream.named(name):
         run.tell(f"{name} is stored at offset {FAR_OFFSET}")
@@ -350,7 +353,7 @@ def inherit_name(run):
 
 
 def list_findings(run):
-    """Check that the stream has a finding exactly if a named offset is far beyond its end."""
+    """Check that a finding is listed if, and only if, a stored offset is far beyond the end."""
     kinds = [row["kind"] for row in run.ctl("list_findings") if row["name"] == STREAM]
     is_far = any(position.next == FAR_OFFSET for position in run.stream.names.values())
     assert kinds == ["name_beyond_end"] * is_far, f"the findings are {kinds}"

@@ -143,10 +143,10 @@ class View:
                 self.find(queue, state, message).check(message, queue.rules)
 
     def check_blocked(self, queue):
-        """Check that blocked messages really wait for their groups, and are listed by group.
+        """Check that the node reports the right messages as blocked, and counts them by group.
 
-        A queue blocks messages only while it searches for one to deliver, so the set must be
-        complete only if a consumer has capacity.
+        A queue marks messages as blocked only while it searches for one to deliver, so the report
+        must be complete only if a consumer has capacity.
         """
         blocked, waiting = self.blocked(queue), queue.having(WAITING)
         assert len(blocked) == len(self.messages[queue.name, BLOCKED]), "a blocked one is not ready"

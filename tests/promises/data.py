@@ -93,7 +93,7 @@ def contents(running: Broker) -> dict[str, object]:
 
 
 def link_ids(channel: BlockingChannel, queue: str) -> list[str]:
-    """Consume all messages of a queue as a link does, and return their link ids."""
+    """Consume all messages of a queue as a shovel does, and return their `x-link-id` headers."""
     count = channel.queue_declare(queue, passive=True).method.message_count
     deliveries = channel.consume(queue, auto_ack=True, arguments={"x-link-ids": True})
     return [properties.headers["x-link-id"].hex() for _, properties, _ in islice(deliveries, count)]
@@ -116,7 +116,7 @@ def unpack(release: str, folder: Path) -> Path:
 
 
 def lost(was: object, now: object, path: str = "") -> Iterator[str]:
-    """Yield the values that are missing or changed. A table may have gained keys."""
+    """Describe each value in `was` that is missing or different in `now`. New keys are allowed."""
     if isinstance(was, dict) and isinstance(now, dict):
         for key, value in was.items():
             yield from lost(value, now.get(key, "nothing"), f"{path}/{key}")

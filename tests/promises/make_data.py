@@ -263,7 +263,10 @@ def fill_segments(channel: BlockingChannel) -> None:
 
 
 def fill_streams_and_links(running: Broker, channel: BlockingChannel) -> None:
-    """Add stream messages in the journal, a consumer's offset, and stored and remembered ids."""
+    """Add stream messages in the journal, a consumer's offset, and messages with link ids.
+
+    One link id belongs to a consumed message, and is only remembered for deduplication.
+    """
     for number in range(2):
         publish(channel, "events", f"in the journal {number}".encode())
     ask(running, "set_stream_offset", vhost="/", name="events", consumer_name="search", offset=7)

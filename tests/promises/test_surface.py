@@ -48,7 +48,7 @@ REWORDED = {
 
 
 def reworded(line: str) -> str:
-    """Return a released line in the current wording."""
+    """Return a line recorded for an earlier release, with the replacements in `REWORDED`."""
     for old, new in REWORDED.items():
         line = line.replace(old, new)
     return line
@@ -60,7 +60,7 @@ def offered() -> set[str]:
 
 
 def is_still_taken(line: str) -> bool:
-    """Return whether a setting still accepts the choices or limits that a released line lists."""
+    """Return whether a setting still accepts the values in a line from an earlier release."""
     found = re.fullmatch(r"config (\w+)\.(\w+) takes (one of )?(.*) is needed", line)
     if found is None:
         return False

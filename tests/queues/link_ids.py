@@ -1,4 +1,4 @@
-"""Clients that carry link ids from one queue to another, as a link does."""
+"""Test clients that act like a shovel: they move messages together with their link ids."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def declare(ch, *names, **arguments):
 
 
 def take(ch, name, count=1, *, ack=False):
-    """Receive messages as a link does, and close the channel."""
+    """Consume `count` messages with their link ids, and close the channel."""
     ch.consume(name, no_ack=ack, arguments=LINK_IDS)
     messages = [ch.expect_delivery() for _ in range(count)]
     ch.close()

@@ -106,7 +106,10 @@ class DeathHistoryModel:
         self.first = self.first or (reason, queue, exchange)
 
     def is_cycle(self, queue: str) -> bool:
-        """Return whether the message has died in `queue`, with no rejection then or since."""
+        """Return whether the message was dead-lettered from `queue`, and never rejected.
+
+        Rejections from before that dead-lettering do not count.
+        """
         for place, death in enumerate(self.deaths):
             if death["queue"] == queue:
                 newer = self.deaths[: place + 1]

@@ -355,7 +355,7 @@ def test_a_completed_sync_replaces_the_mirrors_ids_with_the_leaders(
 def test_a_second_sync_in_one_turn_discards_the_previous_leaders_ids(
     ch: Channel, node: MemoryNode
 ) -> None:
-    """The new leader may not have the messages with those ids."""
+    """The new leader may not have the messages that those deduplication ids belong to."""
     declare(ch)
     declare(ch, "copy")
     publish(ch, 1)

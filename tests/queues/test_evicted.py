@@ -29,7 +29,7 @@ def blocked_on_disk(size, count):
 
 
 def read(node, absent, entry, change=lambda data: data):
-    """Return the message of an entry or None, and the number of reads."""
+    """Read an entry's message from disk. Return the message or None, and the number of reads."""
     reads = 0
     while (message := absent.find(entry.line, entry.index)) is None:
         piece = absent.next_piece(entry.line, entry.index)

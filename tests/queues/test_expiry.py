@@ -88,7 +88,7 @@ def test_a_get_waits_until_all_expired_messages_are_dropped(node: MemoryNode, ch
 
 
 def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Channel) -> None:
-    """A queue without expired messages is not held up meanwhile."""
+    """Meanwhile, a queue without expired messages is not throttled."""
     turn = node.broker.turn
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     for queue in ("q", "alive"):
@@ -259,7 +259,7 @@ def test_expiry_stops_reading_at_the_first_unexpired_message() -> None:
 def test_a_get_triggers_expiry_of_the_messages_behind_the_head(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """It also sets the timer for the new head, because the queue may then stay idle."""
+    """The get also sets the expiry timer of the new head, because the queue may then stay idle."""
     ch.declare_queue("q")
     ch.fill("q", b"1", b"2")
     ch.publish(b"late", key="q", properties=Basic.Properties(expiration="0"))

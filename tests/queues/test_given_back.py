@@ -196,7 +196,8 @@ def test_an_ack_in_the_turn_of_a_page_out_is_not_counted_against_the_segment(
 ) -> None:
     """The ack record follows the segment record in the journal.
 
-    If it counted against the segment, the segment would be deleted one message too early.
+    If the ack lowered the segment's message count, the segment would be deleted while it still held
+    a message.
     """
     bodies, tags = fetch(ch)
     node.broker.memory.bytes_max = 0

@@ -538,7 +538,7 @@ def test_an_evicted_message_published_before_grouping_waits_for_its_retry():
 
 
 def test_a_refused_dead_letter_does_not_block_its_group(node, ch):
-    """Otherwise the blocked messages would fill the queue that the dead letter must enter."""
+    """The queue dead-letters to itself, so blocked messages would keep it full forever."""
     declare(ch, max_length=2, dead_letter_exchange="", dead_letter_routing_key="q")
     publish(ch, b"a0")
     tag = ch.must_get("q").tag

@@ -1,4 +1,4 @@
-"""Clients never see a link id. tests/semantics covers BCC."""
+"""Ordinary clients never see a link id header. tests/semantics covers the BCC header."""
 
 import pytest
 from pamqp.commands import Basic

@@ -19,7 +19,7 @@ TRANSIENT = Basic.Properties(delivery_mode=1)
 
 @pytest.mark.parametrize("failures", [0, 1, READ_ATTEMPTS_MAX])
 def test_segments_with_unknown_holes_survive_mirroring_and_handovers(failures):
-    """This also holds if reading the segments fails once, or every time."""
+    """This also holds if reading the segments fails, whether once or on every attempt."""
     cluster = MemoryCluster()
     small_memory(cluster)
     for name in "abc":
@@ -60,7 +60,10 @@ def test_segments_with_unknown_holes_survive_mirroring_and_handovers(failures):
 
 @needs_interpreted
 def test_a_segment_written_by_0_2_0_keeps_its_messages_through_failovers(monkeypatch):
-    """The leader reports the segment's holes to a mirror as acknowledged messages."""
+    """Release 0.2.0 did not record the indexes that are missing from a segment (its holes).
+
+    The leader reports those indexes to a mirror as acknowledged messages.
+    """
     cluster = MemoryCluster()
     ch = declared(cluster, "b")
     ch.fill("q", *[b"%d" % number for number in range(6)])

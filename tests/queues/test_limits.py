@@ -146,7 +146,7 @@ def full_queue_with_unacked() -> tuple[MemoryNode, Channel, list[int]]:
 
 
 def test_overflow_from_a_requeue_is_dropped_before_the_next_delivery() -> None:
-    """The requeued messages are evicted, so they must be read first."""
+    """The requeued messages were evicted from memory, so they must be read from disk first."""
     _, ch, tags = full_queue_with_unacked()
     ch.nack(tags[-1], multiple=True)
     for number in range(4, 8):
@@ -292,7 +292,7 @@ def test_expired_messages_behind_a_head_dropped_for_overflow_are_dead_lettered_a
 
 
 def test_a_commit_is_refused_unless_all_its_publishes_fit(node: MemoryNode, ch: Channel) -> None:
-    """A waiting consumer makes room for one of the messages."""
+    """The queue has room for two messages, and a waiting consumer takes a third."""
     ch.declare_queue("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
     ch.qos(1)
     ch.consume("q")

@@ -1,4 +1,7 @@
-"""A message that a link sends twice enters the destination once. The tests act as the link."""
+"""A message that a shovel or federation link sends twice enters the destination once.
+
+The tests play the part of the link.
+"""
 
 import pytest
 from pamqp.commands import Basic

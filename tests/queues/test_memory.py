@@ -191,7 +191,7 @@ def test_a_growing_backlog_is_written_to_segments_without_journaling(
 
 
 def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
-    """Written in pieces, the tail would keep growing meanwhile."""
+    """If the tail were written in pieces, new publishes would keep it growing meanwhile."""
     turn = Turn(make_memory())
     memory = turn.memory
     queue = filled(turn, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)

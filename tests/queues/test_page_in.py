@@ -219,7 +219,7 @@ def test_a_message_whose_page_out_failed_is_dead_lettered_from_memory(
 def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """The target queue is full and refuses all of them."""
+    """The target queue is full, and refuses all the dead letters."""
     node.is_unfinished = True
     full: FieldTable = {"x-max-length": 1, "x-overflow": "reject-publish"}
     ch.declare_queue("full", durable=True, arguments=full)

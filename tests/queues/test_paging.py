@@ -33,7 +33,7 @@ def test_commands_behind_a_get_wait_until_its_message_is_paged_in() -> None:
 
 
 def test_deferred_bytes_return_to_zero_after_a_pending_get_completes() -> None:
-    """Otherwise the broker stops reading from the connection after a few thousand commands."""
+    """A leak would make the broker stop reading the connection after a few thousand commands."""
     node = PagingNode()
     ch = node.channel()
     fill(ch, b"1", b"2")

@@ -1,6 +1,7 @@
-"""Nodes with a message memory limit of zero, against which tests/model runs its model.
+"""Checks the nodes with a message memory limit of zero that tests/model uses.
 
-Every tail is paged out to tiny segments and read back with the smallest possible reads.
+These nodes page out every message to tiny segments, and read it back with the smallest possible
+reads.
 """
 
 from __future__ import annotations

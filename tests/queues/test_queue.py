@@ -68,7 +68,7 @@ def test_a_publish_is_delivered_immediately_to_a_waiting_consumer(
 def test_a_queue_blocked_by_the_global_prefetch_is_not_starved(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """A publish to another queue arrives just when an ack frees the prefetch slot."""
+    """A publish to a second queue arrives in the same turn as the ack that frees the limit."""
     for name in ("a", "b"):
         ch.declare_queue(name)
     ch.qos(1, global_=True)

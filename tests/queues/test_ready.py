@@ -190,7 +190,7 @@ def test_a_requeued_entry_can_be_taken_by_index() -> None:
 
 
 def test_boundary_indexes_lists_requeued_entries_and_the_first_of_the_tail() -> None:
-    """A new segment must not span any of these indexes."""
+    """These entries stay in memory, so no new segment may span their indexes."""
     ready, queue = ReadyList(), make_queue()
     for index in range(4):
         ready.append(make_entry(queue, index))

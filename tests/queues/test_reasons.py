@@ -1,4 +1,4 @@
-"""The declaration of the ledger's reasons."""
+"""The declarations of the reasons by which a queue's ledger counts messages."""
 
 from amqbroker.queues import reasons
 

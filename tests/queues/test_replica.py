@@ -82,9 +82,10 @@ class Mirror:
         self.follow()
 
     def lead(self, held: list[int], done: int = 0) -> list[int]:
-        """Promote the replica while clients hold the indexes `held`, and return those found.
+        """Promote the replica while clients hold the messages with the indexes `held`.
 
-        The clients acknowledge the first `done` messages and requeue the others.
+        The clients acknowledge the first `done` of them, and requeue the others. Return the held
+        indexes that the replica had.
         """
         found = self.copy.promote(1, held)
         open_ledger(self.line.queue, held_count(self.line.queue) + len(found))
@@ -97,7 +98,10 @@ class Mirror:
         return sorted(found)
 
     def messages(self) -> list[tuple[bytes, int]]:
-        """Drain the queue, and assert that all but the new messages are marked redelivered."""
+        """Drain the queue, and return each body with its delivery count.
+
+        Assert that all messages are marked redelivered, except those whose body starts with "new".
+        """
         ch = self.node.channel()
         got = []
         while (message := ch.get("q", no_ack=True)) is not None:

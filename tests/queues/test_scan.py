@@ -1,5 +1,7 @@
-"""A move that runs alongside consumers takes the selected messages from every waiting state, and
-leaves the others unchanged.
+"""Moving messages out of a queue that is in use.
+
+A move takes the selected messages, whether ready, blocked or delayed, and leaves the others
+unchanged.
 """
 
 import random

@@ -31,7 +31,8 @@ SAME, GONE = "same", "gone"
 class Scene:
     """A queue with one message in the given state.
 
-    A blocked message waits behind an unacked one, which `others` counts.
+    For the blocked state, the queue also has an unacked message of the same group. `others` is the
+    number of such extra messages.
     """
 
     def __init__(self, node, state, **arguments):

@@ -65,7 +65,7 @@ def nested(depth: int) -> str:
 
 
 def setting(name: str, value: str) -> str:
-    """Return the fields of an `add_vhost` request with this extra argument."""
+    """Return the JSON fields of an `add_vhost` request that has the extra argument `name`."""
     return f'"command": "add_vhost", "arguments": {{"name": "v", "{name}": "{value}"}}'
 
 

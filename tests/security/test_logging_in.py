@@ -192,7 +192,10 @@ def test_hashing_cost_does_not_reveal_whether_a_user_exists(
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "127.0.0.1"])
 def test_login_flood_does_not_starve_other_addresses(node: MemoryNode, host: str) -> None:
-    """Open connections are served at once, and another address waits for only one check."""
+    """Open connections are served at once.
+
+    A login from another address waits for only one password check.
+    """
     ch = node.channel()
     ch.declare_queue("q")
     other = Peer(node.transport("192.0.2.2"))

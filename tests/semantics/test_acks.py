@@ -429,7 +429,7 @@ def test_fact_184_longest_paused_consumer_resumes_first(bench: Bench) -> None:
 
 @fact(184)
 def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None:
-    """The consumer that was served before the limit was set comes last afterwards."""
+    """The consumer that got the last message before the limit was set gets its next one last."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -446,7 +446,7 @@ def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None
 
 @fact(184, 187)
 def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None:
-    """Meanwhile, the other consumers use the channel's remaining credit."""
+    """While it is at its own limit, the other consumers use the rest of the channel's limit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

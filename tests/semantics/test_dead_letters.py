@@ -34,7 +34,10 @@ def _death(message: Message) -> FieldTable:
 
 
 def _pair(bench: Bench, **arguments: FieldValue) -> tuple[Channel, str, str]:
-    """Declare a queue and its dead-letter queue. `max_length` stands for `x-max-length`."""
+    """Declare a queue and its dead-letter queue, and return a channel and both names.
+
+    Keyword arguments become queue arguments: for example, `max_length` sets `x-max-length`.
+    """
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -252,7 +255,10 @@ def test_fact_212_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
 @fact(212)
 @pytest.mark.parametrize("reason", ["maxlen", "at-most-once"])
 def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: str) -> None:
-    """Overflow is always at most once, or the length limit would bound nothing."""
+    """Messages dropped by a length limit never wait for a full target queue.
+
+    If they did, their source queue would grow beyond its limit.
+    """
     if reason == "maxlen":
         ch, queue, dead = _full(bench, max_length=1)
         ch.fill(queue, b"1")
@@ -458,9 +464,10 @@ def test_fact_215_time_is_that_of_the_first_death(memory_bench: Bench) -> None:
 
 
 def _died_twice(bench: Bench, exchange: str) -> tuple[str, str, FieldTable]:
-    """Dead-letter a message twice, and return both queues and its headers.
+    """Dead-letter a message twice, and return the names of both source queues and its headers.
 
-    It is first rejected, then routed through `exchange`, and then exceeds a delivery limit.
+    The message is rejected in the first queue, is routed through `exchange` to the second, and
+    exceeds the delivery limit there.
     """
     ch, second, dead = _pair(bench, queue_type="quorum", delivery_limit=0)
     first = bench.name("first")

@@ -21,7 +21,10 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
 def _limited(bench: Bench, **arguments: int | str) -> tuple[Channel, str]:
-    """Declare a queue with arguments. `max_length` stands for `x-max-length`."""
+    """Declare a queue, and return a channel and the queue's name.
+
+    Keyword arguments become queue arguments: for example, `max_length` sets `x-max-length`.
+    """
     ch = bench.channel()
     queue = bench.name()
     table: FieldTable = {"x-" + name.replace("_", "-"): each for name, each in arguments.items()}
@@ -108,7 +111,10 @@ def test_fact_201_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench
 
 @fact(201)
 def test_fact_201_requeue_drops_at_most_the_number_requeued(bench: Bench) -> None:
-    """Earlier publishes of the same read go to consumers before the limit is applied."""
+    """An ack, three publishes and a nack arrive in one read.
+
+    The consumer gets the messages that the ack makes room for before the length limit is applied.
+    """
     dead = bench.name()
     ch, queue = _limited(bench, max_length=5, dead_letter_exchange="", dead_letter_routing_key=dead)
     ch.declare_queue(dead)

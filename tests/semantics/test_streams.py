@@ -38,7 +38,7 @@ class Reader:
         self.tag = ch.consume(queue, arguments=arguments, **options)
 
     def receive(self, count):
-        """Assert that exactly `count` messages have arrived in all, and return them."""
+        """Assert that exactly `count` messages have arrived in total, and return them."""
         while len(self.messages) < count:
             self.messages.append(self.ch.expect_delivery())
         self.ch.expect_nothing()
@@ -74,7 +74,10 @@ class Stream:
         return self.ch.call(self.declaration(arguments), Queue.DeclareOk)
 
     def publish(self, count=1, size=0, ch=None, **properties):
-        """Publish the next numbers, starting at 0. Without `ch`, wait for each confirm."""
+        """Publish `count` messages, continuing the stream's numbering from 0.
+
+        Unless a channel `ch` is given, wait for each confirm.
+        """
         for _ in range(count):
             body = str(self._count).ljust(size).encode()
             self._count += 1

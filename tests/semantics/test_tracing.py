@@ -13,7 +13,11 @@ TRACE = "amq.rabbitmq.trace"
 
 
 def _traced(bench: Bench) -> tuple[Channel, Channel]:
-    """Enable tracing. Return a channel to trace, and one whose queue `traces` gets the copies."""
+    """Enable tracing, and return two channels.
+
+    The first is for the traced traffic, and the second has declared the queue `traces`, which gets
+    the trace copies.
+    """
     watcher = bench.channel()
     watcher.declare_queue("traces")
     watcher.bind("traces", TRACE, "#")

@@ -1,4 +1,7 @@
-"""Only complete bursts from the sole active client may be journaled on the event loop."""
+"""The detection of input bursts, whose journal batches may be written on the event loop.
+
+That is allowed only when a burst has ended and comes from the only active client.
+"""
 
 import pytest
 

@@ -163,7 +163,7 @@ LIMITED = {
 def test_throttled_publishes_are_enqueued_after_their_socket_closes(
     tmp_path: Path, end: str, buffer_bytes: int
 ) -> None:
-    """Without a buffer, the publishes are still in the socket when sending a confirm fails."""
+    """With a publish buffer of size 0, the publishes are still in the socket when it fails."""
     limits = {"publish_buffer_bytes_max": buffer_bytes}
     with broker_process(tmp_path, limits=limits, **LIMITED) as process:
         ch, watcher = process.channel(), process.channel()

@@ -128,7 +128,7 @@ def test_a_lingering_socket_is_closed_after_a_timeout(
 
 
 class EndedConnection:
-    """The part of a connection that a lingering socket reports to."""
+    """A stand-in for a connection, which records when its lingering socket is closed."""
 
     def __init__(self) -> None:
         self.is_lost = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Links connect over real sockets, with TLS, and only to the addresses that they may use."""
+"""Shovels connect over real sockets, with TLS, and only to the addresses that they may use."""
 
 import socket
 

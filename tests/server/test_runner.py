@@ -84,7 +84,7 @@ def test_a_batch_that_completes_after_the_runner_aborts_is_ignored() -> None:
 def test_a_burst_into_a_growing_backlog_briefly_postpones_the_batch(
     has_backlog: bool, bursts: int, turns: int
 ) -> None:
-    """The batch starts once the input pauses, or has reached the size of one socket read."""
+    """The journal batch starts once the input pauses, or reaches the size of one socket read."""
     node = MemoryNode()
     node.is_unfinished = True
     client = node.core_client(node.connect())
@@ -178,7 +178,7 @@ def peers(amqp_broker: Broker) -> Iterator[Peers]:
 def test_a_turn_scheduled_from_a_threads_context_can_start_tasks(
     peers: Peers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where sniffio is installed, anyio marks the contexts of its threads."""
+    """In its worker threads, anyio clears the context variable by which sniffio finds the loop."""
     received = runner.Runner.on_data_received
 
     def received_in_a_thread(self: runner.Runner, connection_id: int, data: bytes) -> None:

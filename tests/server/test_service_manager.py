@@ -31,7 +31,7 @@ def test_a_missing_notify_socket_logs_a_warning(tmp_path, monkeypatch, caplog):
 
 
 def test_signals_have_handlers_before_the_event_loop_runs(tmp_path):
-    """Without a handler, process 1 would never get the SIGTERM."""
+    """A container's process 1 ignores SIGTERM unless it has installed a handler."""
     config = tmp_path / "config"
     os.mkfifo(config)
     command = [sys.executable, "-m", "amqbroker", "--config", config, "--data-dir", tmp_path]

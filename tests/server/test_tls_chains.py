@@ -28,7 +28,7 @@ def server_context(authorities, limit, trusted=1):
 
 
 def handshake(server_side, client_side, session=None):
-    """Return whether the server accepts the client, and the client's end of the connection."""
+    """Run a TLS handshake in memory. Return whether the server accepts, and the client's end."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = client_side.wrap_bio(down, up, server_hostname="localhost", session=session)
     server = server_side.wrap_bio(up, down, server_side=True)

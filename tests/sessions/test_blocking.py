@@ -24,7 +24,7 @@ def confirming(node: MemoryNode) -> Channel:
 
 
 def test_a_client_that_gets_prompt_replies_is_not_sent_connection_blocked(node: MemoryNode) -> None:
-    """The client is waiting at every check, but each time for a different reply."""
+    """During an alarm, each periodic check finds the client waiting, but for a new reply."""
     ch = confirming(node)
     node.measured(disk_is_low=True)
     for number in range(20):
@@ -86,7 +86,7 @@ def test_a_client_confirmed_as_the_alarm_clears_is_unblocked_promptly(node: Memo
     ch.peer.expect(Connection.Unblocked)
 
 
-def test_a_momentary_alarm_leaves_no_connection_blocked(node: MemoryNode) -> None:
+def test_a_connection_blocked_by_a_momentary_alarm_is_unblocked_again(node: MemoryNode) -> None:
     """The alarm is set and cleared within one turn, with a publish in between."""
     ch = confirming(node)
     node.node.limit_disk(100)
@@ -103,7 +103,10 @@ def test_a_momentary_alarm_leaves_no_connection_blocked(node: MemoryNode) -> Non
 
 
 def test_flapping_alarms_do_not_shorten_the_check_interval(node: MemoryNode) -> None:
-    """An early check would send connection.blocked to a client whose reply is on time."""
+    """The broker checks for waiting clients periodically during an alarm.
+
+    An early check would send connection.blocked to a client whose reply is on time.
+    """
     ch = confirming(node)
     node.disk_is_slow = True
     ch.publish(key="q", properties=PERSISTENT)

@@ -187,7 +187,7 @@ def high_and_low(node: MemoryNode, limit: int) -> tuple[Channel, Channel]:
 def test_a_message_requeued_by_a_blocked_channel_goes_to_another_consumer(
     node: MemoryNode, how: str
 ) -> None:
-    """The channel's credit is restored only after the redelivery, whatever its priority."""
+    """The requeuing consumer has the higher priority, but regains its credit too late."""
     ch, other = high_and_low(node, 1)
     ch.publish(b"1", key="q")
     ch.publish(b"2", key="q")
@@ -207,7 +207,7 @@ def test_a_message_requeued_by_a_blocked_channel_goes_to_another_consumer(
 def test_a_nacked_message_returns_to_the_high_priority_consumer_if_its_channel_never_blocked(
     node: MemoryNode,
 ) -> None:
-    """The queue had no further message, so it never found the channel at its limit."""
+    """The queue had no second message, so it never noticed that the channel was at its limit."""
     ch, _ = high_and_low(node, 1)
     ch.publish(b"1", key="q")
     ch.nack(ch.expect_delivery(b"1", tag="high").tag)
@@ -287,7 +287,7 @@ def test_a_cancelled_consumer_does_not_get_its_own_consumer_deleted_event(
 def test_a_trace_copy_on_the_same_channel_gets_a_later_delivery_tag(
     node: MemoryNode, how: str
 ) -> None:
-    """The delivery is registered as unacked before its trace copy triggers another delivery."""
+    """The original delivery is registered as unacked before its trace copy is delivered."""
     ch, other = node.channel(), node.channel()
     ch.declare_queue("copies", arguments=FULL)
     ch.bind("copies", "amq.rabbitmq.trace", "deliver.#")

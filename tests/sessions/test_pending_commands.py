@@ -100,7 +100,7 @@ def test_queues_beyond_a_turns_work_budget_are_served_in_later_turns(
 def test_a_connection_with_pending_commands_does_not_time_out(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Its socket may be full, so that its heartbeats cannot arrive."""
+    """The broker is not reading the socket meanwhile, so the client's heartbeats may not arrive."""
     _fanout(node, ch)
     publisher = node.connect(heartbeat=1).open_channel()
     node.paused = True

@@ -22,7 +22,10 @@ HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
 
 @pytest.fixture(params=[NodeBroker, MemoryCluster])
 def bench(request):
-    """In the cluster, the queues are led by a node other than the client's."""
+    """A bench with the queues "in" (two messages) and "out", on one node or in a cluster.
+
+    In the cluster, the queues are led by a node other than the client's.
+    """
     bench = Bench(request.param())
     ch = bench.channel()
     ch.declare_queue("out", durable=True)
@@ -372,7 +375,7 @@ def test_consumer_timeouts_have_a_grace_period_after_throttling_ends(bench):
 
 
 def reset(bench, ch, data):
-    """Lose a client's socket while `data` is still in it. Run no turn."""
+    """Report a client's socket as lost, with `data` still unread in it. Do not run a turn."""
     transport = ch.peer.transport
     transport.closed = True
     del bench.node._connections[transport._id]
@@ -418,7 +421,7 @@ def test_input_left_in_a_socket_is_executed_in_order(bench):
 
 
 def test_an_ack_at_the_end_of_a_lost_sockets_input_is_honoured(bench):
-    """The other delivery is requeued without waiting for the throttled publishes."""
+    """The client's other delivery is requeued without waiting for its throttled publishes."""
     ch = bench.channel()
     first, _ = ch.must_get("in"), ch.must_get("in")
     limit(bench, 1)

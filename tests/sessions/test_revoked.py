@@ -1,4 +1,7 @@
-"""A revoked delivery cannot be claimed or committed later. Node `a` is the initial leader."""
+"""Once the broker has taken a delivery back, its client can no longer settle or commit it.
+
+In these tests, node `a` is the queue's initial leader.
+"""
 
 import pytest
 from pamqp.commands import Basic, Tx
@@ -59,7 +62,10 @@ def resume(cluster):
 
 
 def assert_stalled_commit_fails(cluster, node, commits_in_stall):
-    """Stall `node` while a client on `c` commits the same message; only that commit may succeed."""
+    """Assert that a commit through the stalled `node` fails if its delivery was reassigned.
+
+    During the stall, a client on `c` gets the same message and commits successfully.
+    """
     late, late_tag = take(cluster, node, in_transaction=True)
     stall(cluster, node)
     holder, tag = take(cluster, "c", in_transaction=True)

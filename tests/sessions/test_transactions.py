@@ -21,7 +21,7 @@ def _commit(channel: Channel) -> None:
 
 
 def test_an_empty_commit_completes_immediately(node: MemoryNode, ch: Channel) -> None:
-    """Later commands that wait for the journal are not mistaken for a pending commit."""
+    """Later commands that wait for the journal must not be mistaken for a pending commit."""
     _select(ch)
     _commit(ch)
     node.disk_is_slow = True
@@ -231,7 +231,7 @@ def test_a_very_large_commit_logs_that_it_is_not_atomic(
 def test_a_commit_to_a_full_queue_succeeds_if_a_consumer_can_make_room(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """The first message is still queued, because deliveries to its own publisher are deferred."""
+    """The queue is full at the commit because deliveries to a publishing connection wait."""
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     ch.consume("q", no_ack=True)
     other = ch.peer.open_channel()

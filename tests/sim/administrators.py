@@ -32,7 +32,7 @@ def turn():
 
 
 class Hand:
-    """The server interface that commands need, for one incarnation of a node."""
+    """A stand-in for the server, which runs control commands on a node until the node stops."""
 
     is_stopping = False
 
@@ -221,9 +221,10 @@ class Client:
 
 
 class Administrators(Part):
-    """Unreplicated queues: `of` for clients, and `in` and `out` as source and target of moves.
+    """The administrators, clients and queues of a run.
 
-    One of the clients' queues is replicated.
+    Each node has three unreplicated queues: `of-NODE` for clients, and `in-NODE` and `out-NODE` as
+    the source and target of moves. Clients also use the replicated queue `of-all`.
     """
 
     def __init__(self, run):

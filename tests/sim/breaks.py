@@ -28,7 +28,7 @@ from tests.sim.streams import breaks as stream_breaks
 
 
 def _counts_late(module):
-    """A proposed node counts as in sync only once the proposal is recorded."""
+    """A leader waits for a mirror that it proposed as in sync only once that is recorded."""
 
     class Late(in_sync.InSyncSet):
         def all_nodes(self):
@@ -176,7 +176,7 @@ def _disk_by_name(patch):
 
 
 def _take_gaps(patch):
-    """A leader accepts a forwarded publish although it has missed earlier ones."""
+    """A leader accepts a forwarded publish although it has missed earlier ones from that node."""
     take = forwarding.Forwarding.on_publish
 
     def take_any(self, node, body):
@@ -226,7 +226,7 @@ def _terms_again(patch):
 
 
 def _any_answer(patch):
-    """An ack from any controller completes a queue deletion request."""
+    """A queue deletion request counts as done on an ack from a controller that never got it."""
 
     def look(self, controller, own_position):
         while (
@@ -256,7 +256,7 @@ def _settle_early(patch):
 
 
 def _push_out_early(patch):
-    """An overflow drop is journaled even if a full disk refuses the message that caused it."""
+    """A message dropped by overflow is erased even if a full disk refuses the newer message."""
     patch(
         limits, "_discard_displaced", lambda queue, dropped, reason: queue.discard(dropped, reason)
     )
@@ -278,7 +278,7 @@ def _promise_uncommitted(patch):
 
 
 def _lose_a_turn(patch):
-    """A leader stops waiting for this turn's messages when it loses a mirror."""
+    """A leader that loses a mirror stops waiting for it to store the current turn's messages."""
     lost = leader.QueueLeader.remove_mirror
 
     def forget(self, node):
@@ -319,7 +319,7 @@ def _expire_anywhere(patch):
 
 
 def _hand_over_early(patch):
-    """A leader hands over before its successor knows which messages are settled."""
+    """A leader hands a queue over before its successor knows which messages are settled."""
     patch(leader.QueueLeader, "flush_for_handover", lambda self: None)
 
 
@@ -343,12 +343,12 @@ def _lead_without_ids(patch):
 
 
 def _two_of_a_key(patch):
-    """A new leader ignores the groups of the messages that clients hold."""
+    """A new leader does not block the groups of the messages that clients still hold."""
     patch(groups.MessageGroups, "assign_slot", lambda self, entry, key: None)
 
 
 def _omit_unsettled(patch):
-    """A leader omits a whole run of messages, although only some of them are settled."""
+    """A leader omits consecutive messages from replication, although only some are settled."""
 
     def omit_all(self, settled):
         self.messages = [None] * len(self.messages)

@@ -26,7 +26,7 @@ class Firewalls(Part):
         cluster.refuses = not cluster.refuses
 
     def separate_two_nodes(self, cluster, node):
-        """Cut two members apart, and check that a publish through a third is confirmed."""
+        """Cut the connection between two members, and check that a third can still publish."""
         # The check needs three members, and one may leave while the cluster heals.
         if cluster.register is None or len(cluster.register.members) < 3:
             return

@@ -93,7 +93,7 @@ class FrozenProcesses(Part):
         return {self.freeze: 2}
 
     def freeze(self, cluster, node):
-        """Heal the cluster, and freeze a node while only fresh client requests are in flight."""
+        """Heal the cluster, and then freeze a node while its clients send requests."""
         for each in cluster.nodes.values():
             each.disk_is_full = False
         cluster.heal()

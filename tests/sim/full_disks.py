@@ -153,7 +153,7 @@ class Run:
             self.full_since = self.cluster.now
 
     def play(self):
-        """Run all steps with at most one full disk, so that two of three nodes can continue."""
+        """Play all steps. At most one disk is full at a time, so that two nodes can continue."""
         for _ in range(STEPS):
             chance = self.random.random()
             if chance < 0.15:
@@ -172,5 +172,8 @@ class Run:
 
 
 def play(seed):
-    """Play a whole run. Raise AssertionError if a client waits unnotified or forever."""
+    """Play a whole run.
+
+    Raise AssertionError if a waiting client is never answered, or never gets connection.blocked.
+    """
     Run(seed).play()

@@ -19,7 +19,7 @@ class LocalClient(messages.Client):
 
 
 class Run(messages.Run):
-    """A run with quick clients and short steps."""
+    """A run with short time steps, whose clients connect to the leader and consume quickly."""
 
     queue_type = "classic"
 

@@ -127,7 +127,7 @@ class SlowCluster(MemoryCluster):
         return any(node.node.broker.cluster.slow_disks.timer.speed == SLOW for node in self.up())
 
     def deliver(self, wire):
-        """Deliver the next packet on this wire, and return whether there was one."""
+        """Deliver the next packet of a (sender, receiver) pair. Return False if there is none."""
         sender, receiver = wire
         if not self.wires[wire] or receiver in self.hung:
             self.wires.pop(wire, None) if not self.wires[wire] else None
@@ -409,7 +409,10 @@ class Run:
             self.seen.add(body)
 
     def fail(self):
-        """Maybe inject or heal a fault. After a disk replacement, first let the cluster notice."""
+        """Maybe inject or heal a fault.
+
+        Do neither while a replaced disk is still listed as in sync.
+        """
         if self.replaced:
             found = self.in_sync()
             if not found or any(self.replaced in names for names in found):
@@ -454,7 +457,7 @@ class Run:
         cluster.stall_link()
 
     def change_pace(self, cluster, node):
-        """Pause or resume publishing. During a pause, nothing waits for mirrors."""
+        """Pause or resume publishing. During a pause, no confirm is waiting for a mirror."""
         self.eagerness = 0.25 - self.eagerness
 
     def drain(self, cluster, node):

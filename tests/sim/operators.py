@@ -180,7 +180,7 @@ class Operators(Part):
             owner.forget()
 
     def plan_take_over(self, cluster, node):
-        """Stop all other nodes, so that this one must take over with possibly stale data."""
+        """Stop all other nodes, so that `node` must take over alone, possibly with stale data."""
         if node in cluster.gone or self.alone or cluster.register is None:
             return
         for each in cluster.nodes.values():
@@ -233,7 +233,7 @@ class Operators(Part):
             self.renew()
 
     def let_lead(self):
-        """Force leaders for the queues whose in-sync replicas had no backup."""
+        """Force a leader for each queue whose in-sync replicas were all lost without a backup."""
         for node in self.cluster.up():
             if node.node.cluster.nodes.is_controller:
                 placements = node.node.broker.cluster.placements
@@ -273,7 +273,7 @@ class Operators(Part):
             self.taken = True
 
     def renew(self):
-        """Start all nodes, and restore the register on the one with the newest definitions."""
+        """Start all nodes, and restore the register from the node with the newest definitions."""
         cluster = self.cluster
         nodes = [each for each in cluster.nodes.values() if each not in cluster.gone]
         for each in nodes:

@@ -27,7 +27,7 @@ def publish(ch, *messages):
 
 
 def a_new_leader_starts_between_two_publishes(_seed=0):
-    """`c` learns that it leads only after it has skipped the first of two publishes."""
+    """Node `c` learns that it is the new leader after it has ignored the first of two publishes."""
     cluster = mirrored("bc")
     ch = channel(cluster, "d")
     ch.confirm()
@@ -68,7 +68,7 @@ def a_deposed_leader_keeps_replicating(_seed=0):
 
 
 def a_leader_dies_before_it_learns_the_in_sync_set(_seed=0):
-    """The controller records that `c` is in sync, as `b` proposed.
+    """The controller records that mirror `c` is in sync, as the leader `b` proposed.
 
     Before `b` learns of that, it accepts one more message and dies.
     """
@@ -132,7 +132,7 @@ def the_controller_dies_while_a_node_returns(_seed=0):
 
 
 def an_old_leader_returns_to_a_node_that_took_over(_seed=0):
-    """A forced takeover on `c` abandons a message, and then `b` returns with that message."""
+    """Node `c` is forced to take over without a message that only `b` has, and then `b` returns."""
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all", "min-in-sync": 1})
     ch = channel(cluster, "b")
@@ -208,7 +208,10 @@ def a_queue_is_deleted_during_a_leader_change(_seed=0):
 
 
 def a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight(_seed=0):
-    """`c` gets a publish from a catch-up that never ends, and then its node resends it."""
+    """Mirror `c` gets a message in a catch-up that the leader's death interrupts.
+
+    The publisher's node then resends the message.
+    """
     cluster = mirrored("bc")
     ch = channel(cluster, "a")
     cluster.late = {("b", "c")}

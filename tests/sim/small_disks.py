@@ -1,7 +1,7 @@
 """Nearly full disks accept only small writes for a while, as clients work and nodes die.
 
-Writes that free space must proceed at once, but no data may be deleted before its replacement is on
-disk.
+Writes that free space must proceed at once. A message that is moved or displaced must stay on disk
+until the message that replaces it is durable.
 """
 
 from pamqp.commands import Basic, Confirm
@@ -57,7 +57,7 @@ class SmallDisks(Transactions):
         return [*super().clients(), *self.publishers, self]
 
     def step(self):
-        """Do nothing: the part is a client only to learn when the run ends."""
+        """Do nothing: this object is listed as a client only so that its `close` is called."""
 
     def close(self):
         for node in self.cluster.nodes.values():

@@ -1,4 +1,4 @@
-"""Links between two clusters keep their guarantees while nodes, wires and destinations fail."""
+"""Links between two clusters keep their guarantees while nodes, networks and destinations fail."""
 
 import pytest
 

@@ -12,5 +12,5 @@ def test_a_transaction_never_loses_both_the_acked_message_and_the_published_one(
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_no_data_is_deleted_before_a_nearly_full_disk_stores_its_replacement(seed):
+def test_a_moved_message_stays_on_a_nearly_full_disk_until_its_new_copy_is_durable(seed):
     mixed.play("small-disks", seed)

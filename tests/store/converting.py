@@ -9,7 +9,7 @@ from tests.support.store.journal import SEED
 
 
 def converted(source: FakeDisk, old: Keyring | None, new: Keyring | None) -> FakeDisk:
-    """Convert a disk, and cut the copy's power as soon as it is complete."""
+    """Convert a disk into a new one, simulate a power failure on the new disk, and return it."""
     before = contents(source)
     target = FakeDisk()
     conversion = Conversion(source, old, new, SEED)

@@ -42,7 +42,10 @@ class Run:
             self.disk.keys.rotate()
 
     def step(self, store: SegmentStore, waiting: list[Entry], name: bytes) -> list[Entry]:
-        """Commit a definition, a fanout, a message that is settled at once, and some acks."""
+        """Commit one batch of changes, and return the entries that are still unsettled.
+
+        The batch has a definition, new messages, a message that is settled at once, and some acks.
+        """
         store.journal.define(b"last", name)
         self.definitions.append({b"last": name})
         body = b"body " + name + bytes(40)

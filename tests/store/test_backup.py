@@ -248,7 +248,7 @@ def test_an_invalid_backup_destination_is_refused(folder: Folder) -> None:
 def test_files_deleted_during_a_backup_are_still_in_the_backup(
     folder: Folder, tmp_path: Path
 ) -> None:
-    """The data directory deletes its files only once the copy is complete."""
+    """The node postpones deleting its files until the backup is complete."""
     names = sorted(os.listdir(folder.path / "queues"))
 
     async def run() -> None:

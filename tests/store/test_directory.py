@@ -552,7 +552,7 @@ def test_a_damaged_journal_file_is_renamed_instead_of_deleted(holds: bool) -> No
 
 
 def test_a_batch_that_a_snapshot_covers_is_not_rolled_back(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After the snapshot is written, renaming an obsolete damaged file fails for lack of space."""
+    """The disk fills up after the snapshot is written, when an obsolete damaged file is renamed."""
     disk = FakeDisk()
     damage_first_file(disk)
     recovered, journal, files = open_directory(disk, SEED, 40)

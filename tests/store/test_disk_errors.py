@@ -57,7 +57,7 @@ class FailingSystemCalls:
         patch.setattr(Path, "read_bytes", self.failing(Path.read_bytes))
 
     def failing(self, call: Callable[..., Any]) -> Callable[..., Any]:
-        """Wrap a call so that it fails when its turn comes."""
+        """Wrap a system call so that it is counted, and fails if it is one of the chosen calls."""
 
         def wrapped(*arguments: Any, **options: Any) -> Any:
             self._calls += 1

@@ -165,7 +165,7 @@ def test_range_records_match_the_documented_layout(kind: str, number: int, pair:
 
 
 def offsets(text: str, begin: str) -> list[int]:
-    """Return the offsets above the diagram whose first field starts with `begin`."""
+    """Return the byte offsets printed above the diagram whose first field starts with `begin`."""
     found = re.search(rf"^ (0 [ \d]+)\n \+[-+]+\n \| {begin}", text, re.M)
     assert found is not None, begin
     return [int(offset) for offset in found[1].split()]

@@ -152,7 +152,7 @@ def test_a_refused_space_freeing_batch_waits_for_the_next_retry() -> None:
 
 @pytest.mark.parametrize("is_settled", [False, True])
 def test_segments_are_deleted_while_a_new_journal_file_does_not_fit(is_settled: bool) -> None:
-    """Deletion needs no space. The previous journal file stays, even without live entries."""
+    """Deleting a segment needs no space. The previous journal file is kept, even if it is empty."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=420 if is_settled else 300)
     log = store.logs[1]

@@ -1,4 +1,4 @@
-"""A conversion in place survives a power cut at every call, and a disk of any size."""
+"""Converting a data directory in place survives a power cut at any call, and a full disk."""
 
 from __future__ import annotations
 

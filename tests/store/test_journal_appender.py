@@ -70,7 +70,7 @@ def cut_power_in_a_sync(store: Store, kept: int) -> None:
 
 
 def test_a_journal_file_is_only_appended_to_once_its_padding_is_truncated() -> None:
-    """A backup relies on the existing bytes not changing."""
+    """A backup relies on the journal file's existing bytes not changing while it copies them."""
     disk = FakeDisk()
     store, sent = store_with_padding(disk)
     store.files.truncate_padding()

@@ -1,4 +1,4 @@
-"""A pinned disk defers deletions during a hold and runs them in order afterwards."""
+"""While files are pinned for a backup, deletions are deferred, and afterwards run in order."""
 
 from __future__ import annotations
 

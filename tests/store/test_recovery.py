@@ -135,7 +135,10 @@ def test_trailing_zeros_are_treated_as_a_torn_tail() -> None:
 
 
 def build_folder() -> FakeDisk:
-    """Return a disk with a snapshot of a deleted file, and two journal files of several blocks."""
+    """Return a disk with two journal files of several blocks each.
+
+    An older journal file has been deleted, and its definitions are in a snapshot.
+    """
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=400)
     store.journal.define(b"queue", b"durable")
@@ -245,7 +248,7 @@ def test_a_missing_journal_file_is_reported() -> None:
 
 
 def covered_folder() -> FakeDisk:
-    """Return a disk with messages in files 2 to 4, and a snapshot that covers them all."""
+    """Return a disk with messages in journal files 2 to 4, and a snapshot that covers them all."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=40)
     (first,) = store.publish(b"a", 1)

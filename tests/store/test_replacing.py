@@ -16,14 +16,17 @@ from tests.support.store.segments import SegmentStore
 
 
 def replace(store: Store, *entries: Entry) -> None:
-    """Settle entries as superseded by the pending messages."""
+    """Settle `entries` as superseded by the messages appended since the last commit.
+
+    The entries stay on disk until those messages are durable.
+    """
     store.journal.begin_replacing()
     store.settle(*entries)
     store.journal.end_replacing()
 
 
 def relieve(store: Store) -> None:
-    """Write the batch that frees disk space."""
+    """Write a relief batch: one that contains only the records that free disk space."""
     store.journal.due(100.0)
     assert store.journal.due(200.0)
     batch = take(store.journal)
@@ -77,7 +80,7 @@ def test_a_space_freeing_batch_does_not_settle_a_superseded_entry() -> None:
 
 
 def test_a_small_superseded_entry_does_not_block_file_deletion() -> None:
-    """The entry is rewritten to a newer journal file."""
+    """The superseded entry is copied to a newer journal file, so the old file can be deleted."""
     disk = FakeDisk()
     store = Store(disk, file_bytes_max=1000)
     (old,) = store.publish(b"old", 1)

@@ -1,4 +1,4 @@
-"""The last reserve lets consumers free disk space even if another program takes all free space."""
+"""Reserve files let consumers free disk space even if another program takes all free space."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Evicting messages again, whether or not they already have a copy in a segment."""
+"""Evicting messages from memory, whether or not they already have a copy in a segment."""
 
 from __future__ import annotations
 
@@ -248,7 +248,7 @@ def test_reading_one_evicted_message_seeks_close_to_its_offset() -> None:
 
 
 def test_settling_the_index_gaps_in_a_segment_loses_no_message() -> None:
-    """A leader does this when it compares a mirror's messages with its own."""
+    """A leader settles such gaps when it compares a mirror's messages with its own."""
     store = SegmentStore(FakeDisk())
     entries = store.put(*range(7))
     for entry in (*entries[1:3], entries[5]):

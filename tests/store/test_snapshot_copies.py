@@ -1,4 +1,4 @@
-"""The second copy of the snapshot, which lets a single broker survive the loss of one."""
+"""The snapshot is stored twice, so that a standalone broker survives the loss of one copy."""
 
 import pytest
 

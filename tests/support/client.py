@@ -184,7 +184,10 @@ class Client:
         return self.call(declare, commands.Queue.DeclareOk).message_count
 
     def find_queue(self, name: str) -> int:
-        """Like `queue_depth`, but return -1 for a missing queue, and reopen in confirm mode."""
+        """Like `queue_depth`, but return -1 if the queue is missing.
+
+        The broker closes the channel in that case, so it is reopened in confirm mode.
+        """
         try:
             return self.queue_depth(name)
         except ClientError as error:

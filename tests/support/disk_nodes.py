@@ -96,7 +96,7 @@ class PowerCutNode(MemoryNode):
 
 
 class SmallDiskNode(MemoryNode):
-    """A node on a fake disk."""
+    """A node on a fake disk whose free space a test can limit."""
 
     def __init__(self) -> None:
         self.folder = FolderDisk(64 * 1024)

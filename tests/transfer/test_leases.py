@@ -308,7 +308,7 @@ def test_lease_deliveries_are_counted_and_traced(
 def test_leased_messages_are_registered_with_the_brokers_holders(
     ch: Channel, lender: Lender, node: MemoryNode
 ) -> None:
-    """Compaction needs this to copy them out of old journal files."""
+    """Compaction finds the messages through `Broker.holders()` to copy them out of old files."""
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"1")
     lender.open().start_expiry(10)

@@ -1,4 +1,4 @@
-"""Any node of a cluster lists and controls every link."""
+"""Any node of a cluster can list and control every shovel and federation link."""
 
 import json
 

@@ -201,7 +201,10 @@ def test_status_counts_connections_queues_messages_and_memory(tmp_path: Path) ->
 
 
 class Load:
-    """Publishes numbered messages, and churns a second queue so that journal files are deleted."""
+    """Publishes numbered messages to a queue that keeps them.
+
+    It also publishes to a second queue that is consumed at once, so that journal files are deleted.
+    """
 
     def __init__(self, process: BrokerProcess) -> None:
         self.confirmed = 0

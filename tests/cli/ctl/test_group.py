@@ -155,7 +155,7 @@ def test_every_command_has_help_text() -> None:
 
 
 def test_no_argument_has_the_name_of_an_option() -> None:
-    """Click would pass the value of one to the other."""
+    """If two parameters shared a name, Click would pass the value of one to the other."""
     for name, command in ctl.commands.items():
         names = [parameter.name for parameter in command.params]
         assert len(set(names)) == len(names), name

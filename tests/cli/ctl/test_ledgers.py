@@ -10,7 +10,10 @@ from tests.support.admin.ctl import invoke
 
 @pytest.fixture
 def running(running):
-    """A broker whose queue `q` holds one message and has dropped two, with one unroutable."""
+    """A broker whose queue `q` holds one message and has dropped two.
+
+    A fourth message was unroutable.
+    """
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.queue_declare("q", arguments={"x-max-length": 1})

@@ -1,4 +1,7 @@
-"""`ctl` commands for links. tests/test_links_page.py runs the others."""
+"""`ctl` commands for shovels and federation links.
+
+The remaining link commands are run by tests/test_links_page.py.
+"""
 
 import json
 

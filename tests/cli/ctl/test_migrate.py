@@ -60,7 +60,7 @@ def parameters(running):
 
 
 def on_poll(monkeypatch, action):
-    """Call `action` whenever the command would pause between two polls, until it raises."""
+    """Call `action` after each pause between two polls of `ctl migrate`, until `action` raises."""
 
     def pause(seconds):
         # This replaces the command's own pause, so it must last as long.

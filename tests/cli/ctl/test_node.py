@@ -1,4 +1,4 @@
-"""`ctl` commands whose effect lasts until a restart."""
+"""`ctl` commands that set the alarm limits, and that stop and start the broker."""
 
 from __future__ import annotations
 

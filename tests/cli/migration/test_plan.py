@@ -14,7 +14,10 @@ FIVE = QueueState(ready=5, messages=5)
 def plan(
     queue=FIVE, arguments=None, *, read=".*", policy=None, here=None, force=False, user="admin"
 ):
-    """Return the plan for one queue. `here` is its length at the destination, if it exists."""
+    """Return the migration plan for one queue.
+
+    `here` is the queue's length at the destination, or None if it does not exist there.
+    """
     settings = {"arguments": arguments or {}, "policy": policy or {}}
     definitions = {
         "users": [{"name": "admin"}],

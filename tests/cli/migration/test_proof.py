@@ -16,7 +16,7 @@ def here(entered=0, *, held=0, since=1, at_start=0, removed=None, **fields):
 
 
 def outcome(seen, moved, source, *destinations, was_interrupted=True):
-    """Return the number of lost messages and the number of doubts."""
+    """Return the number of lost messages, and the number of results that could not be verified."""
     account = Account({}, None)
     account.was_interrupted = was_interrupted
     account.see(seen)

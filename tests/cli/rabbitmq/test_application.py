@@ -1,4 +1,4 @@
-"""`rabbitmqctl` commands whose effect lasts until a restart."""
+"""`rabbitmqctl` commands that set the alarm limits, and that stop and start the broker."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def test_an_untracked_column_is_printed_empty(running: Broker) -> None:
 
 
 def test_list_vhost_limits_always_shows_both_limits(running: Broker) -> None:
-    """Ansible sets both and compares both."""
+    """Ansible sets and compares both `max-connections` and `max-queues`."""
     assert invoke(running, "set_vhost_limits", '{"max-queues": 5}').exit_code == 0
     assert json.loads(invoke(running, "-q", "list_vhost_limits").stdout) == {
         "max-connections": -1,

@@ -11,7 +11,7 @@ from amqbroker.config import load
 
 
 class Outcome:
-    """The exit code, the document and the messages of one run."""
+    """The exit code, the YAML output and the diagnostics of one `translate-config` run."""
 
     def __init__(self, result):
         self.code, self.document, self.messages = result.exit_code, result.stdout, result.stderr
@@ -23,13 +23,17 @@ class Outcome:
         return load(self.document)
 
     def keys(self, verdict):
-        """Return the keys that the messages report with this verdict."""
+        """Return the RabbitMQ configuration keys that the diagnostics report with this verdict."""
         return re.findall(rf": {verdict}: (\S+): ", self.messages)
 
 
 @pytest.fixture
 def translate(tmp_path, monkeypatch):
-    """A function of the lines of rabbitmq.conf, options, other files by name, and plugins."""
+    """A function that writes RabbitMQ's configuration files, and runs `translate-config` on them.
+
+    It takes the lines of rabbitmq.conf, command-line `options`, further `files` by name, and the
+    enabled `plugins`.
+    """
     monkeypatch.chdir(tmp_path)
 
     def run(*lines, options=(), files=None, plugins=None, path="rabbitmq.conf"):

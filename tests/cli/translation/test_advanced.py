@@ -1,4 +1,4 @@
-"""The settings in advanced.config and rabbitmq.config."""
+"""Translation of the settings in advanced.config and rabbitmq.config."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The chain of login back ends."""
+"""Translation of RabbitMQ's chain of authentication back ends."""
 
 import pytest
 

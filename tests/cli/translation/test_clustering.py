@@ -1,4 +1,4 @@
-"""The settings of a RabbitMQ cluster."""
+"""Translation of RabbitMQ's cluster settings."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The variables in rabbitmq-env.conf."""
+"""Translation of the variables in rabbitmq-env.conf."""
 
 import pytest
 

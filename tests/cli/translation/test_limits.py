@@ -1,4 +1,4 @@
-"""Limits, alarms and the log."""
+"""Translation of RabbitMQ's settings for limits, alarms and logging."""
 
 from operator import attrgetter
 

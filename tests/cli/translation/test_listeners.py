@@ -1,4 +1,4 @@
-"""The AMQP listeners and their mechanisms."""
+"""Translation of RabbitMQ's settings for AMQP listeners and SASL mechanisms."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The listeners of the HTTP API and of the metrics."""
+"""Translation of RabbitMQ's listener settings for the HTTP API and the metrics."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The OAuth 2 back end."""
+"""Translation of the settings of RabbitMQ's OAuth 2 back end."""
 
 from amqbroker.cli.translation.oauth import NO_KEY
 from amqbroker.config.model import OAuth

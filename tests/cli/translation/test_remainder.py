@@ -1,4 +1,4 @@
-"""The verdicts on plugins, and on keys without a counterpart."""
+"""How `translate-config` reports plugins, and keys that have no amqbroker equivalent."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The TLS options."""
+"""Translation of RabbitMQ's TLS options."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The default user, the loopback users and the definitions."""
+"""Translation of RabbitMQ's settings for the default user, loopback users and definitions."""
 
 import pytest
 

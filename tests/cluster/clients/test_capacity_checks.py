@@ -123,7 +123,7 @@ def test_a_leader_on_release_0_3_gets_no_capacity_requests():
 
 
 def test_dead_lettering_resumes_as_soon_as_a_remote_target_has_capacity():
-    """No time passes, so no retry timer fires."""
+    """The test never advances the clock, so it cannot pass because of a retry timer."""
     cluster = MemoryCluster()
     declare_limited_target(cluster, "b", **{"x-max-length": 1})
     publish_and_reject(declared(cluster, "a", **TO_DEAD), BODIES)

@@ -30,7 +30,7 @@ def test_a_resent_publish_is_not_duplicated_after_a_failover(node):
 
 
 def test_a_publish_is_not_duplicated_when_its_node_is_forced_to_lead():
-    """All replicas have stored the publish, but the old leader still lacks one mirror's ack."""
+    """All replicas have stored the publish, but one mirror's ack has not reached the old leader."""
     cluster = MemoryCluster()
     declared(cluster, "b")
     ch = channel(cluster, "a")
@@ -220,7 +220,7 @@ def test_a_publish_that_reaches_a_resigned_leader_is_not_nacked():
 
 
 def test_a_mirror_forced_to_lead_accepts_a_resent_publish_that_it_had_discarded():
-    """No replica has the message any more, and the mirror has not caught up yet."""
+    """When the mirror is made leader, it has not caught up yet and no longer has the message."""
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)

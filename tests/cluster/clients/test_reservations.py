@@ -77,8 +77,10 @@ def test_a_group_stays_with_its_consumer_through_resets_and_stalls(fault):
 @pytest.mark.parametrize("arguments", [QUORUM | GROUPS, GROUPS])
 @pytest.mark.parametrize("is_early", [False, True])
 @pytest.mark.parametrize(("word", "then"), [("ack", b"2"), ("nack", b"1"), ("drop", b"1")])
-def test_a_reserved_group_is_released_when_its_delivery_is_settled(arguments, is_early, word, then):
-    """The consumer acks, nacks or disconnects, during or after the peer connection's outage."""
+def test_a_group_held_across_a_connection_reset_is_released_when_its_delivery_is_settled(
+    arguments, is_early, word, then
+):
+    """The consumer acks, nacks or disconnects while its node is cut off, or after it reconnects."""
     cluster, first, second, tag = workers(arguments)
     first.call(Basic.Cancel("first"), Basic.CancelOk)
     cluster.cuts = {frozenset("bc")}
@@ -176,7 +178,7 @@ def test_a_queue_can_be_deleted_while_a_peer_connection_is_down():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_a_reserved_exclusive_consumer_keeps_its_auto_delete_queue():
+def test_an_auto_delete_queue_survives_while_its_exclusive_consumers_node_is_cut_off():
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     leading, ch = channel(cluster, "b"), channel(cluster, "c")
@@ -197,7 +199,10 @@ def test_a_reserved_exclusive_consumer_keeps_its_auto_delete_queue():
 
 @pytest.mark.parametrize("is_deleted", [False, True])
 def test_consumers_are_resumed_or_cancelled_after_an_aborted_takeover(is_deleted):
-    """The new leader is waiting for claims from `d` when it is cut off or the queue is deleted."""
+    """The new leader is cut off, or the queue is deleted, during the takeover.
+
+    At that moment, the new leader is still waiting for node `d` to report its consumers.
+    """
     cluster = MemoryCluster("abcd")
     channel(cluster, "b").declare_queue("q", durable=True, arguments=QUORUM | GROUPS)
     cluster.advance(1.0)

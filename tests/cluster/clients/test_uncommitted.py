@@ -52,7 +52,7 @@ def test_an_uncommitted_exclusive_queue_is_deleted_after_a_controller_change():
 
 
 def test_a_command_in_flight_is_executed_after_its_proxy_is_aborted():
-    """No leader or controller change triggers the retry."""
+    """The command must be retried although neither the leader nor the controller changes."""
     cluster = MemoryCluster()
     leading = broker(cluster, "b")
     channel(cluster, "b").declare_queue("q", durable=True)
@@ -72,7 +72,7 @@ def test_a_command_in_flight_is_executed_after_its_proxy_is_aborted():
 
 @pytest.mark.parametrize("consumes", [False, True])
 def test_a_client_is_disconnected_if_its_proxy_loses_a_consumer_or_delivery(consumes):
-    """The controller has been replaced, but its node still leads the queue."""
+    """The controller is replaced, but the old controller's node still leads the queue."""
     cluster = MemoryCluster()
     leading, ch = channel(cluster, "a"), channel(cluster, "c")
     leading.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})

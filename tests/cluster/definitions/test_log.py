@@ -67,7 +67,7 @@ def values():
 
 @pytest.fixture
 def member(values):
-    """The log of a member that has committed a snapshot from the first controller."""
+    """The definition log of a member that has committed a snapshot from the first controller."""
     definition_log = DefinitionLog(values, NONE, [])
     assert definition_log.append(NONE, pending(Version(1, 1), is_whole=True, a="1")) > 0
     assert not definition_log.is_complete()

@@ -197,7 +197,7 @@ def hear(node, now, *names):
 
 
 def first_proposal_time(node, now, until):
-    """Return the time at which the node first proposes a register, or None."""
+    """Return the time at which the node first proposes a change to the register, or None."""
     while now < until:
         node.tick(now, {})
         if node.proposal is not None:

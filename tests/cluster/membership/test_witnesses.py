@@ -1,4 +1,8 @@
-"""After a total outage, a node becomes the controller only once it has compared its definitions."""
+"""After a total outage, a node becomes controller only after consulting a witness.
+
+A witness is a second node that has stored every definition change. The two nodes compare the
+versions of their definitions.
+"""
 
 import pytest
 from pamqp import commands
@@ -22,7 +26,7 @@ OLD, NEW = (1, 5), (1, 9)
 
 
 def register(*member_lists, version="0.5.0"):
-    """Return the register after it has listed each of these sets of members in turn."""
+    """Return a register whose members have changed through each of `member_lists` in turn."""
     members = {name: Member(name, name, name, 1, version) for name in member_lists[0]}
     found = Register(1, "c1", 1, member_lists[-1][0], 1, members, 2)
     for names in member_lists[1:]:

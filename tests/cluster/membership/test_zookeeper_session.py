@@ -35,9 +35,10 @@ FOUND = VersionedValue(b"kept", 7)
 
 @asynccontextmanager
 async def serving(*scripts, host="127.0.0.1"):
-    """Run a fake server that replies to each connection from one script, and then goes silent.
+    """Run a fake ZooKeeper server, and yield its address and the list of accepted connections.
 
-    Yield its address and the list of accepted connections.
+    Each of `scripts` lists the replies for one connection. After the last reply, the server stays
+    silent on that connection.
     """
     left, writers = list(scripts), []
 

@@ -126,7 +126,7 @@ def test_catch_up_bytes_in_flight_are_limited_per_node(leader):
 
 
 def test_a_catch_up_skips_messages_acked_during_their_disk_read(leader):
-    """The mirror already has the acks, and the segment is about to be deleted."""
+    """The acks have already been replicated, and the messages' segment is about to be deleted."""
     node, copy = leader.nodes["b"], queue(leader, "b").line.log.observer
     read = node._read
     leader.is_busy = False
@@ -145,7 +145,7 @@ def test_a_catch_up_skips_messages_acked_during_their_disk_read(leader):
 
 
 def has_no_other_source(cluster):
-    """Make the leader skip unreadable messages, as if its mirrors were not in sync."""
+    """Mark the mirrors as out of sync, so that the leader skips messages that it cannot read."""
     queue(cluster, "b").placement.in_sync = ["b"]
 
 

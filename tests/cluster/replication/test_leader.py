@@ -75,7 +75,7 @@ def test_draining_a_node_does_not_wait_for_single_replica_queues():
 
 
 def test_a_nested_trace_publish_does_not_clear_the_outer_publish_number():
-    """Without its number, a promoted mirror would store the publish again when it is resent."""
+    """If the publish number were lost, a promoted mirror would store a resent publish twice."""
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **{"x-max-length": 1, "x-overflow": "reject-publish"})
     declared(cluster, "b", "traces").bind("traces", "amq.rabbitmq.trace", "deliver.#")

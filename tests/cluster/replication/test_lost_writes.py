@@ -1,4 +1,4 @@
-"""A node reports that its disk has lost synced writes, and only then."""
+"""A node reports lost writes if, and only if, its disk has lost data that was synced."""
 
 import pytest
 

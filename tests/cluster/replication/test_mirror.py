@@ -13,7 +13,10 @@ from tests.support.messages import PERSISTENT
 
 @pytest.fixture
 def cluster():
-    """`b` leads a queue. Its mirror `c` has a FOLLOW request, and is waiting for its disk."""
+    """A cluster in which `b` leads a queue with a mirror on `c`.
+
+    The mirror has received a FOLLOW request, but cannot answer until its slow disk has caught up.
+    """
     cluster = MemoryCluster()
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -46,7 +49,7 @@ def test_a_mirror_answers_a_follow_request_as_soon_as_its_disk_catches_up(cluste
 
 
 def test_a_mirror_keeps_its_publish_numbers_after_a_repeated_follow_request(cluster):
-    """After a repeated FOLLOW, a promoted mirror still drops a resent publish."""
+    """Once promoted, the mirror needs these numbers to recognize and drop a resent publish."""
     copied = queue(cluster, "c")
     cluster.slow_disks = set()
     cluster.until(lambda: not _is_settling(copied))

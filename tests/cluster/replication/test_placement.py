@@ -60,7 +60,7 @@ def test_an_old_replica_is_kept_until_its_replacement_is_in_sync():
 
 
 def test_a_new_controller_repeats_an_uncommitted_placement_change():
-    """The change returns a mirror to the in-sync set."""
+    """The uncommitted change adds a mirror back to the in-sync set."""
     cluster = MemoryCluster("abcd", front="d")
     definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)

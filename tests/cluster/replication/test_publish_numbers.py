@@ -27,7 +27,10 @@ def restart(disk, numbers):
 
 
 def replica_with_publish_5(disk):
-    """Store a message and its number, and restart. The message keeps its journal file alive."""
+    """Store a message with publish number 5, restart, and return the recovered publish numbers.
+
+    The stored message prevents the deletion of its journal file.
+    """
     journal = disk.open()[0]
     journal.open_queue(QUEUE).append(Entry(make_message(), QUEUE, 0))
     numbers = PublishNumbers(journal, {}, OWN_SOURCE)
@@ -75,8 +78,11 @@ def test_a_mirror_that_is_catching_up_ignores_the_publish_numbers_of_live_messag
 @pytest.mark.parametrize("leaders_numbers", [{}, {SOURCE: 4}])
 @pytest.mark.parametrize("refusals", [1, 2])
 def test_a_dropped_publish_number_is_erased_even_when_the_disk_is_full(leaders_numbers, refusals):
-    """A full disk still records settled messages. If the number of such a message survived a
-    restart, this node as the next leader would discard the publisher's second attempt."""
+    """A full disk still records the removal of a message, so it must also erase its number.
+
+    Otherwise, if this node restarted and became the leader, it would discard the resent publish as
+    a duplicate.
+    """
     disk = MemoryDisk()
     numbers = replica_with_publish_5(disk)
     journal = numbers._journal

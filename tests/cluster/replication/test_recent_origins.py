@@ -1,4 +1,4 @@
-"""A catch-up carries the origins of the messages that were in flight when a mirror was lost."""
+"""A mirror that catches up also gets the publish numbers of the messages that were in flight."""
 
 from tests.sim import scripted
 from tests.support.cluster.access import broker

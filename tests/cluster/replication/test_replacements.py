@@ -1,4 +1,8 @@
-"""A node finds its former ids in its records, or by name in a backup from an older release."""
+"""A node finds the node ids that it had before.
+
+They are recorded in its data directory. A node restored from an older release's backup finds its
+former id by its node name instead.
+"""
 
 import pytest
 

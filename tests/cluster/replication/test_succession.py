@@ -21,7 +21,7 @@ from tests.support.cluster.replicas import declared, in_sync
 
 
 def restart_with(cluster, node, files):
-    """Cut the power, and start all nodes, one of them from a snapshot."""
+    """Cut the power, revert the disk of `node` to the snapshot `files`, and start all nodes."""
     power_cut(cluster)
     revert(cluster, node, files)
     start_in_turn(cluster, "abc")
@@ -52,7 +52,10 @@ def test_acknowledged_messages_do_not_return_from_a_reverted_replica():
 
 
 def test_replicas_of_a_priority_queue_are_compared_across_all_priorities():
-    """Mirror `a` joins after many urgent messages were consumed, and the leader loses a write."""
+    """Mirror `a` joins after some high-priority messages were consumed.
+
+    The leader's disk then loses a later, low-priority message.
+    """
     cluster = MemoryCluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})
     channel(cluster, "b").declare_queue("q", durable=True, arguments={"x-max-priority": 1})

@@ -1,4 +1,7 @@
-"""Definitions for RabbitMQ. interop/migration/rollback.py imports them into a real one."""
+"""Exporting definitions for a rollback to RabbitMQ.
+
+interop/migration/rollback.py imports such definitions into a real RabbitMQ.
+"""
 
 import copy
 

@@ -1,4 +1,4 @@
-"""Named offsets are durable, and operators can list and change them."""
+"""The offsets of named stream consumers are durable, and operators can list and change them."""
 
 import pytest
 from pamqp.commands import Basic, Tx

@@ -1,4 +1,4 @@
-"""The size limit counts messages as stored, except those that release 0.4 stored."""
+"""A stream's size limit counts whole stored messages, but only the bodies of those from 0.4."""
 
 import pytest
 

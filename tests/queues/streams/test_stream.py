@@ -192,7 +192,7 @@ def test_offsets_that_a_damaged_journal_may_have_lost_are_not_reused():
 
 
 class CrashRun:
-    """A stream with retention and a named consumer, on a disk that loses power at one call."""
+    """A stream with retention and a named consumer, on a disk that loses power at a given call."""
 
     def __init__(self, seed, size_limit):
         self.node = PowerCutNode(Random(seed), (600, 2000))

@@ -200,7 +200,7 @@ def run(node, *command, code=0):
 
 
 def leads(node, column="leads"):
-    """Return one `cluster_status` column by node name; by default, the leader count."""
+    """Return one `cluster_status` column by node name; by default, the number of queues led."""
     with ControlClient(node.data_dir, 10) as control:
         rows = control.ask("cluster_status", {})["result"]["members"]
     return {row["name"]: row[column] for row in rows}

@@ -1,4 +1,4 @@
-"""A cluster node sets its data aside, and an operator retrieves the messages from the copy."""
+"""A cluster node keeps a copy of data that it must discard, and an operator recovers it."""
 
 import json
 import logging
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper i
 
 
 def set_data_aside(processes, name):
-    """Run a stopped node in this process until it has set its data aside. Return the copy."""
+    """Run a stopped node in this process until it has set its data aside, and return that copy."""
     settings = {
         "data_dir": str(processes.folder / name),
         "listeners": ["127.0.0.1:0"],

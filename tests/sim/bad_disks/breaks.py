@@ -57,7 +57,7 @@ def _skip_damage(patch):
 
 
 def _trust_restarted_replica(patch):
-    """A restarted replica is trusted without a comparison with a witness."""
+    """A restarted replica is trusted without comparing its data with another replica's."""
     patch(repair.Repairs, "_doubt_after_restart", lambda self, queue: None)
 
 
@@ -81,7 +81,7 @@ def _report_before_placements(patch):
 
 
 def _forget_last_left(patch):
-    """The register does not record which members left last."""
+    """The register does not record which members were the last to leave the cluster."""
     following = register.Register.next
 
     def without_last_left(*arguments, **named):
@@ -103,7 +103,7 @@ def _keep_damaged_definitions(patch):
 
 
 def _dead_letter_on_one_disk(patch):
-    """A dead letter leaves its source while its target has too few replicas."""
+    """A dead letter is removed from its source queue while its target has too few replicas."""
     set_too_few = outgoing.PublishBuffer.set_too_few_replicas
 
     def accept_dead_letters(self, queue_id, has_few):

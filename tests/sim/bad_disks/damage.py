@@ -104,7 +104,10 @@ class Damager:
         return damage
 
     def _changed_records(self, name, before, after):
-        """Return the records in the changed blocks of a file, or None if it was damaged before."""
+        """Return the original records of the blocks that an edit changed.
+
+        Return None if the file had already been edited.
+        """
         if name in self._edited:
             return None
         blocks = [(at, end) for at, _, end in blocks_of(before) if before[at:end] != after[at:end]]

@@ -34,7 +34,10 @@ class Changes:
         return f"{self.kind}-{self.count}{'-old' * (self.count % 2)}", True
 
     def acknowledged(self, name, exists):
-        """Record an acknowledged change. A change on a lone member has no guarantee."""
+        """Record an acknowledged change, unless the cluster has only one member.
+
+        A change that only one disk has stored may be lost.
+        """
         if len(self.cluster.register.members) > 1:
             self.exists[name] = exists
 

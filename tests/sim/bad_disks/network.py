@@ -102,7 +102,7 @@ class Cluster(runs.Cluster):
             next(node.coordination._try_sync().__await__(), None)
 
     def wake(self):
-        """Resume the paused processes, which first finish a write that has blocked them."""
+        """Resume the paused processes. Each first finishes any disk write that was blocking it."""
         hung, self.hung = self.hung, set()
         for name in sorted(hung):
             node = self.nodes[name]

@@ -193,7 +193,10 @@ class DiskNode(ClusterNode):
         return self._batch is not None
 
     def after_turn(self):
-        """Do what follows a turn's output: a write on the event loop, and `ClusterService`."""
+        """Do the work that follows the sending of a turn's output.
+
+        That is any journal write that runs on the event loop, and the checks of `ClusterService`.
+        """
         if self._is_direct and self.name in self.cluster.slow_disks:
             self.say("hangs in a write on the event loop")
             self.cluster.hung.add(self.name)

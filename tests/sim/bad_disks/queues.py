@@ -13,7 +13,7 @@ LOCAL = "local"
 
 
 class Ledger(ledger.Ledger):
-    """A ledger that skips its disk checks, because a bad disk may lose stored data."""
+    """A ledger that does not check the contents of disks, because a bad disk may lose data."""
 
     def watch_disks(self):
         pass
@@ -51,7 +51,11 @@ class LocalPublisher(Publisher):
 
 
 def draw_queues(random):
-    """Draw two queues with workers, one that only grows, and the queue for dead letters."""
+    """Return the queues of a run, with random options.
+
+    Two work queues have consumers, and a third only grows. There is also a dead-letter queue, and
+    an unreplicated queue.
+    """
 
     def either(*options):
         return [option for option in options if random.random() < 0.5]
@@ -72,7 +76,7 @@ def draw_queues(random):
 
 
 class Queues:
-    """The workload of queues. It is also the `run` that the clients of features/ refer to."""
+    """The queues of a run and their clients. The clients in features/ use it as their `run`."""
 
     def __init__(self, run):
         self.run, self.cluster, self.random = run, run.cluster, run.random
@@ -93,7 +97,7 @@ class Queues:
         self._untouched = None
 
     def fill(self):
-        """Publish enough for segments and snapshots, while the cluster is healthy."""
+        """Publish enough to create segments and snapshots, while the cluster is healthy."""
         publisher = Publisher(self, "f0")
         publisher.connect(self.random.choice(self.cluster.up()))
         for _ in range(5):
@@ -144,7 +148,7 @@ class Queues:
         return False
 
     def repeat_ids(self, node):
-        """Publish the id of each confirmed message again, with a body that must never arrive."""
+        """Republish each confirmed deduplication id, with a body that must never be delivered."""
         publisher = Publisher(self, "again")
         publisher.connect(node)
         with publisher.peer.one_write():
@@ -169,7 +173,7 @@ class Queues:
                 self.ledger.delivered(self.queues[reader.name], message)
 
     def checks(self, readers):
-        """Return the checks of the readers' messages, keyed by the guarantee that each tests."""
+        """Return the functions that check the readers' messages, keyed by the guarantee's name."""
         found = {each.name: each.messages for each in readers if each.is_consuming}
         return {
             "no loss": lambda: self._check_kept(found, self.work_queues),

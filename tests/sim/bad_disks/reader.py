@@ -34,7 +34,7 @@ class Reader:
         return bool(items)
 
     def is_waiting(self):
-        """Return whether the node counts messages that it has not delivered."""
+        """Return whether the queue still has messages that this reader has not received."""
         if not self.is_consuming:
             return False
         queue = self.node.node.broker.vhosts["/"].queues[self.name]

@@ -36,7 +36,7 @@ ALL_NODES = (Schedules.after_shutdown, Schedules.with_power_cut)
 
 
 class Kind(NamedTuple):
-    """A kind of run. Each of up to `rounds` rounds has one of the schedules and faults."""
+    """A kind of run. It has up to `rounds` rounds, each with one of `schedules` and of `faults`."""
 
     schedules: tuple[Callable, ...]
     faults: tuple[Callable | None, ...] = (None,)
@@ -216,7 +216,7 @@ class Run(runs.Run):
         return False
 
     def prove(self):
-        """Check that the bad node, and then another node, has all data and can lead."""
+        """Check that the bad disk's node, and then another node, has all data and can lead."""
         is_healed = "healing" not in self.violations
         if is_healed:
             self.await_answers()
@@ -251,7 +251,7 @@ class Run(runs.Run):
             self.prove_disk()
 
     def prove_disk(self):
-        """Check that the repair is on disk: after a power cut, the bad node starts alone."""
+        """Check that the repair is durable: after a power cut, start the repaired node alone."""
         node = self.faults.bad
         for each in self.cluster.up():
             self.faults.stop(each, "loses power")
@@ -308,7 +308,7 @@ class Run(runs.Run):
         ]
 
     def assess_damage(self):
-        """Collect further violations from a cluster that has not recovered."""
+        """Read the queues of a cluster that has not recovered, to find any further violations."""
         for node in self.cluster.up():
             if node.node.journal_failure():
                 self.faults.stop(node, "is killed")

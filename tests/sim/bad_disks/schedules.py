@@ -56,7 +56,7 @@ class Schedules(Faults):
         self.cluster.say("SCHEDULE", text)
 
     def strike(self, fault):
-        """Apply a fault to the bad node. Lying syncs must begin earlier, in `prepare`."""
+        """Apply a fault to the bad node's disk, except `lying_syncs`, which `prepare` applies."""
         if fault not in (None, Damager.lying_syncs):
             self._apply(fault)
 
@@ -67,7 +67,7 @@ class Schedules(Faults):
         self.tell(f"{self.damages[-1]} on {self.bad.name}, which {self.run.roles_of(self.bad)}")
 
     def prepare(self, fault):
-        """Let the bad node write for a moment, with lying syncs if that is the fault."""
+        """Let the bad node write for a moment. If the fault is `lying_syncs`, start it first."""
         if fault is Damager.lying_syncs:
             self._apply(fault)
         yield from self.wait(self.random.choice((0.2, 0.6)), TICKS)
@@ -182,7 +182,7 @@ class Schedules(Faults):
         yield from self.start_all()
 
     def reverted_candidate(self, _fault):
-        """A reverted node restarts, the controller dies, and the third node stalls."""
+        """A node restarts with a reverted disk, the controller dies, and the third node stalls."""
         self.damager.snapshots = []
         self.damager.take_snapshot()
         if self.cluster.controller() is self.bad:
@@ -209,8 +209,10 @@ class Schedules(Faults):
         yield from self.start_all()
 
     def replaced_witness(self, _fault):
-        """In a cluster with spare nodes, two replicas stay away until they are replaced. The third
-        cannot be copied in full, because it has a damaged segment. Then the two return.
+        """In a cluster with spare nodes, two replicas of a queue stay down until they are replaced.
+
+        The third replica cannot be copied in full, because it has a damaged segment. Then the two
+        original replicas return.
         """
         lines = {line.id: line.queue for line in self.bad.node.broker.all_lines()}
         segments = [name for name in self.bad.disk.names() if name.endswith(SEGMENT_SUFFIX)]

@@ -76,7 +76,10 @@ def a_leader_with_a_damaged_segment_is_replaced_and_repaired(_seed=0):
 
 
 def a_reverted_replica_does_not_lead_after_a_power_cut(_seed=0):
-    """Node `d` has no replica. It is a witness for the definitions, but not for the queue."""
+    """Node `a` restarts with a reverted disk, and at first only `d` is running with it.
+
+    Node `d` can vouch for the definitions, but not for the queue, of which it has no replica.
+    """
     cluster = MemoryCluster("abcd")
     declared(cluster, "b")
     assert in_sync(cluster) == "abc"
@@ -89,9 +92,9 @@ def a_reverted_replica_does_not_lead_after_a_power_cut(_seed=0):
 
 
 def a_reverted_controller_reports_only_once_it_has_the_placements(_seed=0):
-    """Node `b` reverts to a state from before the queue was replicated.
+    """The disk of node `b` reverts to a state from before the queue was replicated.
 
-    It then becomes the controller while the snapshot of the definitions is pending.
+    The node then becomes the controller before it has committed the current definitions.
     """
     cluster = MemoryCluster()
     channel(cluster, "a").declare_queue("q", durable=True)
@@ -116,7 +119,7 @@ def a_reverted_controller_reports_only_once_it_has_the_placements(_seed=0):
 
 
 def offsets_that_a_lone_node_has_delivered_are_not_reused(_seed=0):
-    """The last running node may confirm alone, and then its disk loses the latest writes."""
+    """The last running node confirms a message alone, and then its disk loses that write."""
     cluster = MemoryCluster()
     files = snapshot(cluster, "a")
     declared(cluster, "a", **{"x-queue-type": "stream"})
@@ -198,7 +201,7 @@ def the_last_in_sync_replica_is_not_the_only_authority(_seed=0):
 
 
 def an_eligible_replica_keeps_its_place_beside_spare_nodes(_seed=0):
-    """Two replicas stay down past the replacement timeout, and the third is damaged."""
+    """Two replicas stay down past the replacement timeout, and the third has a damaged segment."""
     cluster = with_messages("abcde")
     assert in_sync(cluster) == "abc"
     page_out(cluster, "a")
@@ -236,7 +239,10 @@ def order_survives_a_restart_during_a_catch_up(_seed=0):
 
 
 def a_dead_letter_stays_in_its_source_until_two_replicas_have_it(_seed=0):
-    """The target's mirrors die while the dead letter is in flight, and its leader has damage."""
+    """The target queue's mirrors die while the dead letter is in flight.
+
+    The copy in the journal of the target's leader is then damaged.
+    """
     cluster = MemoryCluster()
     declared(cluster, "a")
     ch = channel(cluster, "a")

@@ -14,7 +14,7 @@ from tests.sim.streams.history import FIRST, Subscription
 
 
 class Streams(workload.Streams):
-    """The workload of streams, with the methods that a run also calls on `Queues`."""
+    """The streams of a run and their clients. It has the same interface as `Queues`."""
 
     def __init__(self, run):
         super().__init__(run)
@@ -36,7 +36,7 @@ class Streams(workload.Streams):
         """Do nothing, because a bad disk may lose stored data."""
 
     def fill(self):
-        """Publish enough for segments and snapshots, while the cluster is healthy."""
+        """Publish enough to create segments and snapshots, while the cluster is healthy."""
         publisher, rate, self.publish_rate = self.publishers[0], self.publish_rate, 1.0
         publisher.connect()
         for _ in range(5):
@@ -48,7 +48,7 @@ class Streams(workload.Streams):
         self.publish_rate = rate
 
     def read(self):
-        """Do nothing: these clients read when they next act."""
+        """Do nothing, because stream clients read their input at the start of their next step."""
 
     def unanswered(self):
         waiting = []
@@ -64,7 +64,7 @@ class Streams(workload.Streams):
     # The final verification.
 
     def repeat_ids(self, node):
-        """Publish the id of each confirmed message again, with a body that must never arrive."""
+        """Republish each confirmed deduplication id, with a body that must never be delivered."""
         peer = log_in(node)
         peer.send(1, commands.Channel.Open())
         with peer.one_write():
@@ -91,7 +91,7 @@ class Streams(workload.Streams):
             history.delivered(subscription, message.headers["x-stream-offset"], message.body)
 
     def checks(self, readers):
-        """Return the checks of the readers' messages, keyed by the guarantee that each tests."""
+        """Return the functions that check the readers' messages, keyed by the guarantee's name."""
         contents = {
             self.histories[each.name]: [m.headers["x-stream-offset"] for m in each.messages]
             for each in readers

@@ -218,7 +218,7 @@ class Worker(Client):
             self.cancelled.add(item.consumer_tag)
 
     def is_healthy(self, held):
-        """Return whether this worker's node has been a member since before the delivery.
+        """Return whether a delivery's consumer is uncancelled, and its node has stayed a member.
 
         The cluster may reassign the messages of a node that it has removed.
         """

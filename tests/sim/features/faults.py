@@ -24,7 +24,10 @@ class Faults:
         return self.count == self.over and self.calm_since <= time
 
     def is_member_since(self, node, time):
-        """Return whether a node has been a member since before any packet received at `time`."""
+        """Return whether a node was already a member one failure timeout before `time`.
+
+        A packet received at `time` cannot have been sent earlier than that.
+        """
         return self.member_since[node.name] < time - FAILURE_TIMEOUT_S
 
     def watch_members(self):

@@ -126,7 +126,10 @@ class Ledger:
         return record
 
     def _originals_max(self, record, place):
-        """Return how many copies in this place may be delivered without `redelivered`."""
+        """Return how many copies of a message may be delivered without `redelivered` at `place`.
+
+        `place` is a result of `place_of`.
+        """
         name, deaths = place
         if name == MOVED or (self.has_moved_back and deaths):
             # An interrupted move leaves messages in both queues, and the next one moves them again.

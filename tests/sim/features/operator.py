@@ -66,7 +66,7 @@ class Operator:
             self.begin(self.controller(), "resume_queue", self.paused.pop(0))
 
     def change(self, queue):
-        """Change an argument in a way that keeps the queue's guarantees."""
+        """Change a random argument of a queue, in a way that keeps the queue's guarantees."""
         choice = self.random.choice
         retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": choice((10, 500))}
         changes = [{"x-expires": choice((None, 10**9))}]

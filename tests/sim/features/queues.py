@@ -144,8 +144,10 @@ class DrawnQueue:
 
 
 def draw_queues(random, wanted, count=4):
-    """Draw work queues, and the queues that their messages can go to. The first one is a quorum
-    queue, with the options that are true in `wanted` and without those that are false."""
+    """Return random work queues, and the target queues for dead letters, outputs and moves.
+
+    The first work queue is a quorum queue. `wanted` maps options to whether that queue has them.
+    """
     queues = []
     for number in range(count):
         replication = random.choices(list(REPLICATIONS), (6, 1, 2, 2, 1, 1))[0]

@@ -23,7 +23,10 @@ ANSWER_S = 10.0
 
 
 class Kind(NamedTuple):
-    """A kind of run. It has `rounds` of up to `at_once` failures, and recovers after each round."""
+    """A kind of run.
+
+    Each of its `rounds` has up to `at_once` overlapping failures, after which the cluster recovers.
+    """
 
     failures: tuple[Callable, ...]
     rounds: int

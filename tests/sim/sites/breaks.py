@@ -34,7 +34,7 @@ def _ack_unconfirmed(patch):
 
 
 def _count_attempts(patch):
-    """A link does not identify itself to its source, so its requeues count as attempts."""
+    """A link does not identify itself to its source, so its requeues count as delivery attempts."""
     patch(intake, "LINK_ARGUMENT", "x-ignored")
 
 
@@ -54,7 +54,7 @@ def _refuse_odd_headers(patch):
 
 
 def _requeue_for_destination(patch):
-    """A link that loses its destination also closes its source, which counts an attempt."""
+    """A link that loses its destination also closes its source, using up a delivery attempt."""
     _count_attempts(patch)
     release = link.Link._release_closed_ends
 
@@ -78,12 +78,12 @@ def _publish_optional(patch):
 
 
 def _keep_window(patch):
-    """A link keeps its window when it loses its source, although it can never acknowledge it."""
+    """A link that loses its source keeps the messages in flight, although it can never ack them."""
     patch(window.Window, "clear", lambda self: None)
 
 
 def _drop_link_ids(patch):
-    """A link removes the link ids."""
+    """A link drops the link ids by which its destination would recognize a repeated message."""
     write = window.write_publish
 
     def write_without_id(outbox, channel, delivery, *arguments):

@@ -93,7 +93,7 @@ class Publisher(Client):
 
 
 class Worker(Client):
-    """A slow consumer of one queue, which occasionally disconnects unless it is steady."""
+    """A slow consumer of one queue. It disconnects occasionally, unless `is_steady` is set."""
 
     def __init__(self, run, site, queue, is_steady=False):
         super().__init__(run, site)

@@ -50,7 +50,7 @@ class Federation(Scenario):
             self._check_demand(site, self.sites.other(site))
 
     def _check_bindings(self, site, upstream):
-        """Check that the upstream has one inner exchange, with exactly the site's bindings."""
+        """Check that the upstream has one exchange for the link, with the site's bindings."""
         here, there = (each.administered.vhosts["/"].exchanges for each in (site, upstream))
         inner = [name for name in there if name.startswith("federation: ")]
         assert len(inner) == 1, f"{upstream} has the inner exchanges {inner}"
@@ -59,7 +59,7 @@ class Federation(Scenario):
         assert sorted(own) == sorted(copied), f"{site} binds {own}, but {upstream} has {copied}"
 
     def _check_demand(self, site, upstream):
-        """Check that a message crosses to a site as soon as that site has a consumer."""
+        """Check that a message moves from the upstream to a site once that site has a consumer."""
         upstream.channel().publish(b"probe", key="work")
         self.run.check_silence()
         channel = site.channel()
@@ -71,7 +71,10 @@ class Federation(Scenario):
 
 
 class Homes(Scenario):
-    """A partitioned queue. In some runs each site changes its list of homes independently."""
+    """A partitioned queue whose partitions each have one of the sites as their home.
+
+    In some runs, each site changes its `partition-homes` independently of the other.
+    """
 
     def __init__(self, run):
         super().__init__(run)
@@ -117,7 +120,7 @@ class Homes(Scenario):
         return super().faults() + [self._change_homes] * (20 if self._homes_change else 0)
 
     def _change_homes(self):
-        """Give one site a new list, and perhaps the other site too after a while."""
+        """Give one site a new list of partition homes, and sometimes the other site later."""
         homes = self._draw_homes()
         for site in self.random.sample(self.sites.both, self.random.randint(1, 2)):
             if (controller := site.controller()) is not None:
@@ -138,7 +141,7 @@ class Homes(Scenario):
         ]
 
     def _check_disagreement(self):
-        """Check that no link runs while each site claims all partitions."""
+        """Check that no link runs while each site considers itself the home of all partitions."""
         for site in self.sites.both:
             self._set_homes(site.administered, [site.name])
         self.sites.rest(1.0)

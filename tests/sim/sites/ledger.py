@@ -42,7 +42,10 @@ class Ledger:
         return body
 
     def record(self, queue, body, *, is_repeat=False):
-        """Record a delivery from a target's queue. A repeat may be a redelivery of a known copy."""
+        """Record a delivery from a target's queue.
+
+        With `is_repeat`, it is a redelivery, and does not count as a further copy.
+        """
         route = self.published[body]
         target = next((each for each in route.targets if queue in each.queues), None)
         assert target is not None, f"{route.description}: {body} has strayed to {queue}"

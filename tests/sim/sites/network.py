@@ -56,7 +56,7 @@ class Site(Cluster):
         return next((node for node in self.up() if node.node.cluster.nodes.is_controller), None)
 
     def channel(self):
-        """Return a channel to a random node. Its calls work only while the site is at rest."""
+        """Return a channel to a random node. Its synchronous calls work only in resting mode."""
         peer = Peer(self.random.choice(self.up()).transport())
         peer.handshake()
         return peer.open_channel()
@@ -87,7 +87,10 @@ class Sites(Network):
         return self.west if site is self.east else self.east
 
     def set_resting(self, is_resting):
-        """Switch between immediate replies (resting) and progress only through `step`."""
+        """Switch resting mode on or off.
+
+        In resting mode, nodes reply at once. Otherwise they make progress only through `step`.
+        """
         for site in self.both:
             site.is_busy, site.is_well = not is_resting, is_resting
 
@@ -147,7 +150,7 @@ class Sites(Network):
             wire.cut()
 
     def half_open_wires(self):
-        """Connections fail at the link's end, and the other site notices only later."""
+        """Connections time out at the link's end, and the other site notices only later."""
         stalled = {(wire, "requests") for wire in self.wires}
         self.stalled |= stalled
         for wire in self.wires:

@@ -78,7 +78,7 @@ class Run:
         return [status for name in self.sites.sites for status in self.sites.statuses(name)]
 
     def _collect(self):
-        """Empty the targets until all links are idle and all confirmed messages have arrived."""
+        """Drain the target queues until the links are idle and no confirmed message is missing."""
         end = self.sites.now + PATIENCE_S
         channels = {site: site.channel() for site in self.sites.both}
         targets = [target for route in self.scenario.routes for target in route.targets]
@@ -148,7 +148,7 @@ class Run:
 
 
 def _unmarshal_latin_1(data, unmarshal=frame.unmarshal):
-    """Decode a frame for a test client, whose library accepts only UTF-8 header names."""
+    """Decode a frame after replacing its non-UTF-8 header name, which pamqp would reject."""
     return unmarshal(data.replace(LATIN_1, b"\x05grosst\x01"))
 
 

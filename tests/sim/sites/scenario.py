@@ -15,7 +15,7 @@ REPLICATIONS = ("quorum", "quorum", "quorum", "all mirrors", "one mirror", "no m
 
 
 class Scenario:
-    """The constructor of a subclass declares queues and links, while both sites are at rest."""
+    """A scenario. A subclass declares its queues and links in its constructor, before any fault."""
 
     rounds = 2
     faults_at_once = 3
@@ -45,7 +45,7 @@ class Scenario:
         return [partial(fault, site.faults) for fault in NODE_FAULTS]
 
     def draw_queue(self, name, has_ids, options=()):
-        """Return a queue with some of `options`, which never discards a message."""
+        """Return a queue that never drops messages, with a random subset of `options`."""
         while True:
             drawn = [option for option in options if self.random.random() < 0.3]
             queue = DrawnQueue(self.random, name, self.random.choice(REPLICATIONS), drawn)

@@ -22,7 +22,7 @@ class _WithShovels(Scenario):
             site.declare(DrawnQueue(self.random, DEAD, "quorum", []))
 
     def check_attempts(self):
-        """Check that no source has dead-lettered a message."""
+        """Check that no message has used up its delivery attempts and been dead-lettered."""
         dead = sorted(self.run.ledger.dead_letters)
         routes = {self.run.ledger.published[body].description for body in dead}
         assert not dead, f"{', '.join(sorted(routes))}: {dead} lost a delivery attempt"
@@ -148,10 +148,10 @@ class FailingDestinations(_WithShovels):
 
 
 class FailingSources(_WithShovels):
-    """Shovels from east to west, with sources that count every attempt and non-UTF-8 headers.
+    """Shovels from east to west, whose source queues count every delivery attempt.
 
-    The network and the nodes of east fail, and the shovels are paused. The destinations are always
-    full, and their workers check the order.
+    Messages have non-UTF-8 header names. The network and the nodes of east fail, and the shovels
+    are paused at times. The destination queues are always full, and their workers check the order.
     """
 
     def __init__(self, run):

@@ -9,7 +9,7 @@ from tests.sim.slow_disks import runs, scripted_confirms, scripted_mirrors
 
 
 def _never_separate(patch):
-    """Confirms stay cumulative while a disk is slow."""
+    """Confirms stay cumulative while a disk is slow, instead of being sent individually."""
     patch(slow_disks.SlowDisks, "may_delay_confirms", lambda self: False)
 
 
@@ -35,7 +35,7 @@ def _ignore_own_disk(patch):
 
 
 def _forget_in_flight(patch):
-    """Publishes from before the detection of a slow disk are not held individually."""
+    """Publishes already in flight when a slow disk is detected are not tracked individually."""
     patch(forwarding.Forwarding, "_separate_publishes_in_flight", lambda self, acks: None)
 
 
@@ -69,7 +69,7 @@ def _never_probe(patch):
 
 
 def _ignore_silence(patch):
-    """A peer whose event loop is blocked in a write is not suspected."""
+    """A silent peer, whose event loop is blocked in a write, is not suspected of a slow disk."""
     patch(slow_disks, "SILENCE_S", float("inf"))
 
 

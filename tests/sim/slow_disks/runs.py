@@ -29,7 +29,7 @@ def _confirm_count(run, part):
 
 
 def with_other_faults(seed, steps=messages.STEPS):
-    """Run slow disks among the usual faults, which are rarer in some runs."""
+    """Simulate a slow disk together with the usual faults, at a random fault rate per run."""
     run, part = _create_run(seed)
     run.fault_rate = run.cluster.random.choice((0.005, 0.02, 0.05))
     run.faults += [run.rebalance, run.lead_again, run.stall_link]

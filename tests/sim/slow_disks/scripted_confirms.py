@@ -26,7 +26,7 @@ def confirming(cluster, node):
 
 
 def confirmed(ch):
-    """Return the sequence numbers of the new confirms, which must be individual."""
+    """Return the sequence numbers of the new confirms, asserting that none has `multiple` set."""
     found = items(ch)
     assert all(isinstance(each, Basic.Ack) and not each.multiple for each in found), found
     return [each.delivery_tag for each in found]
@@ -50,7 +50,10 @@ def with_queues():
 
 
 def stall(cluster):
-    """Stop the disk of `c` while both leaders wait for it, until the cluster has noticed."""
+    """Stall the disk of `c` under a publish through each leader, and return their two channels.
+
+    Enough time passes for the cluster to notice the slow disk.
+    """
     channels = [confirming(cluster, node) for node in "ab"]
     cluster.slow_disks = {"c"}
     for ch, node in zip(channels, "ab", strict=True):

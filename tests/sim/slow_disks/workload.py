@@ -103,7 +103,7 @@ class SlowDisks(Part):
         return [*self.publishers, self]
 
     def step(self):
-        """Do nothing: the part is a client only to learn when the run ends."""
+        """Do nothing: this object is listed as a client only so that its `close` is called."""
 
     def close(self):
         for node in self.cluster.nodes.values():
@@ -113,7 +113,7 @@ class SlowDisks(Part):
         return {self.slow_disk: 12, self.fast_disk: 2}
 
     def slow_disk(self, cluster, node):
-        """Slow down a disk, usually the same one."""
+        """Slow down a disk: usually that of node `self.slow`, and occasionally that of `node`."""
         node = node if self.random.random() < 0.1 else cluster.nodes[self.slow]
         if "_write_journal" not in vars(node):
             slow_down(node, self.random.choice((0.7, 1.3, 2.5)))

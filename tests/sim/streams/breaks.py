@@ -52,17 +52,17 @@ def _resume_after_deliveries(patch):
 
 
 def _ignore_turns(patch):
-    """A standby consumer becomes active while the active one also continues."""
+    """A standby consumer becomes active although the active consumer is still consuming."""
     patch(cursors, "_precedence", lambda cursor: int(not cursor.is_active))
 
 
 def _reuse_reserved_offsets(patch):
-    """A forced leader continues after its own last offset, reusing reserved offsets."""
+    """A leader forced by an operator continues after its own last offset, reusing reserved ones."""
     patch(OffsetRange, "skipped", lambda self: self)
 
 
 def _keep_doubtful_offsets(patch):
-    """A forced leader keeps the offsets of messages that may never have been committed."""
+    """A leader forced by an operator keeps the offsets of messages that may be uncommitted."""
     patch(stream, "Reissue", lambda *arguments: None)
 
 

@@ -89,8 +89,9 @@ class History:
     def check_flag(self, subscription, offset, redelivered):
         """Check that a consumer name gets each offset at most once without `redelivered`.
 
-        Two consumers may read their deliveries in another order than the broker sent them. A forced
-        leader may not know the name.
+        The order is not checked, because two consumers may read their deliveries in a different
+        order than the broker sent them. Nothing is checked after a forced recovery, whose leader
+        may not know the name.
         """
         if subscription.name and not redelivered and not self.forced_at:
             key = subscription.name, offset
@@ -111,8 +112,9 @@ class History:
     # Checks.
 
     def check(self, contents, copies_max=NEVER):
-        """Check the history against the offsets that the idle stream holds, which a consumer has
-        just read. One publish may have left `copies_max` copies.
+        """Check the history against `contents`, the offsets just read from the idle stream.
+
+        A single publish may have left up to `copies_max` copies.
         """
         self._check_consecutive(contents)
         self._check_kept(contents)

@@ -58,7 +58,7 @@ class WatchedStreams(Streams):
         )
 
     def copies_max(self):
-        """Return the allowed number of copies: one per failure, and at least one."""
+        """Return how many copies one publish may leave: one per failure, and at least one."""
         return max(self.run.faults.count, 1)
 
 
@@ -81,7 +81,7 @@ class Run(runs.Run):
         self.streams.step()
 
     def read_clients(self):
-        """Do nothing: these clients read when they next act."""
+        """Do nothing, because stream clients read their input at the start of their next step."""
 
     def repeat_confirmed(self):
         """Do nothing: these publishers repeat confirmed messages all the time."""

@@ -194,7 +194,7 @@ class Streams(Part):
             assert is_enough, f"retention has left only {len(contents)} messages"
 
     def _check_results(self, contents):
-        """Check that no transaction advanced its named offset without storing its results."""
+        """Check that every event that a transaction acknowledged has its result in the stream."""
         events, results = self.histories[EVENTS], self.histories[RESULTS]
         found = {results.bodies[offset] for offset in contents[RESULTS]}
         for body in (events.bodies[offset] for offset in contents[EVENTS]):

@@ -44,7 +44,10 @@ class Issuer:
         return {"issuer": self.url, "resource_server_id": "rabbitmq", **changes}
 
     def claims(self, scopes=EVERYTHING, lifetime_s=3600, **changes):
-        """Return valid claims for the user `svc`. A change to None removes the claim."""
+        """Return valid claims for the user `svc`.
+
+        Keyword arguments override claims, and a value of None removes the claim.
+        """
         claims = {
             "iss": self.url,
             "aud": "rabbitmq",

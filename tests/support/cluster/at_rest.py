@@ -54,8 +54,8 @@ def reachable(node):
 def messages_of(broker, queue_id, has_counts=False):
     """Return a node's index ranges and in-memory messages for a replicated queue.
 
-    Delivery counts are included with `has_counts`. A line's ranges are None if a segment has gaps
-    that are recorded only in its file.
+    Delivery counts are included only with `has_counts`. The ranges of a priority level are None if
+    one of its segments has gaps that are recorded only in the segment's file.
     """
     queue = broker.queues_by_id[queue_id]
     indexes, messages = {}, {}
@@ -107,9 +107,10 @@ def check_copies(cluster, *, has_counts=False):
 
 
 def check_placements(cluster, gone=frozenset()):
-    """Check that each replicated queue has its configured number of in-sync replicas on members.
+    """Check that each replicated queue has its configured number of replicas, all in sync.
 
-    Nodes that are `gone` but not forgotten fill any remaining slots.
+    Replicas on the nodes in `gone`, which have left but are not forgotten, count only where there
+    are too few members.
     """
     broker = cluster.up()[0].node.broker
     members = cluster.register.members.keys()

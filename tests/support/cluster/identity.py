@@ -1,4 +1,4 @@
-"""Recovered data that contains node ids."""
+"""Builds the recovery result of a data directory that contains given node ids."""
 
 from __future__ import annotations
 

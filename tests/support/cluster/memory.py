@@ -238,7 +238,8 @@ class MemoryCluster(Broker):
     def wake(self):
         """Resume the paused nodes.
 
-        They read from clients and the register before they notice any closed peer connections.
+        Each node reads its clients' input and the register before it notices any closed peer
+        connections.
         """
         hung, self.hung = self.hung, set()
         for name in sorted(hung):

@@ -26,7 +26,7 @@ def controller_of(site):
 
 
 class Wire:
-    """The TCP connection between a link and the node that it has called."""
+    """The TCP connection between a link and the node that it has connected to."""
 
     def __init__(self, caller, connection, host, transport):
         self.caller = caller

@@ -13,7 +13,10 @@ def numbers(count):
 
 
 def shovel_value(**keys):
-    """Return the value of a shovel from `here` to `far`. `src_uri` stands for the key `src-uri`."""
+    """Return the definition of a shovel from `here` to `far`.
+
+    Keyword arguments override its keys, with `_` for `-`. A value of None removes the key.
+    """
     value = {"src_uri": LOCAL, "src_queue": "in", "dest_uri": FAR, "dest_queue": "out"}
     value |= {"reconnect_delay": 1, **keys}
     return {key.replace("_", "-"): item for key, item in value.items() if item is not None}
@@ -51,7 +54,7 @@ class Sites(Network):
 
 
 def imitate_rabbitmq(broker):
-    """Make a broker announce none of the extensions for links."""
+    """Make a broker look like RabbitMQ to links, by hiding amqbroker's link capabilities."""
     capabilities = broker.node.broker.handshake_offer.properties["capabilities"]
     del capabilities["link_ids"], capabilities["ordered_links"]
     broker.node.broker.handshake_offer.start_frames.clear()

@@ -67,7 +67,10 @@ def damage(node: MemoryNode, offset: int, number: int = 1) -> None:
 
 
 def rejected(node: MemoryNode, ch: Channel, arguments: FieldTable | None = None) -> list[int]:
-    """Return the tags of unacked messages that have been evicted from memory."""
+    """Fill the queue `q`, get every message without acking, and evict them all from memory.
+
+    Return the delivery tags. The queue dead-letters to the queue `dead`.
+    """
     ch.declare_queue("dead", durable=True)
     dies: FieldTable = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     ch.declare_queue("q", durable=True, arguments={**dies, **(arguments or {})})

@@ -29,7 +29,10 @@ class Sites(Network):
         self.advance(0.6)
 
     def add_upstream(self, downstream, upstream, name="", **keys):
-        """Define an upstream with the URIs of all its nodes. `max_hops` means `max-hops`."""
+        """Define a federation upstream with the URIs of all its nodes.
+
+        Keyword arguments set further keys, with `_` for `-`.
+        """
         site = self.sites[upstream]
         hosts = [f"{upstream}.{node}" for node in getattr(site, "nodes", ())] or [upstream]
         value = {"uri": [f"amqp://guest:guest@{host}" for host in hosts], "reconnect-delay": 0.2}

@@ -27,7 +27,10 @@ def subscribe(sites, name, key="k", arguments=None):
 
 
 def upstream_bindings(sites, name="east"):
-    """Return the suffix of the inner exchange and the key for each of the links' bindings."""
+    """Return the bindings that links have added to the upstream exchange `x`.
+
+    Each is a pair of the last letter of the link's own exchange (A or B) and the binding key.
+    """
     found = sites.vhost(name).exchanges["x"].bindings()
     return sorted(
         (binding.destination.name[-1], binding.key)
@@ -89,7 +92,10 @@ def test_messages_wait_and_bindings_catch_up_while_the_link_is_down(sites):
 
 @pytest.mark.parametrize("turns", range(1, 16))
 def test_no_message_is_missed_wherever_a_reconnection_is_interrupted(sites, turns):
-    """The binding `old` is removed after the cut, when a half-built exchange may have it."""
+    """The binding `old` is removed after the connection is cut a second time.
+
+    The link's half-built upstream exchange may already have a copy of that binding.
+    """
     ch = sites.channel("west")
     ch.bind("q", "x", "old")
     sites.settle()

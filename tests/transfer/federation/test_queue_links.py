@@ -1,4 +1,4 @@
-"""Federated queues and queues with a home, between in-memory brokers and clusters."""
+"""Federated queues, and queues homed in another cluster, between in-memory sites."""
 
 import pytest
 from pamqp.commands import Basic
@@ -123,7 +123,10 @@ def set_homes(sites, name, homes):
 
 
 def with_homes(east, west, arguments=ORDERS, west_arguments=None):
-    """Return two sites with the partitioned exchange `orders`. Partition 0 is at home in `east`."""
+    """Return two sites with the partitioned exchange `orders`.
+
+    The home of partition 0 is `east`.
+    """
     sites = Sites(east=east, west=west)
     for name, given in (("east", arguments), ("west", west_arguments or arguments)):
         sites.channel(name).declare_exchange(
@@ -145,7 +148,7 @@ def publish_orders(sites, name):
 
 
 def by_stream(received):
-    """Sort bodies by key and publisher, which keeps each such stream in its order of arrival."""
+    """Sort bodies by key and publisher, keeping the order of arrival within each such pair."""
     return sorted(received, key=lambda body: body.split()[:2])
 
 

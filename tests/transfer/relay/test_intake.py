@@ -1,4 +1,4 @@
-"""A link uses up no delivery attempts at its source, and preserves message order."""
+"""A link does not use up the delivery attempts of its source's messages, and keeps their order."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A link loses no message and no delivery attempt, whichever end fails."""
+"""A link neither loses a message nor uses up a delivery attempt, whichever end fails."""
 
 import pytest
 from msgspec.structs import replace

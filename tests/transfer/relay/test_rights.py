@@ -1,4 +1,4 @@
-"""A link can do no more than its author."""
+"""A link has only the permissions of the user who defined it."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""A message is "familiar" only if the destination has accepted a similar one."""
+"""A link sends a message on its own unless its destination has accepted a similar one."""
 
 import math
 

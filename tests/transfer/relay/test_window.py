@@ -1,4 +1,4 @@
-"""The window acknowledges exactly the confirmed messages, in whatever order confirms arrive."""
+"""A link's window of unconfirmed messages acks exactly the confirmed ones, in any order."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -26,7 +26,7 @@ def sent(window):
 
 
 def wide_window():
-    """Return a window that has finished its slow start."""
+    """Return a window that has finished its slow start, and allows 100 messages in flight."""
     window = Window()
     window._in_flight_max = 100
     return window
