@@ -102,7 +102,7 @@ def api(running):
 
 @pytest.fixture
 def user(api, service):
-    """A client for a new external user, for whom no decision is cached."""
+    """An API client for a new external user, for whom no authorization decision is cached."""
     return api.as_user(next(names))
 
 

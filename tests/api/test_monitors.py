@@ -105,7 +105,7 @@ def problems(found, wanted, place=""):
 
 @pytest.fixture(scope="module")
 def used(running):
-    """A client that has published, consumed and acknowledged."""
+    """An open connection whose consumer has received and acknowledged one message."""
     api = Api(running)
     with api.connect() as connection:
         channel = connection.channel()

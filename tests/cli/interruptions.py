@@ -54,7 +54,7 @@ def interrupter() -> Iterator[Interrupter]:
 
 
 def _inject(fault: str, step: int) -> None:
-    """Make the fault happen at this step. A full disk stays full."""
+    """Kill the process or fill the disk at this step. A full disk fails all later steps too."""
     steps = count()
 
     def wrap(owner: object, name: str) -> None:

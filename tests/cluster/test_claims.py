@@ -37,7 +37,7 @@ def test_acks_that_a_failed_leader_missed_are_applied_to_all_its_queues():
 
 @pytest.mark.parametrize("node", ["a", "c"])
 def test_an_earlier_nack_does_not_requeue_a_redelivery_after_a_failover(node):
-    """The leader crashes before it has acknowledged the nack."""
+    """The leader crashes before it has told the client's node that the nack is stored."""
     cluster = MemoryCluster()
     declared(cluster, "b").publish(b"m", key="q")
     first, then = channel(cluster, "c"), channel(cluster, node)
@@ -57,7 +57,7 @@ def test_an_earlier_nack_does_not_requeue_a_redelivery_after_a_failover(node):
 
 @pytest.mark.parametrize("node", ["c", "d"])
 def test_an_ack_overrides_an_earlier_nack_after_a_failover(node):
-    """The leader crashes before it has acknowledged or replicated either settlement."""
+    """The leader crashes before it has stored or replicated either the nack or the ack."""
     cluster = MemoryCluster("abcd")
     definition = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
     set_policy(cluster.administered, "/", "ha", "^q", definition)
@@ -99,7 +99,7 @@ def test_an_ack_sent_to_a_former_leader_is_applied_and_leaves_no_state_behind():
 
 
 def test_an_ack_is_applied_after_leadership_moves_to_another_node_and_back():
-    """The client's node learns of the handover only after the first leader leads again."""
+    """The client's node hears from the original leader again only after both handovers."""
     cluster, ch, tag = consuming()
     cluster.late = {("b", "c")}
     for leader in "ab":
@@ -183,7 +183,7 @@ def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
 
 @pytest.mark.parametrize("is_back", [False, True])
 def test_an_ack_across_a_connection_reset_settles_a_message_in_a_queue_with_retry_delays(is_back):
-    """The ack comes during or after the outage, and unblocks the next message of its group."""
+    """The ack is sent during or after the reset. It unblocks the next message of the same group."""
     cluster = MemoryCluster()
     waits = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000, "x-group-header": "key"}
     leading = declared(cluster, "b", **waits)

@@ -122,7 +122,7 @@ def test_moved_messages_bypass_deduplication_across_nodes(cluster):
 
 
 def test_a_mirror_promoted_while_it_receives_deduplication_ids_still_deduplicates(cluster):
-    """A peer connection reset makes the leader send its ids again."""
+    """After a peer connection reset, the leader resends its ids and dies before they arrive."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE | {"x-quorum-initial-group-size": 2})
     cluster.advance(1.0)
@@ -187,7 +187,7 @@ def test_a_mirror_forgets_the_deduplication_id_of_an_unconfirmed_message_that_it
 ):
     """The new leader lacks the message, and fails before it has sent its ids to the mirror.
 
-    The id of the consumed message is kept.
+    The mirror must keep the id of another message, which was confirmed and consumed.
     """
     fail_over_with_a_stray_publish(cluster, **arguments)
     mirror = cluster.nodes["c"]

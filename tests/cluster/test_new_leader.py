@@ -102,7 +102,10 @@ def test_a_nack_that_arrives_after_the_queues_deletion_is_ignored():
     ],
 )
 def test_settlements_sent_while_a_queue_has_no_leader_are_applied(method, at_once, later, dead):
-    """The clients are on the new leader and on its mirror. The old leader stays down."""
+    """One client is on the new leader's node, and one on the mirror's.
+
+    The old leader stays down.
+    """
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     arguments = {

@@ -154,7 +154,7 @@ def test_a_commit_fails_and_requeues_its_acked_message_if_the_target_queue_is_fu
 
 
 def test_a_publish_refused_during_a_long_commit_requeues_the_acked_message():
-    """The commit takes several turns, and one publish is refused before the last is sent."""
+    """The commit takes several turns. One publish is refused before the last one is sent."""
     cluster, ch = begin("c", None, {"x-max-length": 0, "x-overflow": "reject-publish"})
     channel(cluster, "c").declare_queue("more")
     for _ in range(300):

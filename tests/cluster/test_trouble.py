@@ -55,7 +55,7 @@ def test_a_publish_to_a_crashed_node_is_nacked_and_not_resent_later(cluster):
 
 
 def test_a_nack_for_a_closed_channel_does_not_reach_its_successor(cluster):
-    """The new channel reuses the channel number and the publish sequence numbers."""
+    """The channel is reopened with the same number, and its publish sequence starts again at 1."""
     ch = confirming(cluster)
     cluster.hung = {"b"}
     publish(ch, "out")
@@ -98,7 +98,7 @@ def test_nacked_but_enqueued_message_is_marked_redelivered(cluster):
 
 
 def test_a_publish_nacked_by_the_new_leader_does_not_reappear(cluster):
-    """The new leader has too few replicas, and only the old leader stored the message."""
+    """Only the old leader stored the message. The new leader nacks it for lack of replicas."""
     assert pause_leader_after_publish(cluster, QUORUM) == ([("Nack", 1)], None)
 
 

@@ -160,7 +160,7 @@ def test_an_exclusive_queue_is_deleted_with_its_connection_not_its_channel(
 def test_a_deleted_exclusive_queue_is_not_deleted_again_on_disconnect(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Another queue may have the same name by then."""
+    """By the time of the disconnect, another client may have declared a queue with that name."""
     ch.declare_queue("q", exclusive=True)
     ch.delete_queue("q")
     other = node.channel()

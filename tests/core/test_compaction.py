@@ -75,7 +75,7 @@ def test_compaction_moves_a_long_idle_queue_to_segments(node: MemoryNode, ch: Ch
 def test_a_journal_file_with_much_live_data_is_not_compacted_early(
     node: MemoryNode, ch: Channel
 ) -> None:
-    """Copying that data into every new file would multiply the writes."""
+    """Copying the live data into every new journal file would multiply the disk writes."""
     journal = node.broker.journal
     journal.file_bytes_max = 20_000
     fill(ch, bytes(5000))

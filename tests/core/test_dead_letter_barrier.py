@@ -9,9 +9,10 @@ from tests.support.queues.delays import delayed
 
 
 def declare_chain(cluster, kind):
-    """Declare a chain of queues, led by `a`, that ends in the queue `q`, led by `b`.
+    """Declare a chain of queues that are led by `a` and end in the queue `q`, led by `b`.
 
-    Return a function that publishes to the chain through `a`.
+    The chain consists of delay queues or of dead-letter hops. Return a function that publishes to
+    the chain through `a`.
     """
     declared(cluster, "b")
     ch = channel(cluster, "a")

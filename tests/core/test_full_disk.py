@@ -94,7 +94,7 @@ def test_a_client_waiting_for_a_commit_or_declare_gets_connection_blocked(
 
 
 def test_a_client_notified_of_a_full_disk_can_still_acknowledge(node: SmallDiskNode) -> None:
-    """The broker reads from the connection until its next publish."""
+    """The broker keeps reading from a blocked connection until the client publishes again."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     ch.fill("q", b"0")

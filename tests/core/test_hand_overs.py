@@ -65,7 +65,7 @@ def recovered_bodies(node: SmallDiskNode, disk: FakeDisk) -> list[bytes]:
 def test_a_commit_is_atomic_wherever_its_batch_is_torn(
     count: int, size: int, calls: int, cuts: range
 ) -> None:
-    """In the second case, the batch is larger than a usual journal block."""
+    """One of the cases has a batch that is larger than the usual size of a journal block."""
     node = SmallDiskNode()
     node.folder = type(node.folder)(64 * 1024 * 1024)
     node._start()
@@ -88,7 +88,7 @@ def test_a_commit_is_atomic_wherever_its_batch_is_torn(
 
 
 def test_the_acks_of_a_commit_are_durable_when_commit_ok_is_sent(node: SmallDiskNode) -> None:
-    """This holds even if the output was consumed at once and was never written."""
+    """This holds even if the published messages are consumed at once and never reach the disk."""
     ch = begin(node)
     consumers = [node.channel() for _ in range(2)]
     for consumer, name in zip(consumers, ("out", "other"), strict=True):

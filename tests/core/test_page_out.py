@@ -103,7 +103,7 @@ def test_evicting_a_message_that_is_already_in_a_segment_writes_nothing(
 
 
 def test_messages_in_a_refused_batch_are_evicted_only_once(node: MemoryNode, ch: Channel) -> None:
-    """Eviction may happen before the refused batch is finally written."""
+    """The messages are evicted while the disk is full, before the refused batch is retried."""
     publish(ch, persistent=False)
     deliver(ch)
     memory = node.broker.memory

@@ -55,7 +55,7 @@ def _exchange(name: str, partitions: int) -> ConsistentHashExchange:
 
 
 class RestrictedNode(MemoryNode):
-    """A node whose user `fussy` lacks one permission on the last partition."""
+    """A node whose user `fussy` lacks the permission `kind` on the last partition."""
 
     kind = ""
 
@@ -324,7 +324,7 @@ def test_an_if_unused_delete_fails_while_partitions_have_consumers_or_other_bind
 
 
 def test_a_partition_can_be_redeclared_as_an_ordinary_queue(node: MemoryNode, ch: Channel) -> None:
-    """Frameworks declare the queues that they consume, without naming the exchange."""
+    """Frameworks declare the queues that they consume, without knowing that they are partitions."""
     _declare(ch, max_length=5)
     ch.declare_queue("orders-1", durable=True, arguments={"x-max-length": 5})
     ch.fails(Queue.Declare(queue="orders-1", durable=True), 406)

@@ -61,7 +61,7 @@ def test_an_exchange_without_bindings_routes_nowhere() -> None:
 
 
 def test_key_placement_is_stable_across_releases() -> None:
-    """A change would reorder the messages of a key after an upgrade."""
+    """A change in the hashing would reorder the messages of a routing key after an upgrade."""
     exchange = make((A, "1"), (B, "2"), (C, "1"), (Destination(EXCHANGE, "a"), "1"))
     places = [exchange.route(f"user-{number}", None)[0] for number in range(12)]
     kinds = "".join("ABCE"[[A, B, C, Destination(EXCHANGE, "a")].index(one)] for one in places)

@@ -208,7 +208,7 @@ def test_redeclaring_accepts_the_old_or_the_new_arguments(bench):
 
 
 def test_redeclaring_accepts_every_earlier_set_of_arguments(bench):
-    """The history survives a pause, a restart, and an export and import."""
+    """The earlier arguments survive a pause, a restart, and an export followed by an import."""
     bench.channel().declare_queue("q", durable=True, arguments={"x-max-length": 10})
     for length in (20, 30, 10, 20, 40):
         change(bench, max_length=length)
@@ -356,7 +356,7 @@ def test_the_relaxed_checks_policy_allows_redeclaring_with_any_arguments(bench):
 
 
 def test_concurrent_queue_changes_all_take_effect():
-    """Each change builds on the previous one, which no node has applied yet."""
+    """Each change builds on the previous one, although no node has applied that one yet."""
     bench = Bench(MemoryCluster())
     ch = bench.channel()
     ch.declare_queue("q", durable=True)

@@ -112,7 +112,10 @@ class Broker:
             self.delete(queue)
 
     def restart(self, view, *, clean):
-        """Keep only durable queues and messages, all waiting. A crash marks them as redelivered."""
+        """Model a restart: only durable queues and messages survive, and all messages are ready.
+
+        After a crash, the messages are marked redelivered.
+        """
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
@@ -274,7 +277,7 @@ class Broker:
                 queue.die(message, "expired")
 
     def _try_again(self, view):
-        """Retry one refused dead letter. Return whether one arrived."""
+        """Retry the dead letters that a full queue has refused. Return whether one was accepted."""
         firsts = {letter.target: letter for letter in reversed(self.letters) if letter.target}
         for target, first in firsts.items():
             letter = self._next_in_line(first, view)

@@ -86,7 +86,7 @@ def close_connection(run):
 
 
 def declare(run, name=None):
-    """Declare a new queue with random options, or redeclare one with any arguments it has had."""
+    """Declare a new queue with random options, or redeclare one with current or past arguments."""
     channel, _ = _channel_and_queue(run)
     name = name or run.random.choice(rules.QUEUES)
     queue = known = run.model.queues.get(name)

@@ -81,7 +81,7 @@ class Queue:
 
     @property
     def keeps(self):
-        """Whether the queue keeps dead letters that have no route."""
+        """Whether the queue keeps dead letters that have no route, as `at-least-once` requires."""
         is_asked = self.options.get("dead-letter-strategy") == AT_LEAST_ONCE
         return is_asked and "dead-letter-exchange" in self.options and not self.deleted
 
@@ -128,7 +128,10 @@ class Broker:
         return [self.queues[name] for name in sorted(names) if name in self.queues]
 
     def die(self, queue, message, reason):
-        """Route a message's dead letter, keep it for lack of a route, or drop it."""
+        """Dead-letter a message.
+
+        Without a route, an `at-least-once` queue keeps it, and other queues drop it.
+        """
         if "dead-letter-exchange" not in queue.options:
             return queue.remove(message, reason)
         message.reason, message.is_restored, message.is_delivered = reason, False, False
@@ -197,7 +200,10 @@ class Broker:
         source.remove(message, "moved")
 
     def restart(self):
-        """Make the waiting dead letters ready again, remembering which targets have them."""
+        """Model a restart: waiting dead letters become ready messages again.
+
+        Each remembers the target queues that have already received it.
+        """
         for queue in self.queues.values():
             for copy in queue.incoming:
                 if copy.source.keeps and queue not in copy.message.awaited:
@@ -231,9 +237,9 @@ class Broker:
             self.die(queue, message, message.old_reason if is_resumed else "expired")
 
     def _admit(self, queue, shown):
-        """Admit dead letters while the queue has capacity, in the order that the node shows.
+        """Move dead letters into the queue while it has capacity, in the order that the node shows.
 
-        A dead letter must not overtake an earlier one from the same source.
+        A dead letter must not overtake an earlier one from the same source queue.
         """
         for content in shown[len(queue.ready()) :]:
             copy = next((each for each in queue.incoming if each.content == content), None)

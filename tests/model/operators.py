@@ -143,7 +143,7 @@ def retry_now(run):
 
 
 def _is_calm(queue):
-    """Return whether a queue stays unchanged while an operator takes messages one by one."""
+    """Return whether no expiry or delivery would change the queue while an operator uses it."""
     has_expired = any(map(queue.has_expired, queue.having(WAITING)))
     return not has_expired and not (queue.takers() and queue.having(WAITING))
 

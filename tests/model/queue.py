@@ -21,7 +21,10 @@ MAYBE = "maybe"
 
 @dataclass(frozen=True)
 class Content:
-    """A message as published. `death` is the queue and reason of its latest dead-lettering."""
+    """A message as published.
+
+    `death` holds the queue and the reason of its latest dead-lettering, if any.
+    """
 
     body: str
     persistent: bool | str = True  # or MAYBE
@@ -39,7 +42,7 @@ class Content:
         return " ".join([self.body, *given])
 
     def identity(self):
-        """Return the body and the latest death, which identify a message within a queue."""
+        """Return the body and `death`, which together identify a message within a queue."""
         return self.body, self.death
 
     def dead(self, queue, reason):

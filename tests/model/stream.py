@@ -142,7 +142,7 @@ class Stream:
                 yield offset, is_requeued
 
     def first_to_keep(self, now_ms, overhead):
-        """Return the lowest offset that the limits require the stream to keep at this time."""
+        """Return the lowest offset that the stream must still keep under its retention limits."""
         bytes_max = self.options.get("max-length-bytes", UNLIMITED)
         age_ms = (
             int(self.options["max-age"][:-1]) * 1000 if "max-age" in self.options else UNLIMITED

@@ -120,7 +120,7 @@ class StreamRun(Driver):
         return {row["name"]: (row["offset"], row["lag"], row["consumers"]) for row in rows}
 
     def adopt_retention(self):
-        """Adopt the node's oldest offset, after checking that retention has not gone too far."""
+        """Adopt the node's oldest offset, after checking that retention has kept enough."""
         self.node.run()
         stream, (row,) = self.stream, self.node.ctl("list_queues", columns=["messages"])
         first, limit = (

@@ -59,7 +59,7 @@ class Shown:
         return self.body, self.death
 
     def is_of(self, message):
-        """Return whether this is the given message or dead letter of the model."""
+        """Return whether this is the node's version of the given model message or dead letter."""
         return message is not None and self.identity() == message.content.identity()
 
     def check(self, message, rules):

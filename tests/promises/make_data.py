@@ -354,7 +354,10 @@ PROPERTIES: dict[str, object] = {
 
 
 def hold(channel: BlockingChannel) -> None:
-    """Leave message 0 acknowledged, 1 requeued, 2 unacknowledged and 3 undelivered."""
+    """Publish four messages to each of two queues, and leave each in a different state.
+
+    Message 0 is acknowledged, 1 is requeued, 2 is unacknowledged, and 3 is undelivered.
+    """
     for name in ("held", "held-quorum"):
         for number in range(4):
             publish(channel, name, f"held {number}".encode())

@@ -8,7 +8,7 @@ from amqbroker.queues.arrivals import CHECKPOINTS_MAX, ArrivalTimes
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
 def test_message_age_is_exact_while_the_number_of_arrival_checkpoints_is_below_the_limit(steps):
-    """Each step enqueues and dequeues some messages."""
+    """Each generated step enqueues some messages and dequeues some."""
     arrivals = ArrivalTimes()
     first = last = 0
     came = []

@@ -306,7 +306,7 @@ def test_an_overlong_dead_letter_routing_key_is_truncated() -> None:
 
 
 def test_a_routing_key_is_not_mistaken_for_an_x_death_entry() -> None:
-    """The routing key contains the encoded fields of such an entry."""
+    """The routing key contains bytes that look like the encoded fields of an `x-death` entry."""
     message = make_message("x", "\x06reasonS\0\0\0\x08rejected\x05queueS\0\0\0\x01b")
     letter = die(message, "a", "expired")
     assert letter.deaths.is_cycle("a")

@@ -96,7 +96,7 @@ def test_the_id_of_a_nacked_message_is_not_cached(ch: Channel) -> None:
 
 
 def test_dead_letters_bypass_deduplication(ch: Channel) -> None:
-    """The dead letter returns to the queue that has already cached its id."""
+    """A dead letter returns to its original queue, which has already cached the message's id."""
     ch.declare_queue("dead", arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "back"})
     ch.declare_exchange("back", "fanout")
     declare(ch, **{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
@@ -296,7 +296,7 @@ def test_removed_ids_stay_removed_after_a_crash(ch: Channel, node: MemoryNode) -
 
 
 def test_removing_ids_on_a_full_disk_loses_no_other_id_in_a_crash() -> None:
-    """The removed ids share a journal record with the remaining ones."""
+    """The removed deduplication ids share a journal record with the ids that must remain."""
     node = SmallDiskNode()
     ch = node.channel()
     declare(ch)
@@ -334,7 +334,7 @@ def test_a_mirror_stores_the_ids_that_its_leader_sends(ch: Channel, node: Memory
 def test_a_completed_sync_replaces_the_mirrors_ids_with_the_leaders(
     ch: Channel, node: MemoryNode, has_told_all: bool
 ) -> None:
-    """After an aborted sync, the mirror keeps its own ids."""
+    """If the sync is aborted instead, the mirror keeps its own deduplication ids."""
     declare(ch)
     declare(ch, "copy")
     publish(ch, 1)
@@ -515,7 +515,7 @@ def test_a_mirror_gets_the_later_deadline_of_an_id_that_was_cached_twice(
 
 
 def test_a_dead_letter_may_return_through_a_delayed_exchange(ch: Channel, node: MemoryNode) -> None:
-    """A published duplicate that passes through the same exchange is dropped."""
+    """A newly published duplicate that passes through the same exchange is still dropped."""
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     declare(ch, **{"x-dead-letter-exchange": "later"})
     ch.bind("q", "later", "q")

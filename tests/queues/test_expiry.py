@@ -315,7 +315,7 @@ def test_a_message_committed_after_expiry_checks_stopped_still_expires(
 def test_a_deadline_is_based_on_the_wall_clock_at_publish_time(
     clean: bool, node: MemoryNode
 ) -> None:
-    """The machine was suspended, or its clock was set, before the publish."""
+    """The wall clock jumps ahead before the publish, as after a suspend or a clock change."""
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     node.clock_set_s = 8 * 3600

@@ -41,7 +41,7 @@ def test_closing_a_line_frees_its_memory() -> None:
 
 
 def test_message_age_and_queueing_latency_are_reported(node: MemoryNode, ch: Channel) -> None:
-    """Purged messages count towards neither."""
+    """Purged messages count towards neither the age nor the latency."""
     ch.declare_queue("q")
     broker = node.broker
 

@@ -49,7 +49,7 @@ def test_the_dead_letter_backlog_is_bounded_by_count_and_size() -> None:
 def test_a_publish_is_delivered_immediately_to_a_waiting_consumer(
     node: MemoryNode, ch: Channel, no_ack: bool, durable: bool
 ) -> None:
-    """A passive declare later in the same turn finds the queue empty."""
+    """A passive queue.declare later in the same turn already finds the queue empty."""
     ch.declare_queue("q", durable=durable)
     worker = node.channel()
     worker.consume("q", no_ack=no_ack)
@@ -157,7 +157,7 @@ def test_queues_share_an_output_buffer_fairly_during_publishing(
 
 
 def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
-    """Return all deliveries, or only those from one read of the socket."""
+    """Return the channel's deliveries. Unless `everything` is set, read its socket only once."""
     if everything:
         return [item for item in items(ch) if isinstance(item, Message)]
     node.paused = True

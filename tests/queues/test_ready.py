@@ -163,7 +163,7 @@ def test_the_ready_list_matches_a_sorted_list(seed: int) -> None:
 
 
 def test_a_taken_entry_is_no_longer_referenced_by_the_list() -> None:
-    """Its memory is freed at once, although the list is compacted later."""
+    """The entry's memory is freed at once, although the list is compacted only later."""
     ready, queue = ReadyList(), make_queue()
     for index in range(10):
         ready.append(make_entry(queue, index))

@@ -113,7 +113,7 @@ def test_a_purge_resumes_suspended_deliveries(node, ch):
 
 
 def test_turning_retry_delays_off_requeues_the_delayed_messages(node, ch):
-    """Lengthening the delay leaves them waiting."""
+    """A policy change that only lengthens the delay leaves the messages waiting."""
     policy(node, delayed_retry_type="all", delayed_retry_min=5000)
     fail(node, ch, 2, {})
     policy(node, delayed_retry_type="all", delayed_retry_min=6000)

@@ -18,7 +18,7 @@ ALL = [b"%02d" % number for number in range(COUNT + 2)]
 
 
 def skip_most(node, arguments=None, properties=None):
-    """Start a move that selects nothing, and stop it before the last two messages of `q`."""
+    """Start a move that selects no message, and let it skip all but the last two of `q`."""
     ch = node.channel()
     ch.declare_queue("q", durable=True, arguments=arguments)
     ch.declare_queue("other")

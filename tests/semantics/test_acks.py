@@ -485,7 +485,7 @@ def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> Non
 
 @fact(187)
 def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
-    """Consumers are refilled in the order of their tags, each up to its prefetch limit."""
+    """After the ack, consumers are served in the order of their tags, each up to its limit."""
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

@@ -203,7 +203,7 @@ def test_fact_211_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> Non
 
 @fact(211)
 def test_fact_211_replaced_keys_are_not_used_again(bench: Bench) -> None:
-    """A second dead-lettering uses the configured key, not the original CC keys."""
+    """A second dead-lettering uses the routing key that the first one set, not the CC keys."""
     ch = bench.channel()
     last, queue, between = bench.name("last"), bench.name(), bench.name("between")
     copy, end = bench.name("copy"), bench.name("end")

@@ -51,7 +51,7 @@ def test_ids_survive_a_restart(memory_bench):
 
 @DIFFERS
 def test_a_repeated_transaction_publishes_one_result(bench):
-    """The worker missed the commit-ok, and processes its input again."""
+    """A worker missed the commit-ok, so it processes its input and commits the result again."""
     _, queue = declare(bench)
     for _ in range(2):
         ch = bench.channel()

@@ -22,7 +22,7 @@ def _set_as_operator(bench: Bench, name: str, pattern: str, **settings: object) 
 
 
 def _lifetime_s(bench: Bench, ch: Channel, queue: str) -> int:
-    """Return an unused queue's lifetime, rounded up to 10 s, without renewing it."""
+    """Return the seconds until an unused queue expires, rounded up to 10, without using it."""
     for second in range(10, 100, 10):
         bench.advance(10.0)
         if queue not in bench.administered.vhosts["/"].queues:

@@ -127,7 +127,7 @@ def test_clearing_the_policy_cancels_the_consumer_timeout(node: MemoryNode, ch: 
 
 
 def test_a_shortened_timeout_applies_to_existing_deliveries(node: MemoryNode, ch: Channel) -> None:
-    """Their age counts from the delivery, not from the policy change."""
+    """The age of a delivery counts from when it was sent, not from the policy change."""
     _policy(node, 80_000)
     _consume(ch, b"1")
     node.advance(40.0)

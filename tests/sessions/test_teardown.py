@@ -17,7 +17,7 @@ COUNT = 4 * SETTLE_BATCH_SIZE + 10
 
 @pytest.fixture
 def out(node: MemoryNode, ch: Channel) -> Channel:
-    """A channel with `COUNT` unacked deliveries. Tag 5 is already acknowledged."""
+    """A channel with `COUNT` unacked deliveries. One more, with tag 5, is already acknowledged."""
     ch.declare_queue("q")
     ch.fill("q", *[b"%d" % number for number in range(COUNT + 1)])
     ch.consume("q", "c")

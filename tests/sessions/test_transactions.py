@@ -61,7 +61,7 @@ def test_commands_after_a_commit_that_waited_for_the_disk_are_executed(
 
 
 def test_a_transactional_publish_is_routed_at_publish_time(node: MemoryNode, ch: Channel) -> None:
-    """The route is a list of queue names, which are looked up again at the commit."""
+    """The publish stores a list of queue names, which are looked up again at the commit."""
     names = ("gone", "again", "kept", "late")
     for queue in names[:3]:
         ch.declare_queue(queue)
@@ -150,7 +150,7 @@ def test_bcc_stays_hidden_if_the_queue_is_recreated_before_the_commit(
 
 
 def _begin_long_commit(node: MemoryNode, ch: Channel, *, size: int = 1, queue: str = "q") -> None:
-    """Start a commit of twenty publishes, of which each turn executes eight."""
+    """Start a commit of twenty publishes, and limit each turn to eight of them."""
     _select(ch)
     for number in range(20):
         ch.publish(b"%02d" % number + bytes(size), key=queue, properties=PERSISTENT)

@@ -51,7 +51,7 @@ def a_new_leader_starts_between_two_publishes(_seed=0):
 
 
 def a_deposed_leader_keeps_replicating(_seed=0):
-    """`b` has not learned of the new leader, but reconnects to one of its former mirrors."""
+    """The deposed leader `b` does not know of its successor, and reconnects to a former mirror."""
     cluster = mirrored("bcd")
     ch = channel(cluster, "a")
     ch.confirm()
@@ -113,7 +113,7 @@ def a_leader_dies_while_its_mirror_catches_up(_seed=0):
 
 
 def the_controller_dies_while_a_node_returns(_seed=0):
-    """`b` has connected to `a`, but has not received the definitions that it missed."""
+    """Node `b` has reconnected to the controller `a`, but has not caught up on definitions yet."""
     cluster = MemoryCluster("ab", front="b")
     cluster.nodes["b"].stop()
     cluster.advance(2.0)

@@ -553,9 +553,9 @@ def test_the_rest_of_a_partly_read_segment_can_be_dropped() -> None:
 @pytest.mark.parametrize("holds", [False, True])
 @pytest.mark.parametrize("room", range(0, 700, 20))
 def test_a_crash_after_a_refused_batch_does_not_replay_its_records(room: int, holds: bool) -> None:
-    """The batch started a journal file and moved a message to a segment.
+    """The refused batch started a journal file and moved a message to a segment.
 
-    The rollback deleted the file and truncated the segment, but the crash undoes the deletion.
+    Its rollback deleted the file and truncated the segment, but the crash undoes the deletion.
     """
     disk = FakeDisk()
     holding = PinnedDisk(disk)

@@ -45,7 +45,7 @@ def test_each_startup_begins_a_new_journal_file() -> None:
 
 @pytest.mark.parametrize("kept_changes", range(16))
 def test_a_crash_during_file_deletion_resurrects_no_settled_message(kept_changes: int) -> None:
-    """File 2 settles the message in file 1, so file 1 must be deleted first."""
+    """Journal file 2 settles the message in file 1, so file 1 must be deleted first."""
     disk = FakeDisk()
     store = Store(disk)
     store.publish(b"a", 1)

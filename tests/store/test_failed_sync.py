@@ -46,7 +46,7 @@ def fail_next_batch(*, is_killed: bool) -> FakeDisk:
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
 def test_data_recovered_after_any_failed_fsync_survives_a_power_failure(is_killed: bool) -> None:
-    """The run syncs journal files, segments, snapshots and marks."""
+    """The workload syncs journal files, segments, snapshots and the mark file (`journal.last`)."""
     number = 0
     while True:
         number += 1

@@ -20,9 +20,9 @@ from tests.support.node import MemoryNode
 
 
 class Publishing:
-    """A confirm channel that publishes to `q` and `r`, which have the same remote leader.
+    """A publish buffer, and a confirm channel that publishes to the queues `q` and `r`.
 
-    Each publish takes one turn.
+    Both queues have the same remote leader. Each publish takes one turn.
     """
 
     def __init__(self):

@@ -21,7 +21,10 @@ def replace_controller(cluster):
 
 @pytest.mark.parametrize("node", ["a", "c"])
 def test_a_replaced_controller_does_not_acknowledge_uncommitted_changes(node):
-    """Its local client is disconnected. A remote client gets a reply from the new controller."""
+    """A client of the old controller is disconnected.
+
+    A client of another node gets its reply from the new controller.
+    """
     cluster = MemoryCluster()
     others = broker(cluster, "a").cluster
     assert others.is_controller()

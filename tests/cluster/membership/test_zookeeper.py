@@ -155,7 +155,7 @@ def test_a_missing_client_certificate_is_reported_with_the_tls_alert(secure):
 
 
 def refused(secure, authorities):
-    """Return the read error of a client that trusts the given CA file."""
+    """Return the error of a read by a client that trusts only the given CA file."""
     context = partial(make_client_context, Tls(ca_certificates=authorities))
     access = ZooKeeperSettings(secure.secure_host, "/amqbroker/east", "ann", "secret", context)
     return ask(ZooKeeper(access), read_error)

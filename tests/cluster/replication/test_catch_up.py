@@ -27,9 +27,9 @@ COUNT = 300
 
 @pytest.fixture
 def leader():
-    """A quorum queue whose oldest messages are in segments. The first message is settled.
+    """A cluster with a quorum queue whose oldest messages are in segments.
 
-    Only the leader's node runs turns.
+    The first message is already settled. Only the leader's node runs turns.
     """
     cluster = MemoryCluster()
     small_memory(cluster)

@@ -37,7 +37,7 @@ def test_imported_queue_gets_the_vhost_default_type() -> None:
 
 
 def test_an_imported_classic_queue_may_have_a_leader_locator() -> None:
-    """RabbitMQ 4 exports this argument, although clients cannot declare it."""
+    """RabbitMQ 4 exports `x-queue-leader-locator`, although clients cannot declare it."""
     node = MemoryNode()
     arguments = {"x-queue-leader-locator": "balanced"}
     done(node, {"queues": [{"name": "q", "vhost": "/", "arguments": arguments}]})
@@ -66,7 +66,7 @@ def test_bindings_may_use_the_predeclared_exchanges_of_a_new_vhost() -> None:
 
 
 def test_reserved_amq_names_are_skipped_as_in_rabbitmq() -> None:
-    """Clients cannot declare them, and server-named queues get new names anyway."""
+    """Clients cannot declare `amq.` names, and server-named queues get new names anyway."""
     node = MemoryNode()
     work = done(
         node,

@@ -17,7 +17,7 @@ def _replaced(owner, attribute, value):
 
 
 def _empty_disk_witness(patch):
-    """A node that returns with an empty disk counts as a witness."""
+    """A node that returns with an empty disk is accepted as a witness for a restarted node."""
     verdict = witnesses.Witnesses.verdict
 
     def count_replaced(self, register, replaced, *arguments, **keywords):

@@ -335,7 +335,7 @@ class Run(runs.Run):
         return readers
 
     def await_withheld(self, readers):
-        """Wait for missing messages, to distinguish late ones from lost ones."""
+        """Keep reading, to tell late messages from lost ones. Report queues that stall too long."""
         self.rest(LATE_S)
         for reader in readers:
             reader.read()

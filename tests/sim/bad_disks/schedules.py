@@ -128,7 +128,7 @@ class Schedules(Faults):
             yield from self.restart_bad_node()
 
     def _hang_before(self, fault):
-        """Hang a write for some seconds before the fault, like a disk that retries."""
+        """Let disk writes hang for some seconds before the fault, as on a disk that retries."""
         self.tell(f"the disk of {self.bad.name} hangs")
         self.cluster.slow_disks.add(self.bad.name)
         yield from self.wait(self.random.choice((1.0, 4.0)))
@@ -141,7 +141,7 @@ class Schedules(Faults):
         yield from self.restart_bad_node(fault)
 
     def during_catch_up(self, fault):
-        """The fault strikes while the bad node catches up, or while another node does."""
+        """Apply the fault while the bad node, or another node, is catching up after a restart."""
         late = self.random.choice((self.bad, self.other_than(self.bad)))
         self.stop(late)
         yield from self.wait(self.random.choice((1.0, 2.0)))

@@ -156,7 +156,7 @@ def a_reverted_node_does_not_undo_definitions(_seed=0):
 
 
 def a_disk_that_is_not_mounted_is_no_witness(_seed=0):
-    """The machine of node `b` starts on an empty directory, and so has the new id `d`."""
+    """Node `b` restarts on an empty directory, and therefore gets the new id `d`."""
     cluster = MemoryCluster()
     files = snapshot(cluster, "a")
     declared(cluster, "b")
@@ -213,7 +213,10 @@ def an_eligible_replica_keeps_its_place_beside_spare_nodes(_seed=0):
 
 
 def order_survives_a_restart_during_a_catch_up(_seed=0):
-    """Mirror `a` stores a new message behind a gap. The leader dies, and both mirrors restart."""
+    """Mirror `a` stores a new message while it still lacks older ones.
+
+    The leader then dies, and both mirrors restart.
+    """
     cluster = MemoryCluster("abcd", front="d")
     declared(cluster, "b")
     publisher, count = channel(cluster, "d"), IN_FLIGHT_BYTES_MAX // 100_000 + 20
@@ -278,7 +281,10 @@ def a_stream_delivers_no_offset_that_only_one_disk_has(_seed=0):
 
 
 def messages_that_the_cluster_lacks_are_set_aside(_seed=0):
-    """A reverted replica leads once the wait for a witness has timed out."""
+    """A replica with a reverted disk leads once its wait for a witness has timed out.
+
+    The old leader then returns, and must keep a copy of the messages that it discards.
+    """
     cluster = MemoryCluster("abcd")
     declared(cluster, "b")
     files = snapshot(cluster, "a")
@@ -293,7 +299,10 @@ def messages_that_the_cluster_lacks_are_set_aside(_seed=0):
 
 
 def definitions_that_the_cluster_lacks_are_set_aside(_seed=0):
-    """A reverted node becomes the controller once the wait for a witness has timed out."""
+    """A node with a reverted disk becomes controller once its wait for a witness has timed out.
+
+    A node with newer definitions then returns, and must keep a copy of them.
+    """
     cluster = MemoryCluster()
     files = snapshot(cluster, "a")
     declared(cluster, "b")

@@ -66,7 +66,7 @@ class Faults:
         )
 
     def victim(self):
-        """Choose a node, most often the leader of the first queue."""
+        """Choose the node that will fail, most often the leader of the first queue."""
         if self.random.random() < 0.6:
             return self.run.leader_of(self.run.work_queues[0])
         return self.random.choice(list(self.cluster.nodes.values()))

@@ -135,9 +135,10 @@ class DrawnQueue:
 
     @property
     def keeps_groups(self):
-        """Whether a worker keeps its message group until it settles the delivery.
+        """Whether a worker's message group stays blocked until it settles the delivery.
 
-        A consumer timeout releases the group, and so does the restart of a queue's only node.
+        A consumer timeout unblocks the group earlier, and so does the restart of a queue's only
+        node.
         """
         is_replicated = self.replication not in ("no mirror", "async")
         return self.group_limit > 0 and is_replicated and "timeout" not in self.options

@@ -62,7 +62,7 @@ class Site(Cluster):
         return peer.open_channel()
 
     def declare(self, queue):
-        """Declare a `DrawnQueue` on a random node. Faults prefer the leaders of such queues."""
+        """Declare a `DrawnQueue` on a random node, and register it as a likely target of faults."""
         self.queues[queue.name] = queue
         queue.declare(self, self.random.choice(self.up()))
 

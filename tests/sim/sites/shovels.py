@@ -120,7 +120,7 @@ class FailingDestinations(_WithShovels):
         return [*faults * 3, *self.wire_faults() * 2, *self.node_faults(self.sites.west)]
 
     def _delete(self):
-        """Empty and delete a destination in one instant, so that the deletion discards nothing."""
+        """Drain and delete a destination queue in one step, so that the deletion loses nothing."""
         west = self.sites.west
         west.is_busy, west.is_well = False, True
         channel = west.channel()

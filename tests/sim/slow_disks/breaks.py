@@ -64,7 +64,7 @@ def _drop_early_publish(patch):
 
 
 def _never_probe(patch):
-    """A slow disk is never probed, so it counts as fast once it is idle."""
+    """A slow disk gets no probing writes, so it counts as fast as soon as it is idle."""
     patch(slow_disks, "write_local_record", lambda *arguments: 0)
 
 

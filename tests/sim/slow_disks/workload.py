@@ -70,7 +70,7 @@ class Publisher(Caller):
 
 
 class SlowDisks(Part):
-    """Four kinds of queue, led by nodes other than `slow`."""
+    """Four queues that depend on the node `slow` to different degrees. Other nodes lead them."""
 
     def declare(self, channel):
         cluster = self.cluster

@@ -188,7 +188,7 @@ class History:
             received.add(offset)
 
     def _offsets_for(self, subscription, contents):
-        """Return the offsets that a consumer, or its name, must not skip."""
+        """Return the offsets that a consumer, or all consumers with its name, must not skip."""
         first = subscription
         if subscription.name:
             first = next(each for each in self.subscriptions if each.name == subscription.name)

@@ -160,7 +160,7 @@ class Streams(Part):
         channel.peer.close()
 
     def _finish_names(self):
-        """Let one more consumer of each name read to the end."""
+        """For each consumer name, start one more consumer and let it read to the end."""
         for consumer in self.consumers:
             if consumer.template is not None:
                 consumer.connect()
