@@ -39,7 +39,7 @@ SOFT = {311, 312, 313, 403, 404, 405, 406}
 def test_the_reply_code_selects_a_channel_or_connection_exception(
     make: type[AmqpError], code: int
 ) -> None:
-    error = make("because")  # type: ignore[call-arg, arg-type]
+    error = make("because")
     assert error.code == code
     assert isinstance(error, ChannelException if code in SOFT else ConnectionException)
     assert error.reply_text == f"{REPLY_NAMES[code]} - because"

@@ -47,4 +47,4 @@ def test_messages_and_entries_have_no_instance_dict(kind: type) -> None:
     instance: object = made if kind is Message else Entry(made, 1, 0)
     assert not hasattr(instance, "__dict__")
     with pytest.raises(AttributeError):
-        instance.unheard_of = 1  # type: ignore[attr-defined]
+        instance.unheard_of = 1

@@ -186,7 +186,7 @@ def test_rows_are_streamed_in_chunks_before_the_result(tmp_path: Path) -> None:
     assert last["result"] == {"columns": ["number", "text"], "rows": 60_000}
     assert len(pieces) > 1
     assert all(piece["id"] == 5 for piece in pieces)
-    rows = [row for piece in pieces for row in piece["rows"]]  # type: ignore[attr-defined]
+    rows = [row for piece in pieces for row in piece["rows"]]
     assert rows == [[number, "x" * 9] for number in range(60_000)]
 
 

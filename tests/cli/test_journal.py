@@ -93,7 +93,7 @@ def test_verify_summarizes_an_intact_directory_as_json(folder: Path) -> None:
     queues = {queue["name"]: queue for queue in of_kind(result, "queue")}
     assert queues["tasks"]["messages"] == 3
     segments = of_kind(result, "segment")
-    assert sum(segment["messages"] for segment in segments) == queues["big"]["in_segments"]  # type: ignore[misc]
+    assert sum(segment["messages"] for segment in segments) == queues["big"]["in_segments"]
     assert queues["big"]["in_segments"] != 0
 
 

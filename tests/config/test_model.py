@@ -49,7 +49,7 @@ def test_the_commented_example_of_users_and_vhosts_is_valid() -> None:
 
 def test_the_configuration_is_immutable() -> None:
     with pytest.raises(AttributeError):
-        Config().limits.frame_max = 1  # type: ignore[misc]
+        Config().limits.frame_max = 1
 
 
 @pytest.mark.parametrize(

@@ -55,7 +55,7 @@ class RandomWorkload:
 
     def publish(self, ch: Channel) -> None:
         """Publish a message, unless the channel is throttled."""
-        if self.node.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
+        if self.node.is_held_back(ch.peer.transport):
             return
         self.number += 1
         self.ready.append(self.number)

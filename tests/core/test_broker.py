@@ -55,13 +55,13 @@ def test_a_declare_or_get_resets_the_queue_expiry_timer(
     node: MemoryNode, ch: Channel, use: str
 ) -> None:
     arguments = {"x-expires": 1000}
-    ch.declare_queue("q", arguments=arguments)  # type: ignore[arg-type]
+    ch.declare_queue("q", arguments=arguments)
     for _ in range(5):
         node.advance(0.7)
         if use == "get":
             assert ch.get("q") is None
         else:
-            ch.declare_queue("q", passive=use == "passive", arguments=arguments)  # type: ignore[arg-type]
+            ch.declare_queue("q", passive=use == "passive", arguments=arguments)
     node.advance(0.9)
     assert "q" in node.vhost().queues
     node.advance(0.2)

@@ -276,7 +276,7 @@ def test_x_death_keeps_counting_after_a_restart(node: MemoryNode, ch: Channel) -
     reject_all(ch, "q", 1)
     deaths = ch.must_get("q").headers["x-death"]
     assert isinstance(deaths, list)
-    assert deaths[0]["count"] == 2  # type: ignore[index,call-overload]
+    assert deaths[0]["count"] == 2
 
 
 # Full dead-letter targets.
@@ -420,7 +420,7 @@ def test_a_dead_letter_passes_through_two_full_reject_publish_dlx_queues(
     assert entry.state == SETTLED
     deaths = ch.must_get("dead").headers["x-death"]
     assert isinstance(deaths, list)
-    assert [death["queue"] for death in deaths] == ["b", "a", "q"]  # type: ignore[index,call-overload]
+    assert [death["queue"] for death in deaths] == ["b", "a", "q"]
 
 
 def test_a_dead_letter_passes_through_a_chain_of_a_thousand_queues(

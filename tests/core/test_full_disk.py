@@ -117,7 +117,7 @@ def test_a_throttled_publisher_gets_connection_blocked_on_a_full_disk(node: Smal
     body = bytes(PENDING_BYTES_MAX // 10)
     for _ in range(20):
         ch.publish(body, key="q", properties=PERSISTENT)
-    assert node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert node.is_held_back(ch.peer.transport)
     assert not ch.peer.waiting()
     node.disk_is_slow = False
     node.advance(3)
@@ -137,7 +137,7 @@ def test_the_disk_alarm_is_set_before_the_disk_is_full(node: SmallDiskNode) -> N
     ch = node.channel()
     ch.declare_queue("q", durable=True)
     measured = 0
-    while not node.is_held_back(ch.peer.transport):  # type: ignore[arg-type]
+    while not node.is_held_back(ch.peer.transport):
         # Many publishes arrive while one batch is written.
         node.disk_is_slow = True
         for _ in range(9):

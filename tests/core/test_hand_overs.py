@@ -244,7 +244,7 @@ class HandOvers:
         """Return whether the channel is throttled or is waiting for commit-ok."""
         transport = ch.peer.transport
         is_committing = self.node.core_channel(ch).waiting_position != 0
-        return is_committing or self.node.is_held_back(transport)  # type: ignore[arg-type]
+        return is_committing or self.node.is_held_back(transport)
 
     def fetch(self, worker: Worker | None = None) -> None:
         """Get some tokens for a worker, unless the disk is slow."""

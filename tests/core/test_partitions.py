@@ -23,7 +23,7 @@ NAMES = ["orders-0", "orders-1", "orders-2"]
 def _arguments(partitions: int = 3, **queue: object) -> FieldTable:
     arguments: FieldTable = {"x-partitions": partitions}
     if queue:
-        table: FieldTable = {f"x-{key.replace('_', '-')}": queue[key] for key in queue}  # type: ignore[misc]
+        table: FieldTable = {f"x-{key.replace('_', '-')}": queue[key] for key in queue}
         arguments["x-partition-arguments"] = table
     return arguments
 

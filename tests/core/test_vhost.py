@@ -209,7 +209,7 @@ def test_a_virtual_host_matches_the_reference_model(
         pair.bind(binding)
     pair.check()
     for action, *arguments in steps:
-        actions[str(action)](*arguments)  # type: ignore[operator]
+        actions[str(action)](*arguments)
         pair.check()
     pair.restart()
     pair.check()
@@ -261,8 +261,8 @@ def test_unbind_matches_arguments_by_value_not_by_encoding(node: MemoryNode, ch:
         ("text", bytearray(b"text")),
         ({"m": 1, "n": [2]}, {"n": [2], "m": 1}),
     ):
-        ch.bind("q", "x", "key", {"h": bound})  # type: ignore[dict-item]
-        ch.unbind("q", "x", "key", {"h": unbound})  # type: ignore[dict-item]
+        ch.bind("q", "x", "key", {"h": bound})
+        ch.unbind("q", "x", "key", {"h": unbound})
     assert node.vhost().exchanges["x"].bindings() == []
     node.restart(clean=False)
     assert node.vhost().exchanges["x"].bindings() == []

@@ -14,7 +14,7 @@ from tests.support.node import MemoryNode
 def refused(action: object, *arguments: object) -> tuple[str, str]:
     """Call an action that must fail, and return the error's code and text."""
     with pytest.raises(ManagementError) as caught:
-        action(*arguments)  # type: ignore[operator]
+        action(*arguments)
     return caught.value.code, caught.value.text
 
 

@@ -27,7 +27,7 @@ KINDS = (QUEUES, EXCHANGES, BINDINGS, CONNECTIONS, CHANNELS, CONSUMERS)
 
 def rows(node: MemoryNode, kind: object, *columns: str, vhost: str = "/") -> list[list[object]]:
     """Return all rows of a listing."""
-    return list(kind.rows(node.broker, list(columns), vhost))  # type: ignore[attr-defined]
+    return list(kind.rows(node.broker, list(columns), vhost))
 
 
 def test_queue_rows_report_message_counts_and_properties() -> None:
@@ -166,7 +166,7 @@ def test_every_column_has_a_value(kind: object) -> None:
     ch.declare_queue("q")
     ch.bind("q", "amq.direct", "k")
     ch.consume("q")
-    columns = list(kind.columns)  # type: ignore[attr-defined]
+    columns = list(kind.columns)
     (row, *_) = rows(node, kind, *columns)
     missing = {column for column, value in zip(columns, row, strict=True) if value is None}
     assert missing <= {column.name for column in STREAM_COLUMNS}

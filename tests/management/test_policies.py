@@ -99,7 +99,7 @@ def test_an_invalid_policy_is_refused_and_not_stored(
     arguments: dict[str, object] = {"name": "p", "pattern": "", "definition": {"expires": 1}}
     arguments.update(given)
     with pytest.raises(ManagementError) as caught:
-        policies.set_policy(home.broker, "/", **arguments)  # type: ignore[arg-type]
+        policies.set_policy(home.broker, "/", **arguments)
     assert caught.value.code == BAD_ARGUMENT
     assert text in caught.value.text
     assert policies.list_policies(home.broker, "/") == []

@@ -81,7 +81,7 @@ def names() -> Iterator[str]:
     yield "pytest fixtures amqp_broker"
     markers: list[str] = []
     configured = SimpleNamespace(addinivalue_line=lambda _name, line: markers.append(line))
-    pytest_plugin.pytest_configure(configured)  # type: ignore[arg-type]
+    pytest_plugin.pytest_configure(configured)
     yield from (f"pytest markers @pytest.mark.{marker}" for marker in markers)
 
 
@@ -137,7 +137,7 @@ def settings(running: testing.Broker) -> Iterator[str]:
         section, _, key = path.partition(".")
         value = 1 if default == {} else NOT_SO
         if key:
-            wrong.setdefault(section, {})[key] = value  # type: ignore[index]
+            wrong.setdefault(section, {})[key] = value
         elif path not in ANY_TEXT:
             wrong[path] = value
     for name, expected in re.findall(r"^\S+: (\S+): expected (.*), got ", mistakes(wrong), re.M):
@@ -206,7 +206,7 @@ def paths(value: object, path: str = "") -> Iterator[str]:
 def asked(running: testing.Broker) -> Iterator[str]:
     """Yield the commands of the control socket and the columns of list commands."""
     with ControlClient(Path(running.config.data_dir), 10) as client:
-        for name in client.ask("ping", {})["result"]["commands"]:  # type: ignore[index]
+        for name in client.ask("ping", {})["result"]["commands"]:
             yield f"control {name}"
             if not name.startswith("list_"):
                 continue

@@ -16,11 +16,11 @@ ONCE: FieldTable = {"x-message-deduplication": True, "x-cache-ttl": 10_000}
 def publish(ch: Channel, value: object, body: bytes = b"m", key: str = "q", mode: int = 2) -> None:
     """Publish a message with the given deduplication id."""
     headers = {HEADER: value}
-    ch.publish(body, key=key, properties=Basic.Properties(headers=headers, delivery_mode=mode))  # type: ignore[arg-type]
+    ch.publish(body, key=key, properties=Basic.Properties(headers=headers, delivery_mode=mode))
 
 
 def declare(ch: Channel, name: str = "q", **more: object) -> None:
-    ch.declare_queue(name, durable=True, arguments={**ONCE, **more})  # type: ignore[arg-type]
+    ch.declare_queue(name, durable=True, arguments={**ONCE, **more})
 
 
 def ids_of(node: MemoryNode, name: str = "q") -> deduplication.DeduplicationCache:

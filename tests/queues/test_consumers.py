@@ -206,7 +206,7 @@ def test_round_robin_order_is_kept_across_turns(node: MemoryNode, ch: Channel) -
     for _ in range(9_000):
         ch.publish(b"", key="q")
     node.paused = False
-    served = [item.method.consumer_tag for item in items(ch) if isinstance(item, Message)]  # type: ignore[attr-defined]
+    served = [item.method.consumer_tag for item in items(ch) if isinstance(item, Message)]
     assert served == tags * 4_500
 
 

@@ -53,7 +53,7 @@ def deaths_of(message: Message) -> list[FieldTable]:
     """Return the `x-death` header."""
     deaths = headers_of(message)["x-death"]
     assert isinstance(deaths, list)
-    return deaths  # type: ignore[return-value]
+    return deaths
 
 
 def test_a_dead_letter_shares_the_body_and_is_addressed_to_the_dlx() -> None:
@@ -91,7 +91,7 @@ class DeathHistoryModel:
         for death in self.deaths:
             if (death["queue"], death["reason"]) == (queue, reason):
                 self.deaths.remove(death)
-                death["count"] += 1  # type: ignore[operator]
+                death["count"] += 1
                 break
         else:
             death = {

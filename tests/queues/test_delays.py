@@ -23,7 +23,7 @@ def _declare(ch: Channel, **arguments: int | str) -> None:
         "x", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"}
     )
     named = {f"x-{key.replace('_', '-')}": value for key, value in arguments.items()}
-    ch.declare_queue("q", durable=True, arguments=named)  # type: ignore[arg-type]
+    ch.declare_queue("q", durable=True, arguments=named)
     ch.bind("q", "x")
 
 
@@ -105,7 +105,7 @@ def test_delay_queues_are_hidden_from_clients_and_policies() -> None:
     assert _ready(ch) == 0
     (queue,) = node.broker.vhosts["/"].delay_queues.values()
     ch.publish(key=queue.name, mandatory=True)
-    assert ch.expect_return().method.reply_code == 312  # type: ignore[attr-defined]
+    assert ch.expect_return().method.reply_code == 312
     ch.fails(Basic.Get(queue=queue.name), 404)
     ch.fails(Queue.Purge(queue=queue.name), 404)
     assert node.node.counts().queues == 1

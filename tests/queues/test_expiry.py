@@ -83,8 +83,8 @@ def test_a_get_waits_until_all_expired_messages_are_dropped(node: MemoryNode, ch
     node.paused = False
     node.run()
     message, declared = items(ch)
-    assert message.body == b"new"  # type: ignore[union-attr]
-    assert declared.message_count == 0  # type: ignore[union-attr]
+    assert message.body == b"new"
+    assert declared.message_count == 0
 
 
 def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Channel) -> None:
@@ -92,7 +92,7 @@ def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Ch
     turn = node.broker.turn
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     for queue in ("q", "alive"):
-        ch.declare_queue(queue, arguments=dead)  # type: ignore[arg-type]
+        ch.declare_queue(queue, arguments=dead)
     ch.declare_queue("dead")
     count = 2 * NODE_UNROUTED_MAX
     ch.fill("q", *[b"m"] * count, properties=lives(100))

@@ -24,7 +24,7 @@ def on_disk(
     """Return a paged-out queue of persistent messages, three per segment."""
     node = PagingNode()
     ch = node.channel()
-    ch.declare_queue("q", durable=durable, arguments=arguments)  # type: ignore[arg-type]
+    ch.declare_queue("q", durable=durable, arguments=arguments)
     ch.fill("q", *[b"%0*d" % (size, number) for number in range(count)], properties=PERSISTENT)
     return node, ch
 
@@ -314,7 +314,7 @@ def test_a_refused_message_is_neither_kept_in_memory_nor_recovered(
         "x-overflow": "reject-publish-dlx",
         "x-dead-letter-exchange": "amq.fanout",
     }
-    ch.declare_queue("q", durable=True, arguments=arguments)  # type: ignore[arg-type]
+    ch.declare_queue("q", durable=True, arguments=arguments)
     ch.confirm()
     ch.publish(b"1", key="q", properties=PERSISTENT)
     assert ch.expect(Basic.Nack).delivery_tag == 1

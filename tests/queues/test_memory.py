@@ -291,14 +291,14 @@ def test_publishers_are_throttled_while_a_page_out_is_in_progress(
     node.disk_is_slow = True
     ch.publish(bytes(2000), key="q")
     assert memory.writing_bytes > 2000
-    assert node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert node.is_held_back(ch.peer.transport)
     ch.publish(b"later", key="q")
     assert node.queue("q").ready_count() == 1
     node.disk_is_slow = False
     node.run()
     assert node.queue("q").ready_count() == 2
     assert memory.writing_bytes == 0
-    assert not node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert not node.is_held_back(ch.peer.transport)
 
 
 def test_publishers_are_not_throttled_when_nothing_can_be_paged_out(
@@ -309,7 +309,7 @@ def test_publishers_are_not_throttled_when_nothing_can_be_paged_out(
     node.broker.memory.bytes_max = 1000
     for _ in range(10):
         ch.publish(bytes(2000), key="q")
-    assert not node.is_held_back(ch.peer.transport)  # type: ignore[arg-type]
+    assert not node.is_held_back(ch.peer.transport)
     assert node.queue("q").unacked_count == 10
 
 

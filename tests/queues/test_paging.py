@@ -29,7 +29,7 @@ def test_commands_behind_a_get_wait_until_its_message_is_paged_in() -> None:
     assert isinstance(declared, Queue.DeclareOk)
     assert declared.message_count == 1
     assert isinstance(second, Message)
-    assert second.method.message_count == 0  # type: ignore[attr-defined]
+    assert second.method.message_count == 0
 
 
 def test_deferred_bytes_return_to_zero_after_a_pending_get_completes() -> None:
@@ -57,7 +57,7 @@ def test_gets_of_two_channels_are_answered_in_order() -> None:
     second.send(Basic.Get(queue="q"))
     node.disk_is_slow = False
     node.run()
-    assert [item.body for ch in (first, second) for item in items(ch)] == [b"1", b"2"]  # type: ignore[union-attr]
+    assert [item.body for ch in (first, second) for item in items(ch)] == [b"1", b"2"]
 
 
 def test_a_pending_get_returns_get_empty_when_its_queue_is_purged() -> None:

@@ -128,7 +128,7 @@ def test_queues_that_share_a_limit_are_served_fairly(
     counts = dict.fromkeys(names, 0)
     for _ in range(15):
         for item in _read(node, ch, global_limit):
-            counts[str(item.method.consumer_tag)] += 1  # type: ignore[attr-defined]
+            counts[str(item.method.consumer_tag)] += 1
             if global_limit:
                 ch.ack(item.tag)
     assert min(counts.values()) >= 5
@@ -152,7 +152,7 @@ def test_queues_share_an_output_buffer_fairly_during_publishing(
             for _ in range(4):
                 publisher.publish(b"x" * 1000, key=name)
         for item in _read(node, consumer, False):
-            counts[str(item.method.consumer_tag)] += 1  # type: ignore[attr-defined]
+            counts[str(item.method.consumer_tag)] += 1
     assert max(counts.values()) - min(counts.values()) <= 10, counts
 
 

@@ -150,7 +150,7 @@ def test_fact_211_original_routing_keys_are_kept(bench: Bench) -> None:
     _reject(ch, queue)
     for name in (first, second):
         message = _wait_get(ch, name)
-        assert message.method.exchange == exchange  # type: ignore[attr-defined]
+        assert message.method.exchange == exchange
         assert message.routing_key == "k"
         assert _death(message)["routing-keys"] == ["k", "copy"]
 
@@ -433,7 +433,7 @@ def test_fact_215_repeated_death_is_counted_and_listed_first(bench: Bench) -> No
         message = ch.must_get(other)
         deaths = _deaths(message)
         seen.append([(death["queue"], death["count"]) for death in deaths])
-        assert deaths[-1]["time"] <= deaths[0]["time"]  # type: ignore[operator]
+        assert deaths[-1]["time"] <= deaths[0]["time"]
         ch.nack(message.tag)
         ch.wait_ready(other, 1)
     assert seen == [

@@ -14,7 +14,7 @@ pytestmark = differs_on_reference("the exchange type is a plug-in there")
 
 
 def _delayed(delay: object, **others: object) -> Basic.Properties:
-    return Basic.Properties(headers={"x-delay": delay, **others})  # type: ignore[dict-item]
+    return Basic.Properties(headers={"x-delay": delay, **others})
 
 
 def _exchange(bench: Bench, ch: Channel, kind: str = "direct") -> str:
@@ -155,7 +155,7 @@ def test_fact_246_invalid_delayed_type_is_rejected(
     declare = Exchange.Declare(
         exchange=bench.name("x"),
         exchange_type="x-delayed-message",
-        arguments=arguments,  # type: ignore[arg-type]
+        arguments=arguments,
     )
     ch.fails(declare, 406)
 
@@ -189,7 +189,7 @@ def test_fact_246_deleting_exchange_drops_delayed_messages(bench: Bench) -> None
 def test_fact_246_delayed_messages_survive_a_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     arguments: dict[str, object] = {"x-delayed-type": "fanout"}
-    ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)  # type: ignore[arg-type]
+    ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)
     ch.declare_queue("q", durable=True)
     ch.bind("q", "x")
     ch.confirm()

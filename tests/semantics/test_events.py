@@ -46,7 +46,7 @@ def test_fact_243_event_data_is_in_headers(memory_bench: Bench) -> None:
     event = ch.must_get("events", no_ack=True)
     assert isinstance(event, Message)
     assert event.body == b""
-    assert event.method.exchange == EVENTS  # type: ignore[attr-defined]
+    assert event.method.exchange == EVENTS
     assert event.routing_key == "queue.created"
     assert event.properties.delivery_mode == 2
     headers = dict(event.headers)

@@ -13,7 +13,7 @@ from .marks import fact
 
 
 def _expiring(ms: int, **others: int) -> Basic.Properties:
-    return Basic.Properties(expiration=str(ms), **others)  # type: ignore[arg-type]
+    return Basic.Properties(expiration=str(ms), **others)
 
 
 def _ready(ch: Channel, queue: str) -> int:

@@ -38,7 +38,7 @@ def test_fact_242_publishes_are_copied(memory_bench: Bench) -> None:
     )
     ch.publish(b"body", exchange="", key="q", properties=properties)
     trace = watcher.must_get("traces")
-    assert (trace.body, trace.method.exchange) == (b"body", TRACE)  # type: ignore[attr-defined]
+    assert (trace.body, trace.method.exchange) == (b"body", TRACE)
     assert trace.routing_key == "publish."
     headers = trace.properties.headers or {}
     assert headers["exchange_name"] == ""

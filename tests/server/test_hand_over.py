@@ -83,9 +83,9 @@ def test_each_job_is_processed_exactly_once_across_broker_kills(tmp_path: Path) 
                     for queue in ("in", "out"):
                         ch.declare_queue(queue, durable=True, arguments=ONCE)
                     workshop.process = process
-                    wait_until(lambda ch=ch, wanted=wanted: ready(ch, "out") >= wanted, "work")  # type: ignore[misc]
+                    wait_until(lambda ch=ch, wanted=wanted: ready(ch, "out") >= wanted, "work")
                     if wanted == COUNT:
-                        wait_until(lambda ch=ch: ready(ch, "in") == 0, "no work is left")  # type: ignore[misc]
+                        wait_until(lambda ch=ch: ready(ch, "in") == 0, "no work is left")
                         assert sorted(map(int, ch.get_bodies("out"))) == list(range(COUNT))
                     workshop.process = None
                     process.stop(signal.SIGKILL)

@@ -30,7 +30,7 @@ def authority(tmp_path: Path) -> Authority:
 
 def problems(**settings: object) -> list[tuple[str, str]]:
     with pytest.raises(TlsError) as caught:
-        make_context(Tls(**settings))  # type: ignore[arg-type]
+        make_context(Tls(**settings))
     return caught.value.problems
 
 

@@ -79,7 +79,7 @@ def test_a_bcc_header_that_is_not_an_array_is_refused(value: object, kind: str) 
 @given(st.dictionaries(st.sampled_from(["CC", "BCC", "cc", "XCC", "a"]), st.just(["k"])))
 def test_may_have_cc_has_no_false_negatives(headers: dict[str, list[str]]) -> None:
     """A false positive only costs time. A false negative would lose a copy or reveal a BCC."""
-    header = encode_header(0, {"headers": headers})  # type: ignore[dict-item]
+    header = encode_header(0, {"headers": headers})
     if "CC" in headers or "BCC" in headers:
         assert may_have_cc(header)
 

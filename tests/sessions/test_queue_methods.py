@@ -56,7 +56,7 @@ def test_a_refused_declaration_creates_no_queue(
     node: MemoryNode, ch: Channel, arguments: dict[str, object]
 ) -> None:
     before = node.broker.next_queue_id
-    method = Queue.Declare(queue="q", arguments=arguments)  # type: ignore[arg-type]
+    method = Queue.Declare(queue="q", arguments=arguments)
     ch.fails(method, 406)
     assert not ch.queue_exists("q")
     assert node.broker.next_queue_id == before

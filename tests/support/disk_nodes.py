@@ -62,7 +62,7 @@ class PowerCutNode(MemoryNode):
         self.node.release()
 
     def _start(self) -> None:
-        self._disk = self.folder  # type: ignore[assignment]
+        self._disk = self.folder
         super()._start()
         self.node.start_verification()
         core(self.node).journal.compaction_policy.sparse_divisor = self._draws.choice(
@@ -103,7 +103,7 @@ class SmallDiskNode(MemoryNode):
         super().__init__()
 
     def _start(self) -> None:
-        self._disk = self.folder  # type: ignore[assignment]
+        self._disk = self.folder
         super()._start()
 
     def leave_room(self, size: int) -> None:

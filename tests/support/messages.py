@@ -28,17 +28,17 @@ class Message:
     @property
     def tag(self) -> int:
         """The delivery tag."""
-        tag = self.method.delivery_tag  # type: ignore[attr-defined]
+        tag = self.method.delivery_tag
         assert isinstance(tag, int)
         return tag
 
     @property
     def routing_key(self) -> str:
-        return str(self.method.routing_key)  # type: ignore[attr-defined]
+        return str(self.method.routing_key)
 
     @property
     def redelivered(self) -> bool:
-        return bool(self.method.redelivered)  # type: ignore[attr-defined]
+        return bool(self.method.redelivered)
 
     @property
     def headers(self) -> FieldTable:

@@ -624,7 +624,7 @@ class Channel:
         if data is not None:
             assert item.body == data, f"expected {data!r}, got {item}"
         if tag is not None:
-            assert item.method.consumer_tag == tag, f"expected one for {tag}, got {item}"  # type: ignore[attr-defined]
+            assert item.method.consumer_tag == tag, f"expected one for {tag}, got {item}"
         return item
 
     def expect_return(self) -> Message:

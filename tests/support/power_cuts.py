@@ -95,7 +95,7 @@ class Life:
         peek = self.node.channel()
         while (message := peek.get(name)) is not None:
             found.append(int(message.body.split(b" ")[0]))
-            assert message.method.message_count == count - len(found)  # type: ignore[attr-defined]
+            assert message.method.message_count == count - len(found)
         assert len(found) == count
         assert found == sorted(set(found)), found
         confirmed = {number for number, sure in wanted.items() if sure}

@@ -61,7 +61,7 @@ def test_imported_definitions_survive_a_crash_and_are_exported(tmp_path: Path) -
         peer.handshake("ann", "test12", "v")
         assert peer.open_channel().queue_exists("q")
         found = exported(again)
-        assert found[""][0]["product_name"] == "amqbroker"  # type: ignore[index]
+        assert found[""][0]["product_name"] == "amqbroker"
         assert ANN | {"limits": {}} in found["users"]
 
 
@@ -94,7 +94,7 @@ def test_a_strict_import_is_refused_if_retention_would_differ(tmp_path: Path) ->
         assert error_of(answer) == ("bad-data", loss)
         assert rows(process, "list_queues") == []
         answer = ask(process, "import_definitions", definitions=document)
-        assert answer["result"]["losses"] == [loss]  # type: ignore[index]
+        assert answer["result"]["losses"] == [loss]
         assert rows(process, "list_queues", columns=["name"]) == [["once"]]
         process.expect_log(f"WARNING .* definitions: {re.escape(loss)}")
 

@@ -72,14 +72,14 @@ def test_a_background_move_is_rate_limited_and_can_be_cancelled(process: BrokerP
     refusal = error_of(ask(process, "move_messages", **SOURCE, destination=""))
     assert refusal[0] == "refused"
     assert "already" in str(refusal[1])
-    wait_until(lambda: rows(process, "list_moves")[0][4] >= 4, "some messages are moved")  # type: ignore[operator]
+    wait_until(lambda: rows(process, "list_moves")[0][4] >= 4, "some messages are moved")
     result = ask(process, "cancel_move", **SOURCE)["result"]
     assert isinstance(result, dict)
     moved = result["messages"]
     assert 4 <= moved < 50
     assert states(process) == [("dead", "cancelled")]
     assert error_of(ask(process, "cancel_move", **SOURCE))[0] == "not-found"
-    assert ready(ch, "dead") == 100 - moved  # type: ignore[operator]
+    assert ready(ch, "dead") == 100 - moved
 
 
 def test_a_background_move_waits_while_the_destination_is_full(process: BrokerProcess) -> None:
@@ -125,7 +125,7 @@ def test_a_crash_during_a_move_loses_no_message(tmp_path: Path) -> None:
     with broker_process(tmp_path) as process:
         bodies = fill_with_dead(process.channel(), 5_000)
         move(process, wait=False)
-        wait_until(lambda: rows(process, "list_moves")[0][4] >= 500, "some are moved")  # type: ignore[operator]
+        wait_until(lambda: rows(process, "list_moves")[0][4] >= 500, "some are moved")
         process.stop(signal.SIGKILL)
     with broker_process(tmp_path) as process:
         ch = process.channel()

@@ -256,7 +256,7 @@ def test_a_backup_under_load_contains_every_earlier_confirmed_message(tmp_path: 
         backups: list[tuple[Path, int, int]] = []
         for number in range(3):
             goal = 400 * (number + 1)
-            wait_until(lambda goal=goal: load.confirmed >= goal, "there is a load")  # type: ignore[misc]
+            wait_until(lambda goal=goal: load.confirmed >= goal, "there is a load")
             before = load.confirmed
             copy = tmp_path / f"copy {number}"
             result = ask(process, "backup", destination=str(copy))

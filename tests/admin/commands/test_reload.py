@@ -55,7 +55,7 @@ def reload(process: BrokerProcess) -> object:
 def is_quiet(process: BrokerProcess) -> bool:
     """Return whether the log level is `warning`."""
     environment = ask(process, "environment")["result"]
-    return environment["log"]["level"] == "warning"  # type: ignore[index, no-any-return]
+    return environment["log"]["level"] == "warning"
 
 
 def test_reloaded_limits_apply_to_new_connections(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_reloaded_limits_apply_to_new_connections(tmp_path: Path) -> None:
         tune = peer.expect(amqp.Connection.Tune)
         assert (tune.heartbeat, tune.frame_max) == (9, 8192)
         environment = ask(process, "environment")["result"]
-        assert environment["limits"]["heartbeat_s"] == 9  # type: ignore[index]
+        assert environment["limits"]["heartbeat_s"] == 9
         assert reload(process) == {"changed": [], "needs_restart": []}
         process.expect_log("configuration reloaded: nothing has changed")
 
@@ -101,7 +101,7 @@ def test_reload_reports_the_settings_that_need_a_restart(tmp_path: Path) -> None
         assert reload(process) == {"changed": [], "needs_restart": restart}
         process.expect_log(f"WARNING .* changed settings that need a restart: {', '.join(restart)}")
         environment = ask(process, "environment")["result"]
-        assert environment["listeners"] == ["127.0.0.1:0"]  # type: ignore[index]
+        assert environment["listeners"] == ["127.0.0.1:0"]
         process.channel()
 
 
@@ -119,7 +119,7 @@ def test_reload_rejects_an_invalid_file_and_keeps_the_old_settings(tmp_path: Pat
         process.send_signal(signal.SIGHUP)
         process.expect_log("configuration not reloaded: .*: cannot be read: No such file", start)
         environment = ask(process, "environment")["result"]
-        assert environment["log"]["level"] == "info"  # type: ignore[index]
+        assert environment["log"]["level"] == "info"
 
 
 def test_the_log_level_and_format_change_without_a_restart(tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ def test_a_configuration_from_a_pipe_is_read_once(tmp_path: Path) -> None:
         assert reload(process) == {"changed": [], "needs_restart": []}
         process.expect_log("not read from a file: reloading only the certificates")
         environment = ask(process, "environment")["result"]
-        assert environment["limits"]["heartbeat_s"] == 7  # type: ignore[index]
+        assert environment["limits"]["heartbeat_s"] == 7
 
 
 @pytest.mark.parametrize("timeout_ms", [0, 60_000])
@@ -394,7 +394,7 @@ def check_effects(process: BrokerProcess) -> None:
     silent.expect_dropped()
     process.expect_log("no connection.open within 1 s")
     wait_until(
-        lambda: "disk" in str(ask(process, "status")["result"]["alarm"]),  # type: ignore[index]
+        lambda: "disk" in str(ask(process, "status")["result"]["alarm"]),
         "an alarm",
     )
     others = [process.raw() for _ in range(3)]

@@ -91,6 +91,7 @@ class Node:
         await self.peers.listen(socket.create_server(("127.0.0.1", self.port)))
 
     async def run(self):
+        """Send output at short intervals, in place of the runner's turns."""
         while True:
             self.peers.flush()
             await asyncio.sleep(0.005)
@@ -99,7 +100,7 @@ class Node:
 async def until(condition):
     """Wait until `condition` holds."""
     async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110
+        while not condition():  # noqa: ASYNC110 - no event announces an arbitrary condition
             await asyncio.sleep(0.005)
 
 

@@ -19,7 +19,7 @@ def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list
     found: list[list[object]] = []
     with ControlClient(process.data_dir, 15) as client:
         answer = client.ask(command, arguments, found.extend)
-    assert answer["result"]["rows"] == len(found)  # type: ignore[index]
+    assert answer["result"]["rows"] == len(found)
     return found
 
 

@@ -96,5 +96,5 @@ def count_reads(node: MemoryNode) -> list[str]:
         reads.append(name)
         return read_at(name, offset, length)
 
-    node._disk.read_at = counting  # type: ignore[method-assign]
+    node._disk.read_at = counting
     return reads
