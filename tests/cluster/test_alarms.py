@@ -79,7 +79,7 @@ def test_a_starting_node_learns_of_existing_alarms(cluster):
     assert ch.peer.expect(Connection.Blocked).reason == "low on memory"
 
 
-def test_a_node_removed_for_a_full_disk_sends_connection_blocked_to_all_its_clients(cluster):
+def test_a_node_that_loses_cluster_membership_to_a_full_disk_blocks_all_its_clients(cluster):
     """The node has stopped reading from clients, so it cannot tell which of them publish."""
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True)

@@ -176,7 +176,7 @@ def test_only_headers_delayed_and_federation_exchanges_need_headers() -> None:
         (Decimal("1.5"), Decimal("1.5")),
     ],
 )
-def test_freeze_makes_equal_values_equal(one: object, other: object) -> None:
+def test_equivalent_field_values_freeze_to_equal_hashable_keys(one: object, other: object) -> None:
     assert freeze(one) == freeze(other)
     assert hash(freeze(one)) == hash(freeze(other))
 

@@ -55,7 +55,7 @@ def test_fact_201_max_length_counts_ready_messages(bench: Bench) -> None:
 
 
 @fact(201)
-def test_fact_201_bytes_count_bodies_only(bench: Bench) -> None:
+def test_fact_201_max_length_bytes_counts_only_message_bodies(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=10)
     headers = Basic.Properties(headers={"padding": "x" * 500})
     for body in (b"1234", b"5678"):

@@ -36,7 +36,7 @@ def test_a_stream_is_complete_once_its_shovel_is_idle_at_a_known_end():
     assert queue.is_complete
 
 
-def test_a_stream_copy_is_unfinished_if_its_shovel_is_idle_before_a_known_offset():
+def test_a_stream_copy_is_unfinished_if_its_shovel_goes_idle_short_of_the_last_known_offset():
     queue = progress("stream", None)
     queue.offset, queue.end.lower_bound = 5, 6
     queue.observe(status(backlog=None), IDLE_S)

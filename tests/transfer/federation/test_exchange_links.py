@@ -75,7 +75,7 @@ def test_an_upstream_binding_exists_while_any_local_queue_has_it(sites):
     assert upstream_bindings(sites) == []
 
 
-def test_messages_wait_and_bindings_catch_up_while_the_link_is_down(sites):
+def test_messages_and_binding_changes_from_a_link_outage_are_forwarded_after_reconnecting(sites):
     ch = sites.channel("west")
     ch.bind("q", "x", "old")
     sites.settle()

@@ -41,7 +41,7 @@ def test_str_repr_and_redaction_hide_the_password(credentials):
     assert "s3cret" not in f"{parse_uri(text)!r} {without_secrets(text)}"
 
 
-def test_local_uri_equals_its_parsed_form():
+def test_local_uri_equals_a_parsed_uri_without_a_host():
     assert local_uri("a/b") == parse_uri("amqp:///a%2Fb")
 
 
