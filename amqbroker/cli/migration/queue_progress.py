@@ -8,14 +8,13 @@ from typing import Final
 from amqbroker.cli.common import format_count
 from amqbroker.cli.migration.proof import Account
 from amqbroker.cli.migration.queues import Item, QueueKey, QueueState
+from amqbroker.cli.migration.shovels import PREFETCH_COUNT
 from amqbroker.cli.migration.stream_end import StreamEnd
 
 # A running shovel is idle if it has had nothing to forward for this long.
 IDLE_S: Final = 2.0
 # The age at which a failing shovel is stopped, so that a waiting queue can use its slot.
 FAILURE_PATIENCE_S: Final = 10.0
-# The prefetch count of a shovel. No more messages than this are in flight at an interruption.
-IN_FLIGHT_MAX: Final = 1000
 # The text in the status of a shovel whose destination queue is full.
 _REJECTED: Final = "the destination rejects messages"
 
@@ -180,7 +179,7 @@ class QueueProgress:
         count = forwarded - previous if forwarded >= previous else forwarded
         self.account.is_count_exact &= forwarded >= previous
         self.moved += count
-        if self.moved - self.moved_at_interruption > IN_FLIGHT_MAX:
+        if self.moved - self.moved_at_interruption > PREFETCH_COUNT:
             self.interruptions = 0
         self.forwarded = forwarded
         return count

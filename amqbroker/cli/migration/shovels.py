@@ -15,6 +15,8 @@ ROLLBACK_PREFIX: Final = "rollback: "
 # The start of the name of a probe (stream_end.py), and of the temporary stream that it fills.
 PROBE_PREFIX: Final = "migrate probe: "
 PREFIXES: Final = (SHOVEL_PREFIX, ROLLBACK_PREFIX, PROBE_PREFIX)
+# A crash repeats the messages in flight, and a shovel whose source rests has this many.
+PREFETCH_COUNT: Final = 250
 # A probe's messages go to a stream, because a policy could make a queue dead-letter them.
 _PROBE_STREAM_ARGUMENTS: Final = {
     "x-queue-type": "stream",
@@ -121,6 +123,7 @@ class Shovels:
             "src-queue": queue.name,
             "src-predeclared": True,
             "src-consumer-name": CONSUMER_TAG,
+            "src-prefetch-count": PREFETCH_COUNT,
             **settings,
         }
         request("set_parameter", vhost=queue.vhost, component="shovel", name=name, value=value)
