@@ -175,7 +175,6 @@ class Own(Controls):
     def configuration(memory: bool = False, disk: bool = False) -> str:
         """Return the contents of the configuration file."""
         return (
-            "log: {level: warning}\n"
             f"memory: {{high_watermark: {'1MiB' if memory else '1.0'}}}\n"
             f"disk: {{free_limit: {'1000000GiB' if disk else '1MiB'}}}\n"
         )
