@@ -630,7 +630,7 @@ class Queue:
         """Prepare for the next delivery pass: unblock the successors of dropped group messages, and
         set the expiry timer.
         """
-        if self.ready_count() == 0 and not self.rules.needs_message_checks():
+        if self.ready_count() == 0 and not (self.rules.needs_message_checks() or self.is_closed):
             # The last message that could expire is gone.
             self.needs_message_checks = False
         if self.groups is not None:

@@ -46,13 +46,15 @@ def test_a_queue_refuses_publishes_between_the_if_empty_check_and_deletion(
     cluster.late = {("b", "a")}
     deleter.send(Queue.Delete(queue="q", if_empty=True))
     cluster.run()
-    publisher.publish(b"late", key="q", properties=PERSISTENT)
-    cluster.run()
+    # The second publish follows a delivery pass, which must not reopen the queue.
+    for body in (b"late", b"later"):
+        publisher.publish(body, key="q", properties=PERSISTENT)
+        cluster.run()
     cluster.late = set()
     cluster.advance(1.0)
     assert deleter.expect(Queue.DeleteOk).message_count == 0
     publisher.expect(Basic.Nack)
-    assert (total(cluster, reasons.REFUSED), total(cluster, reasons.QUEUE_DELETED)) == (1, 0)
+    assert (total(cluster, reasons.REFUSED), total(cluster, reasons.QUEUE_DELETED)) == (2, 0)
     at_rest.check_nothing_is_under_way(cluster)
 
 
