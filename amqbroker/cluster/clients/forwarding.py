@@ -83,6 +83,8 @@ class Forwarding(ReplicaCountListener):
         self._needs_resend = False
         self._incoming_by_node: dict[str, IncomingPublishes] = {}
         self._deleted_queues = DeletedQueues()
+        # Whether this node has had the cluster's current definitions at any time since it started.
+        self._has_been_ready = False
         # Set only while publishes are acknowledged and confirmed queue by queue.
         self.queue_acks: QueueAcks | None = None
         # The ids of the local clients that are paused until their stalled publishes are stored.
@@ -424,6 +426,17 @@ class Forwarding(ReplicaCountListener):
         led = self._queue_leaders.queues.get(queue.id)
         return led is not None and led.is_awaiting_claims
 
+    def _accepts_forwarded(self, queue: Queue) -> bool:
+        """Return whether this node accepts another node's publishes for the queue.
+
+        An unreplicated queue is led as soon as it is recovered, but the cluster may have deleted it
+        while this node was down. Its publishes therefore wait until the definitions are current.
+        """
+        self._has_been_ready = self._has_been_ready or self._nodes.is_ready
+        if queue.placement is None and not self._has_been_ready:
+            return False
+        return self._accepts_publishes(queue)
+
     def _source_id_of(self, node: str) -> int:
         """Return the id that identifies a peer's current process as the origin of publishes."""
         found = self._nodes.election.neighbours.get(node)
@@ -460,7 +473,7 @@ class Forwarding(ReplicaCountListener):
         started = incoming.started_queues
         if publish.flags & OLDEST != 0:
             started[publish.queue_id] = True
-        if self._broker.journal.broken or not self._accepts_publishes(queue):
+        if self._broker.journal.broken or not self._accepts_forwarded(queue):
             started.pop(publish.queue_id, None)
         if started.get(publish.queue_id, False):
             self._admit_remote(node, incoming, queue, publish)
