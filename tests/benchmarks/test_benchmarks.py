@@ -73,6 +73,15 @@ def test_the_comparison_benchmark_measures_backlogs_and_connections() -> None:
     assert len(found["connections"]) == 1
 
 
+def test_the_many_benchmark_reports_a_figure_per_workload() -> None:
+    """M9 is omitted, because its messages are delayed by seconds."""
+    workloads = [f"M{number}" for number in range(1, 9)]
+    sizes = ("--queues", "5", "--stream-messages", "10", "--idle", "0.01", "--settle", "0")
+    found = run("many.py", "--workloads", ",".join(workloads), *sizes)["amqbroker"]
+    assert list(found) == workloads
+    assert min(found["M4"], found["M7"], found["M8"]) > 0
+
+
 def test_the_shovel_benchmark_reports_throughput() -> None:
     results = run("shovel.py", "--messages", "100", "--runs", "1", "--route", "push")
     assert [result["per_second"] > 0 for result in results] == [True] * 3
