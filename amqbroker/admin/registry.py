@@ -190,6 +190,8 @@ class Commands:
         self._commands: dict[str, Command] = {}
         # Forwards commands to other nodes of the cluster. None on a standalone broker.
         self.forwarder: Forwarder | None = None
+        # Called with the name of each command that starts on this node.
+        self.on_start: Callable[[str], None] | None = None
 
     def add(
         self,
@@ -241,6 +243,8 @@ class Commands:
                 UNKNOWN_COMMAND, f"unknown command '{name}': the commands are {known}"
             )
         arguments = command.check(given)
+        if self.on_start is not None:
+            self.on_start(name)
         with _as_management_errors():
             return await command.handler(**arguments)
 

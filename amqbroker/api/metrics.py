@@ -41,6 +41,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.management.link_fields import FEDERATION, SHOVEL, federation_status
 from amqbroker.management.links import STATES
+from amqbroker.server.pauses import PAUSE_BOUNDS_S
 from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
@@ -121,6 +122,7 @@ class Metrics:
             *await self._link_counts(),
             *self._info_metrics(endpoint),
             self._wait_histogram(),
+            self._pause_histogram(),
         ]
 
     async def _link_counts(self) -> list[Metric]:
@@ -186,18 +188,19 @@ class Metrics:
     def _wait_histogram(self) -> Metric:
         """Return the histogram of queue wait times, sampled at one message per queue per second."""
         waits = self._api.broker.turn.queueing_latency
-        metric = Metric(
-            "rabbitmq_message_wait_seconds",
-            "Time that messages waited in queues, sampled at one message per queue per second",
-            "histogram",
+        help_text = (
+            "Time that messages waited in queues, sampled at one message per queue per second"
         )
-        total = 0
-        for bound, count in zip([*map(str, BUCKET_BOUNDS_S), "+Inf"], waits.counts, strict=True):
-            total += count
-            metric.add_sample(f"{metric.name}_bucket", {"le": bound}, total)
-        metric.add_sample(f"{metric.name}_count", {}, total)
-        metric.add_sample(f"{metric.name}_sum", {}, waits.seconds)
-        return metric
+        return _histogram(
+            "message_wait_seconds", help_text, BUCKET_BOUNDS_S, waits.counts, waits.seconds
+        )
+
+    def _pause_histogram(self) -> Metric:
+        pauses = self._api.runner.pauses
+        help_text = "Periods in which the event loop could not react to new input"
+        return _histogram(
+            "event_loop_pause_seconds", help_text, PAUSE_BOUNDS_S, pauses.counts, pauses.seconds
+        )
 
     async def _aggregated_metrics(self) -> list[Metric]:
         """Return the metrics aggregated over all queues, channels and connections."""
@@ -339,4 +342,18 @@ def _metric(
     for labels, value in samples:
         if value is not None:
             metric.add_sample(full, labels, float(value))
+    return metric
+
+
+def _histogram(
+    name: str, help_text: str, bounds: Sequence[float], counts: list[int], seconds: float
+) -> Metric:
+    """Return a histogram of durations. `counts` has one bucket more than `bounds`."""
+    metric = Metric(PREFIX + name, help_text, "histogram")
+    total = 0
+    for bound, count in zip([*map(str, bounds), "+Inf"], counts, strict=True):
+        total += count
+        metric.add_sample(f"{metric.name}_bucket", {"le": bound}, total)
+    metric.add_sample(f"{metric.name}_count", {}, total)
+    metric.add_sample(f"{metric.name}_sum", {}, seconds)
     return metric

@@ -10,6 +10,7 @@ RabbitMQ's `vm_memory_monitor` and `rabbit_disk_monitor`; cgroups(7).
 from __future__ import annotations
 
 import ctypes
+import gc
 import logging
 import os
 from collections.abc import Callable, Iterator
@@ -23,6 +24,7 @@ from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server.damage_watch import DamageWatch
+from amqbroker.server.pauses import TICK_S
 from amqbroker.server.runner import Runner
 from amqbroker.store.files import DataDirectory
 
@@ -198,9 +200,29 @@ class ResourceMonitor:
         """Measure once per second, and also measure the disk whenever the node requests it."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._measure_disk_on_request)
+            tasks.start_soon(self._watch_for_pauses)
             while True:
                 await self.measure()
                 await anyio.sleep(INTERVAL_S)
+
+    async def _watch_for_pauses(self) -> None:
+        """Report garbage collections and the ticks of a timer to the account of pauses."""
+        loop, pauses = self._runner.loop, self._runner.pauses
+
+        # A plain timer costs an idle broker less than a task that sleeps.
+        def tick() -> None:
+            nonlocal timer
+            pauses.tick()
+            timer = loop.call_later(TICK_S, tick)
+
+        timer = loop.call_later(0, tick)
+        on_collection = pauses.on_collection
+        gc.callbacks.append(on_collection)
+        try:
+            await anyio.sleep_forever()
+        finally:
+            gc.callbacks.remove(on_collection)
+            timer.cancel()
 
     async def _measure_disk_on_request(self) -> None:
         """Measure the disk on request, in a separate task so that a heap trim cannot delay it."""

@@ -38,6 +38,7 @@ from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.logs import write_line
 from amqbroker.server.outgoing import OutgoingSockets
+from amqbroker.server.pauses import BACKGROUND, CLIENT_INPUT, COMMAND, DISCONNECTS, OTHER, Pauses
 from amqbroker.server.tasks import start
 from amqbroker.server.tcp_info import seconds_since_activity
 from amqbroker.store.journal import Batch
@@ -139,6 +140,11 @@ class Runner:
         self._failure: Exception | None = None
         # Events to set at the end of the next turn.
         self._turn_waiters: list[anyio.Event] = []
+        self.pauses = Pauses(self._connection_name)
+
+    def _connection_name(self, connection_id: int) -> str:
+        client = self.node.broker.clients.get(connection_id)
+        return "(closed)" if client is None else client.name
 
     @property
     def now(self) -> float:
@@ -182,6 +188,7 @@ class Runner:
 
     def on_data_received(self, connection_id: int, data: bytes) -> None:
         """Pass a client's input to the node."""
+        self.pauses.switch_to(CLIENT_INPUT, connection_id)
         self._bursts.record_traffic(connection_id, len(data))
         try:
             self.node.client_received(connection_id, data, self.now)
@@ -197,6 +204,7 @@ class Runner:
 
     def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
         """Unregister a connection whose socket has closed. `unread` is its remaining input."""
+        self.pauses.switch_to(DISCONNECTS)
         del self.connections[connection_id]
         self.paused_connections.pop(connection_id, None)
         self.node.client_lost(connection_id, reason, self.now, unread)
@@ -248,10 +256,12 @@ class Runner:
 
     def administer(self, action: Callable[[Broker], T]) -> T:
         """Run an action on the broker between turns, and schedule a turn to process its effects."""
+        self.pauses.switch_to(COMMAND)
         self.node.broker.now = self.now
         try:
             return action(self.node.broker)
         finally:
+            self.pauses.switch_to(OTHER)
             self.end_turn()
 
     async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
@@ -310,10 +320,12 @@ class Runner:
         self._is_turn_scheduled = False
         if self._failure is not None:
             return
+        self.pauses.switch_to(BACKGROUND)
         try:
             self._finish_turn()
         except Exception as error:
             self._fail(error)
+        self.pauses.end_turn()
 
     def _fail(self, error: Exception) -> None:
         self._failure = error
@@ -438,6 +450,7 @@ class Runner:
         self._timer = self.loop.call_later(max(0.0, deadline - self.now), self._on_timer)
 
     def _on_timer(self) -> None:
+        self.pauses.switch_to(BACKGROUND)
         self._timer = None
         self.node.fire_timers(self.now)
         for connection_id in self.node.take_silent_connections():

@@ -327,6 +327,7 @@ async def _start_serving(
 
 def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> None:
     """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
+    admin.commands.on_start = runner.pauses.command_started
     MaintenanceCommands(runner, listeners, admin)
     HealthCommands(runner.node, listeners, admin)
     AlarmCommands(runner, admin.commands)

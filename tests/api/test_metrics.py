@@ -50,6 +50,7 @@ def test_metrics_are_served_aggregated_per_object_and_by_family(read, api):
         assert {name for name, *_ in closed} == {"rabbitmq_build_info", "rabbitmq_identity_info"}
         channel.basic_get("q1", auto_ack=True)
         assert read("/metrics")["rabbitmq_message_wait_seconds_count",] == 1
+        assert read("/metrics")["rabbitmq_event_loop_pause_seconds_count",] > 0
 
 
 def test_routed_messages_are_counted_for_each_queue(read, api):
