@@ -4,7 +4,7 @@
 SUITES := clients encryption management ansible puppet beside links migration logins
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures fuzz crash bench clean $(SUITES)
+.PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
 
 # Container images often set this. Tests and benchmarks start many interpreters, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -62,6 +62,7 @@ help:
 	@echo '                 migration   ctl migrate from a real RabbitMQ, with crashes, and the rollback'
 	@echo '                 logins      external logins, with a real identity provider and a browser'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
+	@echo 'make soak      run a cluster under load and faults for an hour, and look for leaks (requires root)'
 	@echo 'make fuzz      send corrupt and random input to the broker'
 	@echo 'make crash     kill a loaded broker repeatedly and check that no confirmed message is lost'
 	@echo 'make bench     compile and run all benchmarks, or one: ARGS="end_to_end --workloads W1"'
@@ -166,6 +167,10 @@ puppet: $(DEV)/.ready
 failures: $(DEV)/.interop
 	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
 	$(DEV)/bin/python -m interop.failures.disks $(DISKS)
+
+soak: $(DEV)/.interop
+	@$(INSTALL) -r benchmarks/requirements.txt
+	$(DEV)/bin/python $(QUIET) -m interop.failures.soak $(ARGS)
 
 fuzz: $(DEV)/.ready
 	$(DEV)/bin/python -m fuzz $(ARGS)

@@ -59,9 +59,13 @@ class Worker:
         """Grows with every task that is done."""
         return self._done.stat().st_size
 
+    def done(self) -> set[int]:
+        """Return the numbers of the tasks that are done."""
+        return set(map(int, self._done.read_text().split("\n")[:-1]))
+
     def newest(self) -> int:
         """The highest number of a task that is done."""
-        return max(map(int, self._done.read_text().split("\n")[:-1]), default=0)
+        return max(self.done(), default=0)
 
     def stop(self) -> None:
         """End it."""
@@ -76,8 +80,11 @@ class Worker:
 class Sender:
     """A program that sends tasks without end."""
 
-    def __init__(self, urls: list[str]) -> None:
+    def __init__(self, urls: list[str], *, confirm: bool = False) -> None:
         app.conf.broker_url = ";".join(urls)
+        app.conf.broker_transport_options = {"confirm_publish": confirm}
+        # The numbers of the tasks that Celery sent without an error.
+        self.sent: list[int] = []
         # Of the task that was sent last.
         self.number = 0
         self._is_over = threading.Event()
@@ -92,6 +99,7 @@ class Sender:
             except (OSError, OperationalError, AMQPError):
                 # It was tried several times already; the next one may find a broker.
                 continue
+            self.sent.append(self.number)
 
     def stop(self) -> None:
         """No more tasks."""

@@ -15,7 +15,6 @@ import aio_pika
 import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 
-from interop.failures.machines import CLIENT_PORT
 from interop.failures.record import Key, Pulse, Record
 
 PERIOD_S: Final = 0.025
@@ -30,9 +29,9 @@ RETURNED: Final = 0.02
 class Client:
     """What both libraries have in common."""
 
-    def __init__(self, record: Record, node: str, host: str, queues: list[str], seed: int) -> None:
+    def __init__(self, record: Record, node: str, url: str, queues: list[str], seed: int) -> None:
         self.record = record
-        self.host = host
+        self.url = url
         self.queues = queues
         self.random = random.Random(seed)
         self.loop = asyncio.get_running_loop()
@@ -98,8 +97,7 @@ class AioPikaPublisher(Publisher):
     """With aio-pika."""
 
     async def work(self) -> None:
-        url = f"amqp://guest:guest@{self.host}:{CLIENT_PORT}/"
-        connection = await aio_pika.connect(url, timeout=CONNECT_S)
+        connection = await aio_pika.connect(self.url, timeout=CONNECT_S)
         waiting: set[asyncio.Task[None]] = set()
         try:
             channel = await asyncio.wait_for(connection.channel(), CONNECT_S)
@@ -134,8 +132,7 @@ class AioPikaConsumer(Client):
     """With aio-pika."""
 
     async def work(self) -> None:
-        url = f"amqp://guest:guest@{self.host}:{CLIENT_PORT}/"
-        connection = await aio_pika.connect(url, timeout=CONNECT_S)
+        connection = await aio_pika.connect(self.url, timeout=CONNECT_S)
         try:
             async with asyncio.timeout(CONNECT_S * 4):
                 channel = await connection.channel()
@@ -194,14 +191,8 @@ class _Pika(Client):
 
     async def work(self) -> None:
         self._closed = self.loop.create_future()
-        parameters = pika.ConnectionParameters(
-            self.host,
-            CLIENT_PORT,
-            heartbeat=60,
-            socket_timeout=CONNECT_S,
-            stack_timeout=CONNECT_S,
-            connection_attempts=1,
-        )
+        parameters = pika.URLParameters(self.url)
+        parameters.socket_timeout = parameters.stack_timeout = CONNECT_S
         connection = AsyncioConnection(
             parameters,
             on_open_callback=lambda opened: opened.channel(on_open_callback=self._opened),

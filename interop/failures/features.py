@@ -110,7 +110,7 @@ class Republisher(Mover):
         await self._is_declared.wait()
         while True:
             with suppress(*ERRORS):
-                connection = await aio_pika.connect(self._url(node), timeout=CONNECT_S)
+                connection = await aio_pika.connect(self.machines.url(node), timeout=CONNECT_S)
                 try:
                     await self._work_on(connection, node)
                 finally:

@@ -20,7 +20,7 @@ from interop.failures.clients import (
 )
 from interop.failures.faults import Fault
 from interop.failures.features import FEATURES
-from interop.failures.machines import CLIENT_PORT, START_S, Machines, wait_for
+from interop.failures.machines import START_S, Machines, wait_for
 from interop.failures.movers import MOVERS, Mover
 from interop.failures.network import BROKERS
 from interop.failures.record import Key, Record
@@ -43,6 +43,11 @@ BEGIN_S: Final = 90.0
 
 class Load:
     """The clients, and the loop that they run in."""
+
+    # The clients of which there is one each.
+    features: tuple[type[Mover], ...] = (*FEATURES, *STREAMS)
+    # Whether Celery waits for the confirm of each task, which it does not by default.
+    confirms_tasks = False
 
     def __init__(self, machines: Machines, seed: int) -> None:
         self.machines = machines
@@ -79,27 +84,25 @@ class Load:
                 await channel.declare_queue(name, durable=True, arguments={"x-queue-type": kind})
 
     async def _connect(self, node: str) -> Any:
-        return await aio_pika.connect(self._url(node), timeout=10)
-
-    def _url(self, node: str) -> str:
-        return f"amqp://guest:guest@{self.machines.network.fronts[node]}:{CLIENT_PORT}/"
+        return await aio_pika.connect(self.machines.url(node), timeout=10)
 
     async def _start(self) -> None:
         for number, node in enumerate(BROKERS):
-            host = self.machines.network.fronts[node]
+            url = self.machines.url(node)
             seed = self._seed * 100 + number * 10
             for step, make in enumerate((PikaPublisher, AioPikaPublisher)):
-                self.clients.append(make(self.record, node, host, CHOICE, seed + step))
+                self.clients.append(make(self.record, node, url, CHOICE, seed + step))
             for step, make in enumerate((PikaConsumer, AioPikaConsumer), 2):
-                self.clients.append(make(self.record, node, host, list(BUSY), seed + step))
+                self.clients.append(make(self.record, node, url, list(BUSY), seed + step))
         for number, kind in enumerate(MOVERS):
             # Each kind has one that begins with the first controller, and one that does not.
             for node in (BROKERS[0], BROKERS[1 + number % 2]):
                 self.movers.append(kind(self.record, self.machines, node))
-        for number, kind in enumerate((*FEATURES, *STREAMS)):
+        for number, kind in enumerate(self.features):
             self.movers.append(kind(self.record, self.machines, BROKERS[number % 3]))
         self._tasks = [self._loop.create_task(client.run()) for client in self.everybody()]
-        self._sender = Sender([self._url(node) for node in BROKERS])
+        urls = [self.machines.url(node) for node in BROKERS]
+        self.sender = Sender(urls, confirm=self.confirms_tasks)
 
     def everybody(self) -> list[Client | Mover]:
         """All clients."""
@@ -196,6 +199,6 @@ class Load:
 
         if self.clients:
             self.call(cancel())
-            self._sender.stop()
+            self.sender.stop()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(5)

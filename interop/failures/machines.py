@@ -122,6 +122,10 @@ class Machines:
         words += ["-cp", f"{JARS}/*", MAIN, str(home / "zoo.cfg")]
         return Program([*self.network.enter(name), *words], log_file=self.folder / f"{name}.log")
 
+    def url(self, name: str) -> str:
+        """Return the URL at which clients reach this broker."""
+        return f"amqp://guest:guest@{self.network.fronts[name]}:{CLIENT_PORT}/"
+
     def data(self, name: str) -> Path:
         """Return the directory that serves as this broker's disk."""
         return self.folder / f"disk-{name}"

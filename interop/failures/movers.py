@@ -14,7 +14,7 @@ import aio_pika
 import pika
 
 from interop.failures.celery_worker import Worker
-from interop.failures.machines import CLIENT_PORT, PASSING, Machines
+from interop.failures.machines import PASSING, Machines
 from interop.failures.record import Pulse, Record
 
 PERIOD_S: Final = 0.1
@@ -57,7 +57,7 @@ class Mover:
 
     async def work(self, node: str) -> None:
         """One connection, until it is lost."""
-        connection = await aio_pika.connect(self._url(node), timeout=CONNECT_S)
+        connection = await aio_pika.connect(self.machines.url(node), timeout=CONNECT_S)
         try:
             await self.use(connection)
         finally:
@@ -83,16 +83,13 @@ class Mover:
     async def read(self, node: str, queue: str) -> list[int]:
         """All numbers in a queue, which is empty then."""
         found: list[int] = []
-        connection = await aio_pika.connect(self._url(node), timeout=ANSWER_S)
+        connection = await aio_pika.connect(self.machines.url(node), timeout=ANSWER_S)
         async with connection:
             channel = await connection.channel()
             source = await channel.get_queue(queue, ensure=False)
             while (message := await source.get(no_ack=True, fail=False)) is not None:
                 found.append(int(message.body))
         return found
-
-    def _url(self, node: str) -> str:
-        return f"amqp://guest:guest@{self.machines.network.fronts[node]}:{CLIENT_PORT}/"
 
 
 class TransientQueue(Mover):
@@ -184,7 +181,7 @@ class Operator(Mover):
         self._confirmed: set[int] = set()
 
     async def work(self, node: str) -> None:
-        connection = await aio_pika.connect(self._url(node), timeout=CONNECT_S)
+        connection = await aio_pika.connect(self.machines.url(node), timeout=CONNECT_S)
         async with connection:
             channel = await connection.channel()
             await channel.declare_queue(self.name, durable=True, arguments=QUORUM)
@@ -222,15 +219,15 @@ class CeleryWorker(Mover):
 
     def __init__(self, record: Record, machines: Machines, node: str) -> None:
         super().__init__(record, machines, node)
-        urls = [self._url(each) for each in self._nodes]
-        self._worker = Worker(self.name, urls, machines.folder)
+        urls = [self.machines.url(each) for each in self._nodes]
+        self.worker = Worker(self.name, urls, machines.folder)
         self.rests = True
 
     async def run(self) -> None:
-        size = self._worker.size()
+        size = self.worker.size()
         while True:
             await asyncio.sleep(RETRY_S)
-            before, size = size, self._worker.size()
+            before, size = size, self.worker.size()
             if size > before:
                 self.pulse.beat(self.loop.time())
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from collections import defaultdict
 from collections.abc import Iterable
 
@@ -12,10 +13,11 @@ SHOWN = 5
 class Sent:
     """The state of one published message."""
 
-    __slots__ = ("came", "confirmed", "done_at", "queue", "refused", "unmarked")
+    __slots__ = ("came", "confirmed", "done_at", "queue", "refused", "sent_at", "unmarked")
 
     def __init__(self, queue: str) -> None:
         self.queue = queue
+        self.sent_at = time.monotonic()
         self.confirmed = False
         # Whether the publish was nacked, in which case the message may not be in the queue.
         self.refused = False
@@ -46,6 +48,8 @@ class Record:
         # For each fault so far, the nodes that it may have removed from the cluster.
         self.disturbed: list[set[str]] = [set()]
         self.came_back = 0
+        # The seconds from each publish to its confirm.
+        self.latencies: list[float] = []
         self._connections = 0
 
     def new_connection(self) -> int:
@@ -62,6 +66,7 @@ class Record:
         """Record a publisher confirm."""
         self.sent[key].confirmed = True
         self.confirmed += 1
+        self.latencies.append(time.monotonic() - self.sent[key].sent_at)
 
     def refuse(self, key: Key, who: str) -> None:
         """Record a nack: the broker rejected the message or does not know its fate."""

@@ -66,7 +66,7 @@ class Streaming(Mover):
         await self._is_declared.wait()
         while True:
             with suppress(*ERRORS):
-                connection = await aio_pika.connect(self._url(node), timeout=CONNECT_S)
+                connection = await aio_pika.connect(self.machines.url(node), timeout=CONNECT_S)
                 try:
                     start = FIRST if name else self._last_offsets[node] + 1
                     subscription = Subscription(start, name=name)
@@ -102,7 +102,7 @@ class Streaming(Mover):
     async def check(self, node: str) -> None:
         """Read the whole stream, wait for all consumers to reach its end, and check the history."""
         history, audit = self.history, Subscription(FIRST)
-        async with await aio_pika.connect(self._url(node), timeout=ANSWER_S) as connection:
+        async with await aio_pika.connect(self.machines.url(node), timeout=ANSWER_S) as connection:
             channel = await self._subscribe(connection, audit)
             found = (await channel.declare_queue(self.name, passive=True)).declaration_result
             deadline = self.loop.time() + ANSWER_S

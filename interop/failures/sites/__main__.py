@@ -66,7 +66,7 @@ class RoutePublisher(PikaPublisher):
 
     def next_message(self) -> tuple[Key, str, bytes]:
         key, route, _ = super().next_message()
-        PUBLISHED_AT[body_of(key)] = f"{time.strftime('%H:%M:%S')} on {self.host}"
+        PUBLISHED_AT[body_of(key)] = f"{time.strftime('%H:%M:%S')} on {self.pulse.node}"
         return key, route, body_of(key)
 
 
@@ -102,8 +102,8 @@ class Run:
         for site in self.sites:
             names = [route.name for route in self.routes if route.source is site]
             for node in [*site.brokers] * PUBLISHERS_PER_NODE:
-                host = site.network.fronts[node]
-                publishers.append(RoutePublisher(self.record, node, host, names, len(publishers)))
+                url = site.url(node)
+                publishers.append(RoutePublisher(self.record, node, url, names, len(publishers)))
         tasks = [asyncio.create_task(publisher.run()) for publisher in publishers]
         await asyncio.sleep(CALM_S)
         await asyncio.to_thread(self.faults.inject_all)
