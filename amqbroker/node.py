@@ -94,20 +94,6 @@ class PeerInfo:
 
 
 @final
-class NodeCounts:
-    """A snapshot of a node's object and message counts."""
-
-    def __init__(self) -> None:
-        self.connections = 0
-        self.vhosts = 0
-        self.queues = 0
-        self.ready = 0
-        self.unacked = 0
-        # The reason why publishers are blocked; empty if they are not.
-        self.alarm = ""
-
-
-@final
 class Node:
     """A complete broker except for its sockets, files and clock."""
 
@@ -817,22 +803,6 @@ class Node:
         return self._broker
 
     # Read-only queries.
-
-    def counts(self) -> NodeCounts:
-        """Return the current object and message counts."""
-        broker = self._broker
-        counts = NodeCounts()
-        counts.connections = broker.open_connections
-        counts.vhosts = len(broker.vhosts)
-        for queue in broker.all_queues():
-            if queue.is_delay_queue:
-                # The internal queues of delayed exchanges are counted in exchange listings instead.
-                continue
-            counts.queues += 1
-            counts.ready += queue.ready_count()
-            counts.unacked += queue.unacked_messages()
-        counts.alarm = broker.alarm_reason
-        return counts
 
     def memory_usage(self) -> MemoryUsage:
         """Return the broker's memory usage by category."""

@@ -38,17 +38,21 @@ class History:
         self._rows = NO_ROWS
         self._started_at_zero = False
 
-    def add(self, sample_number: i64, values: list[int], rows_max: i64) -> None:
-        """Record a sample, and discard the samples that are more than `rows_max` intervals old."""
+    def add(self, sample_number: i64, values: list[int], rows_max: i64) -> bool:
+        """Record a sample, and discard the samples that are more than `rows_max` intervals old.
+
+        Return whether the sample differs from the previous one. Equal samples may be left out.
+        """
         if not self._rows:
             if not any(values):
                 self._started_at_zero = True
-                return
+                return False
             self._sample_numbers = []
             self._rows = []
         row = array("q", values)
         rows = self._rows
-        if not rows or rows[-1] != row:
+        is_new = not rows or rows[-1] != row
+        if is_new:
             self._sample_numbers.append(sample_number)
             rows.append(row)
         # Keep the newest row from before the retention window, because it gives the values at the
@@ -63,6 +67,7 @@ class History:
             self._started_at_zero = False
             del self._sample_numbers[:expired]
             del rows[:expired]
+        return is_new
 
     def value_at(self, sample_number: i64, index: i64) -> i64:
         """Return the value of counter `index` in the given sample.

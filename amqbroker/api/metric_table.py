@@ -26,11 +26,13 @@ AGE_METRIC_PREFIX: Final = "queue_oldest_"
 class Source(NamedTuple):
     """The function that computes a metric from a row, and the columns that it reads.
 
-    The function returns None if the metric does not apply to the row's object.
+    The function returns None if the metric does not apply to the row's object. `total`
+    reads the metric from the totals of all queues, if `read` cannot.
     """
 
     read: Callable[[Item], float | None]
     columns: tuple[str, ...] = ()
+    total: Callable[[Item], float] | None = None
 
 
 def _column_source(column: str) -> Source:
@@ -58,6 +60,7 @@ class MetricSpec:
         self.kind = kind
         self.help_text = help_text
         self.value = source.read
+        self.total = source.total or source.read
         self.columns = source.columns
 
 
@@ -90,6 +93,7 @@ QUEUE_METRIC_SPECS: Final = (
         Source(
             lambda row: 0 if row["consumers"] or row["type"] == STREAM else row["messages_ready"],
             ("consumers", "type", "messages_ready"),
+            itemgetter("messages_without_consumer"),
         ),
     ),
     MetricSpec(

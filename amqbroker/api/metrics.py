@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice
 from typing import Final, final
 
@@ -19,6 +20,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from amqbroker import __version__
+from amqbroker.admin.recount import current_census
 from amqbroker.api.api import Api
 from amqbroker.api.http import ApiError, Item
 from amqbroker.api.metric_table import (
@@ -33,6 +35,7 @@ from amqbroker.api.metric_table import (
     LEDGER_METRICS,
     NODE_METRIC_SPECS,
     OBJECT_METRICS,
+    QUEUE_METRIC_SPECS,
     VHOST_METRIC_SPECS,
     MetricSpec,
     columns_for,
@@ -41,6 +44,8 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.management.link_fields import FEDERATION, SHOVEL, federation_status
 from amqbroker.management.links import STATES
+from amqbroker.management.listing import rows_of_down_queues
+from amqbroker.management.statistics import queue_totals
 from amqbroker.server.pauses import PAUSE_BOUNDS_S
 from amqbroker.traffic import BUCKET_BOUNDS_S
 
@@ -206,17 +211,17 @@ class Metrics:
         """Return the metrics aggregated over all queues, channels and connections."""
         found = []
         for command, specs, labels in OBJECT_METRICS:
-            rows = await self._api.iter_local_rows(command, columns=columns_for(specs, labels))
-            totals = [0.0] * len(specs)
-
-            def add(row: Item, specs: MetricSpecs = specs, totals: list[float] = totals) -> None:
-                for index, each in enumerate(specs):
-                    value = each.value(row) or 0
-                    total = totals[index]
-                    is_age = each.name.startswith(AGE_METRIC_PREFIX)
-                    totals[index] = max(total, value) if is_age else total + value
-
-            await self._api.pacer.collect(map(add, rows))
+            columns = columns_for(specs, labels)
+            rows: Iterator[Item | None]
+            if specs is QUEUE_METRIC_SPECS:
+                await current_census(self._api.broker)
+                kept = queue_totals(self._api.broker)
+                totals = [each.total(kept) or 0.0 for each in specs]
+                rows = rows_of_down_queues(self._api.broker, columns)
+            else:
+                totals = [0.0] * len(specs)
+                rows = await self._api.iter_local_rows(command, columns=columns)
+            await self._api.pacer.collect(map(partial(_add_row, totals, specs), rows))
             for each, total in zip(specs, totals, strict=True):
                 found.append(_metric(each.name, each.kind, each.help_text, [({}, total)]))
         return found
@@ -246,6 +251,16 @@ class Metrics:
         texts = await self._api.pacer.collect(samples)
         count = len(specs)
         return [text for index in range(count) for text in texts[index::count]]
+
+
+def _add_row(totals: list[float], specs: MetricSpecs, row: Item | None) -> None:
+    if row is None:
+        return
+    for index, each in enumerate(specs):
+        value = each.value(row)
+        if value:
+            is_age = each.name.startswith(AGE_METRIC_PREFIX)
+            totals[index] = max(totals[index], value) if is_age else totals[index] + value
 
 
 def _node_metrics(

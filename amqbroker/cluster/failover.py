@@ -74,6 +74,7 @@ class Failover:
 
     def apply_placement(self, queue: Queue, leader: str, placement: Placement | None) -> None:
         """Apply the controller's choice of leader and replicas for a queue."""
+        queue.touch()
         before = queue.placement
         if placement is None:
             # The queue is not replicated, so only the node that hosts it can have changed.
@@ -272,6 +273,7 @@ class Failover:
         was_serving = queue.role != REMOTE_LEADER
         placement = queue.placement
         assert placement is not None, queue.name
+        queue.touch()
         queue.role = REMOTE_LEADER
         queue.replicator = None
         self._queue_leaders.stop_leading(queue.id)
@@ -295,6 +297,7 @@ class Failover:
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         self._broker.dead_letters.save_checkpoints()
+        queue.touch()
         queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)
         self._claims.stop_accepting_settlements(queue)

@@ -82,6 +82,7 @@ def join(
     for queue in broker.all_queues():
         if is_shared(queue.name):
             queue.role = SOLE_REPLICA if queue.leader in ("", gateway.node_id) else REMOTE_LEADER
+            queue.touch()
             broker.queues_by_id[queue.id] = queue
             gateway.failover.queue_recovered(queue)
     Ticker(broker, gateway)

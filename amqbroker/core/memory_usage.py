@@ -24,9 +24,6 @@ CONNECTION_BYTES: Final = 4_500
 TLS_BYTES: Final = 24_000
 CHANNEL_BYTES: Final = 600
 CONSUMER_BYTES: Final = 600
-QUEUE_BYTES: Final = 1_600
-# The additional memory that a durable queue uses for journal bookkeeping and its definition.
-DURABLE_BYTES: Final = 1_300
 BINDING_BYTES: Final = 900
 ROUTE_BYTES: Final = 400
 # The memory that a channel uses to track one unacknowledged delivery, excluding the message.
@@ -108,19 +105,18 @@ class MemoryUsage:
 
 
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
-    """Estimate memory usage. Takes a few milliseconds with tens of thousands of objects."""
+    """Estimate memory usage. Takes a few milliseconds with tens of thousands of connections."""
     usage = MemoryUsage(base)
     usage.messages = broker.memory.bytes
     usage.unacked = broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
     usage.buffers = broker.journal.encoded_bytes()
     for client in broker.clients.values():
         client.add_memory_usage(usage)
+    usage.queues = broker.turn.census.queue_bytes
+    for queue in broker.turn.census.deduplicating:
+        if queue.deduplication is not None and queue.vhost is not None:
+            usage.add_deduplication_ids(queue.deduplication, queue.name, queue.vhost.name)
     for vhost in broker.vhosts.values():
-        for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
-            lines: i64 = len(queue.lines())
-            usage.queues += lines * (QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0))
-            if queue.deduplication is not None:
-                usage.add_deduplication_ids(queue.deduplication, queue.name, vhost.name)
         bindings: i64 = 0
         for exchange in vhost.exchanges.values():
             bindings += exchange.binding_count()

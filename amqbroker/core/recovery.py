@@ -158,5 +158,6 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
         return queue
     vhost.queues[name] = queue
     queue.vhost = vhost
+    broker.turn.census.add(queue)
     broker.start_expiry(vhost, queue)
     return queue

@@ -234,6 +234,7 @@ class VirtualHost(QueueHost):
         """Register a new or restored delay queue."""
         queue.vhost = self
         queue.is_delay_queue = True
+        queue.turn.census.add(queue)
         exchange = queue.rules.dead_letter_exchange or ""
         self.delay_queues[(exchange, int(queue.rules.message_ttl_ms))] = queue
 
@@ -261,6 +262,7 @@ class VirtualHost(QueueHost):
             queue.set_rules(self.rules_for(queue))
         self.queues[queue.name] = queue
         queue.vhost = self
+        queue.turn.census.add(queue)
         self._invalidate_queue_route(queue.name)
         if self.journal is None:
             return 0

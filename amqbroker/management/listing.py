@@ -19,7 +19,6 @@ from itertools import chain
 from typing import Final, Generic, NamedTuple, TypeVar, final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.memory_usage import DURABLE_BYTES, QUEUE_BYTES
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
@@ -46,6 +45,7 @@ from amqbroker.management.values import table_to_json
 from amqbroker.queues import state_names, states
 from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.figures import memory_of
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
@@ -333,7 +333,7 @@ def _queues_named(broker: Broker, vhosts: list[VirtualHost], name: str) -> Itera
 
 def _is_reported_here(broker: Broker, queue: Queue) -> bool:
     """Return whether this node lists the queue, which is normally the job of its leader."""
-    return queue.role != REMOTE_LEADER or _stands_in_for_leader(broker, queue)
+    return queue.role != REMOTE_LEADER or _stands_in_for(broker, queue.leader)
 
 
 def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]]:
@@ -343,16 +343,25 @@ def _all_queues(vhosts: list[VirtualHost]) -> Iterator[tuple[VirtualHost, Queue]
                 yield vhost, queue
 
 
-def _stands_in_for_leader(broker: Broker, queue: Queue) -> bool:
-    """Return whether this node is the controller and the queue's leader is down."""
+def _stands_in_for(broker: Broker, leader: str) -> bool:
+    """Return whether this node is the controller and the node `leader` is down."""
     cluster = broker.cluster
-    return cluster is not None and cluster.is_controller() and not cluster.is_up(queue.leader)
+    return cluster is not None and cluster.is_controller() and not cluster.is_up(leader)
 
 
-def memory_of(queue: Queue) -> int:
-    """Return the memory used by a queue and its ready messages, in bytes."""
-    own = QUEUE_BYTES + (DURABLE_BYTES if queue.durable else 0)
-    return own * len(queue.lines()) + queue.type.message_memory(queue)
+def rows_of_down_queues(broker: Broker, columns: list[str]) -> Iterator[dict[str, object] | None]:
+    """Yield the rows that this node lists in place of leaders that are down.
+
+    None is yielded for each other queue, but only while there is such a leader.
+    """
+    leaders = broker.turn.census.remote_leaders()
+    if any(_stands_in_for(broker, leader) for leader in leaders):
+        for vhost, queue in _all_queues(list(broker.vhosts.values())):
+            if queue.role == REMOTE_LEADER and _stands_in_for(broker, queue.leader):
+                item = QueueItem(vhost, queue, broker)
+                yield {name: QUEUES.columns[name].getter(item) for name in columns}
+            else:
+                yield None
 
 
 def oldest_ready_s(queue: Queue) -> float:

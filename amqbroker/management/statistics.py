@@ -8,12 +8,12 @@ Source: RabbitMQ's `rabbit_mgmt_format` and `rabbit_mgmt_stats`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
-from amqbroker.management.state_columns import TOTALS
-from amqbroker.queues.queue import Queue
-from amqbroker.queues.states import count_in
+from amqbroker.core.broker import Broker
+from amqbroker.management.state_columns import AGE_COLUMN_BY_STATE
+from amqbroker.queues.figures import FULL_CAPACITY
+from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.traffic import SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS, History, Traffic
 
 QUEUE_COUNTERS: Final = (
@@ -94,10 +94,18 @@ def samples(
     ]
 
 
-def totals_of(queues: Iterable[Queue]) -> dict[str, int]:
-    """Return the total numbers of blocked, delayed and dead-lettering messages in the queues."""
-    totals = dict.fromkeys(TOTALS, 0)
-    for queue in queues:
-        for name, state in TOTALS.items():
-            totals[name] += count_in(queue, state)
-    return totals
+def queue_totals(broker: Broker) -> dict[str, object]:
+    """Return the kept totals of the queues that this node serves, as a row of `list_queues`.
+
+    Ages are maxima instead of sums. The caller must first recount the changed queues.
+    """
+    census, now = broker.turn.census, broker.turn.now
+    totals = census.totals(list(broker.vhosts.values()))
+    ages = {state: census.oldest_age_s(state, now) for state in STATES}
+    return {
+        **totals,
+        **{column: ages[state] for state, column in AGE_COLUMN_BY_STATE.items()},
+        "oldest_message_s": max(ages[READY], ages[BLOCKED]),
+        "consumer_utilisation": totals["consumer_capacity"] / FULL_CAPACITY,
+        "message_stats": {name: totals[name] for name in QUEUE_COUNTERS},
+    }

@@ -20,7 +20,7 @@ from amqbroker.management.errors import (
 from amqbroker.management.listing import ListingSpec
 from amqbroker.management.lookup import check_name
 from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.queue import Queue
+from amqbroker.queues.queue import Queue, QueueHost
 from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError
 from amqbroker.queues.streams.subscription import FIRST, NEXT
 
@@ -92,8 +92,11 @@ class OffsetItem(NamedTuple):
 
 
 def _all_offsets(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[OffsetItem]:
+    names: dict[QueueHost | None, list[str]] = {}
+    for queue in broker.turn.census.streams:
+        names.setdefault(queue.vhost, []).append(queue.name)
     for vhost in vhosts:
-        for name in [name for name, queue in vhost.queues.items() if queue.type.has_offsets]:
+        for name in names.get(vhost, ()):
             yield from _offsets_of(broker, [vhost], name)
 
 

@@ -7,6 +7,7 @@ time. A channel does the same with delivery tags.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -54,7 +55,7 @@ class ArrivalTimes:
             obsolete += 1
         del self._indexes[:obsolete]
         del self._times[:obsolete]
-        if first_index == next_index or (self._indexes and self._indexes[-1] == next_index):
+        if self.covers(first_index, next_index):
             return
         if self._times and now - self._times[-1] < (now - self._times[0]) / CHECKPOINTS_MAX:
             # Keep checkpoints well apart, or new checkpoints would soon displace the old ones.
@@ -67,14 +68,21 @@ class ArrivalTimes:
         self._indexes.append(int(next_index))
         self._times.append(now)
 
+    def covers(self, first_index: i64, next_index: i64) -> bool:
+        """Return whether every message has a checkpoint, so that `record` has nothing to add."""
+        return first_index == next_index or (
+            len(self._indexes) > 0 and self._indexes[-1] == next_index
+        )
+
+    def arrived_by(self, index: i64) -> float:
+        """Return a time by which the message with this index had arrived; infinity if unknown."""
+        others = self._all_state_checkpoints
+        time = inf if others is None else others.arrived_by(index)
+        for position, following in enumerate(self._indexes):
+            if following > index:
+                return min(time, self._times[position])
+        return time
+
     def age(self, now: float, first_index: i64) -> float:
         """Return a lower bound, in seconds, on the age of the message with this index."""
-        age = (
-            0.0
-            if self._all_state_checkpoints is None
-            else self._all_state_checkpoints.age(now, first_index)
-        )
-        for position, index in enumerate(self._indexes):
-            if index > first_index:
-                return max(age, now - self._times[position])
-        return age
+        return max(0.0, now - self.arrived_by(first_index))

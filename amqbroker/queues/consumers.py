@@ -211,6 +211,10 @@ class CapacityMeter:
         if is_busy:
             self.start_busy(now)
 
+    def is_idle(self) -> bool:
+        """Return whether no message has waited for a consumer since the last period began."""
+        return self.fraction == 1.0 and self._busy_s == 0.0 and self._busy_since < 0.0
+
 
 @final
 class Consumers:
@@ -243,7 +247,7 @@ class Consumers:
         self._eligible_groups: list[PriorityGroup] = [] if is_paused else self._unblocked_groups
         # Fast path: the only unblocked consumer, if there is exactly one.
         self._only_consumer: Consumer | None = None
-        # Created lazily, the first time that all consumers are busy.
+        # Created when all consumers are busy, and dropped after a period in which they never were.
         self._capacity_meter: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
         self.had_consumer = False
@@ -261,6 +265,7 @@ class Consumers:
     def add(self, consumer: Consumer) -> None:
         """Add a consumer. The first consumer of a single-active queue becomes the active one."""
         self.all.append(consumer)
+        consumer.queue.touch()
         if self.active_consumer is None:
             self.active_consumer = consumer
         self.add_to_rotation(consumer)
@@ -274,6 +279,7 @@ class Consumers:
         highest-priority consumers replaces it.
         """
         self.all.remove(consumer)
+        consumer.queue.touch()
         if consumer.queue.stream is not None:
             consumer.queue.stream.cursors.remove(consumer)
         self._remove_from_rotation(consumer)
@@ -339,10 +345,17 @@ class Consumers:
         elif self.all:
             self._capacity_meter = CapacityMeter(turn)
 
-    def sample(self, now: float) -> None:
-        """End the current sampling period of the consumer capacity statistic."""
-        if self._capacity_meter is not None:
-            self._capacity_meter.sample(now)
+    def sample(self, now: float) -> bool:
+        """End the current sampling period of the consumer capacity statistic. Return whether the
+        next period needs a sample even if the queue is idle.
+        """
+        meter = self._capacity_meter
+        if meter is None:
+            return False
+        meter.sample(now)
+        if not self.all or meter.is_idle():
+            self._capacity_meter = None
+        return self._capacity_meter is not None
 
     def capacity(self) -> float:
         """Return the fraction of the last sampling period in which a message could be delivered

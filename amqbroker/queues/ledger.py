@@ -96,6 +96,7 @@ def open_ledger(queue: Queue, held: i64) -> None:
     ledger.entered = 0
     ledger._acknowledged = 0
     ledger._tally = None
+    queue.touch()
 
 
 def close_ledger(queue: Queue, vhost: str) -> None:
@@ -125,6 +126,7 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
     if ledger._tally is None:
         ledger._tally = Tally()
     ledger._tally.add(reason, count)
+    queue.touch()
     if not (queue.is_delay_queue and reason is reasons.MOVED):
         # Leaving an internal delay queue is not a removal from the node's point of view.
         turn.ledger.totals.add(reason, count)

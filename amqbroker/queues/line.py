@@ -417,6 +417,7 @@ class Line:
             self._append_to_backlog(entries[end:])
             return
         backlog = self._ensure_backlog()
+        self.queue.touch()
         holes = backlog.append(self.memory.writer, entries)
         self.ready.first_disk_index = backlog.next_index
         if self.log is not None:
@@ -472,6 +473,7 @@ class Line:
             # delivered from memory.
             backlog.seal()
         self.next_read_bytes = SMALL_READ_BYTES
+        self.queue.touch()
         before = ready.head_memory_bytes()
         taken = ready.cut_head()
         not_evicted = backlog.evict(taken)

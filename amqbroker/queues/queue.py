@@ -43,6 +43,7 @@ from amqbroker.traffic import Traffic
 from amqbroker.wire.properties import priority_of
 
 if TYPE_CHECKING:
+    from amqbroker.queues.census import Share
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.skipped import SkippedMessages
     from amqbroker.queues.streams.stream import Stream
@@ -103,6 +104,7 @@ class Queue:
         "rewrites_headers",
         "role",
         "rules",
+        "share",
         "skipped",
         "stream",
         "traffic",
@@ -154,11 +156,11 @@ class Queue:
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
         self.ledger = Ledger(turn.wall_ms())
+        self.share: Share | None = None  # In the node's totals; None after a change (census.py).
         self.consumers = Consumers(is_single_active(arguments))
 
         # Whether a delivery pass is scheduled, and whether one is running.
-        self.is_scheduled = False
-        self.is_delivering = False
+        self.is_scheduled = self.is_delivering = False
         # The value of the node's delivery counter at this queue's last delivery or drop.
         self.last_served_sequence: i64 = 0
 
@@ -230,6 +232,7 @@ class Queue:
             self.deduplication = None
         else:
             self.deduplication.rules_changed(rules.deduplication_header)
+        self.turn.census.rules_changed(self)
         update_watermark(self)
         if rules.needs_message_checks() and not self.needs_message_checks:
             self.needs_message_checks = True
@@ -249,6 +252,7 @@ class Queue:
         self._settings = settings
         self.consumers.is_single_active = is_single_active(settings.arguments)
         self.consumers.pause(settings.is_paused)
+        self.touch()
         # A replicated queue also persists its transient messages.
         stores_transient = (
             type_of(settings.arguments).stores_transient or self.placement is not None
@@ -318,6 +322,7 @@ class Queue:
         if self.replicator is not None:
             self.replicator.line_created(new_line)
         lines.insert(position, new_line)
+        self.turn.census.line_added(self)
         return new_line
 
     def first_line(self) -> Line:
@@ -404,6 +409,7 @@ class Queue:
                 self.turn.delivery_sequence += 1
                 self.last_served_sequence = self.turn.delivery_sequence
                 self.consumers.had_direct_delivery = True
+                self.touch()
                 return line.deliver_direct(message, consumer)
         return self.admit(message, flags)
 
@@ -458,11 +464,17 @@ class Queue:
             return self.deduplication.confirm_position()
         return limits.append(self, self.line_for(message), message)
 
+    def touch(self) -> None:
+        """Note that the queue's figures may change in this turn (census.py)."""
+        if self.share is not None:
+            self.turn.census.touch(self)
+
     def wake(self) -> None:
         """Schedule a delivery pass for the end of the turn."""
         if not self.is_scheduled:
             self.is_scheduled = True
             self.turn.scheduled_queues.append(self)
+            self.touch()
 
     def deliver(self) -> bool:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
@@ -512,6 +524,7 @@ class Queue:
         """Run a delivery pass now instead of at the end of the turn. Return False if work
         remains.
         """
+        self.touch()
         if self.is_delivering or self.turn.is_cut_off or self._run_delivery_pass():
             self.wake()
             return False
@@ -694,6 +707,7 @@ class Queue:
 
     def take(self, ignore_group_limits: bool = False) -> QueueEntry | None:
         """Remove and return the next message for a get request, or None if there is none."""
+        self.touch()
         if self.is_suspended or not self.has_unclaimed_messages():
             return None
         groups = self.groups
@@ -849,6 +863,7 @@ class Queue:
         Unacknowledged messages are dropped when they are settled or requeued.
         """
         self.deleted = True
+        self.turn.census.remove(self)
         if self.idle_timeout is not None:
             self.idle_timeout.cancel()
         if self.pruner is not None:

@@ -30,6 +30,7 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
         # The delivery loop checks for skipped messages only if this flag is set.
         queue.needs_message_checks = True
     skipped.add_entry(entry)
+    queue.touch()
 
 
 @final

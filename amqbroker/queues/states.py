@@ -16,6 +16,7 @@ a few seconds too low.
 from __future__ import annotations
 
 import heapq
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
@@ -48,7 +49,25 @@ def count_in(queue: Queue, state: str) -> int:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
         return int(queue.unacked_messages())
-    return sum([int(entries.count) for entries in _entry_lists(queue, state)])
+    if state != DEAD_LETTERING:
+        waiting = _waiting_messages(queue, state)
+        return 0 if waiting is None else int(waiting.entries.count)
+    count: i64 = 0
+    for line in queue.lines():
+        if line.dead_letters is not None:
+            count += line.dead_letters.count
+    return int(count)
+
+
+def has_only_ready_messages(queue: Queue) -> bool:
+    """Return whether all of the queue's messages, if it has any, are in the ready lists."""
+    return (
+        queue.unacked_count == 0
+        and queue.retrying_count() == 0
+        and (queue.skipped is None or queue.skipped.entries.count == 0)
+        and count_in(queue, BLOCKED) == 0
+        and count_in(queue, DEAD_LETTERING) == 0
+    )
 
 
 def held_count(queue: Queue) -> int:
@@ -77,19 +96,35 @@ def bytes_in(queue: Queue, state: str) -> int:
     """Return the total body size of the messages in this state."""
     if state == READY:
         return int(queue.ready_bytes()) - bytes_in(queue, BLOCKED)
+    size: i64 = 0
     if state == UNACKNOWLEDGED:
-        lines = queue.lines() if queue.unacked_messages() > 0 else []
-        return sum([int(line.unacked_bytes) for line in lines])
-    if state == DEAD_LETTERING:
-        return sum([int(line.dead_letter_bytes) for line in queue.lines()])
-    waiting = _waiting_messages(queue, state)
-    return 0 if waiting is None else int(waiting.body_bytes)
+        if queue.unacked_messages() > 0:
+            for line in queue.lines():
+                size += line.unacked_bytes
+    elif state == DEAD_LETTERING:
+        for line in queue.lines():
+            size += line.dead_letter_bytes
+    else:
+        waiting = _waiting_messages(queue, state)
+        size = 0 if waiting is None else waiting.body_bytes
+    return int(size)
 
 
 def oldest_age_s(queue: Queue, state: str) -> float:
     """Return the age of the oldest message in this state in seconds; 0 if there is none."""
-    now = queue.turn.now
-    return max([line.arrivals.age(now, _oldest_index(line, state)) for line in queue.lines()])
+    return max(0.0, queue.turn.now - oldest_arrival(queue, state))
+
+
+def oldest_arrival(queue: Queue, state: str) -> float:
+    """Return a time by which the oldest message in this state had arrived; infinity if there is no
+    such message, or no sample has seen it yet.
+    """
+    time = inf
+    for line in queue.lines():
+        index = _oldest_index(line, state)
+        if index < line.next_index:
+            time = min(time, line.arrivals.arrived_by(index))
+    return time
 
 
 def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntry]:
@@ -117,13 +152,16 @@ def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
     return [entry for entry in holder.held_entries() if entry.file != ON_REMOTE_NODE]
 
 
-def sample_ages(line: Line, oldest_unacked: i64) -> None:
+def sample_ages(line: Line, oldest_unacked: i64) -> bool:
     """Record an arrival-time checkpoint for a line. `oldest_unacked` is the lowest index of its
     unacknowledged messages, or ALL if there are none.
+
+    Return whether the checkpoint was postponed to a later sample.
     """
     # If no message is unacknowledged, use the first ready message, which will be delivered next.
     line.oldest_unacked_index = line.first_index() if oldest_unacked == ALL else oldest_unacked
     line.sample_arrivals(line.queue.turn.now, oldest_index(line))
+    return not line.arrivals.covers(line.first_index(), line.next_index)
 
 
 def oldest_index(line: Line) -> i64:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.log import LogLine
+from amqbroker.queues.census import Census
 from amqbroker.queues.damage import DiskDamage
 from amqbroker.queues.discard import (
     PENDING_DEAD_LETTER_BYTES_MAX,
@@ -133,6 +134,7 @@ class Turn:
         self.queueing_latency = WaitHistogram()
         self.damage = DiskDamage()
         self.ledger = NodeLedger()
+        self.census = Census()
         # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0
         # The work budget of a turn. Input processing and deliveries each get this budget.

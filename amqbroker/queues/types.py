@@ -149,12 +149,17 @@ class QueueType:
 
     def paged_out_count(self, queue: Queue) -> int:
         """Return the number of ready messages that are paged out."""
-        return sum(int(line.ready.on_disk_count) for line in queue.lines())
+        count = 0
+        for line in queue.lines():
+            count += int(line.ready.on_disk_count)
+        return count
 
     def message_memory(self, queue: Queue) -> int:
         """Return the memory used by the ready messages, in bytes."""
-        lines = queue.lines()
-        return sum(int(line.ready.head_memory_bytes() + line.ready.tail_cost()) for line in lines)
+        size = 0
+        for line in queue.lines():
+            size += int(line.ready.head_memory_bytes() + line.ready.tail_cost())
+        return size
 
     def is_active(self, consumer: Consumer) -> bool:
         """Return whether a consumer is active, rather than a standby for another consumer."""

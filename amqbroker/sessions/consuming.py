@@ -262,6 +262,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     if entry is None:
         channel.traffic.gets_empty += 1
         queue.traffic.gets_empty += 1
+        queue.touch()
         channel.send(m.BasicGetEmpty())
         return
     entry.line.record_latency(entry)

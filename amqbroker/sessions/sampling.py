@@ -1,7 +1,7 @@
 """Samples the node's counters, from which rates and charts are computed.
 
 Every SAMPLE_S seconds the I/O layer creates a `SamplingPass` and runs it in small steps, so that it
-does not delay clients.
+does not delay clients. A pass skips the queues that have not changed (queues/census.py).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def samples_per_object(object_count: int) -> int:
 
 @final
 class SamplingPass:
-    """One sampling pass over all queues, clients and exchanges of a node."""
+    """One sampling pass over the changed queues, the clients and the exchanges of a node."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -53,13 +53,15 @@ class SamplingPass:
         turn.sampled_at = broker.now
         turn.ledger.drops.review(turn)
         self._sample_number = turn.sample_number
-        self._queues = [queue for queue in broker.all_queues() if queue.role != REMOTE_LEADER]
+        self._queues = turn.census.queues_to_sample()
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
         # The index of the oldest unacknowledged message in each line, keyed by line id.
         self._oldest_unacked_indexes: dict[int, int] = {}
         self._totals: dict[str, _Totals] = {name: _Totals() for name in broker.vhosts}
-        object_count = len(self._queues) + 2 * len(self._clients)
+        # Idle queues count too, because they keep their samples.
+        queue_count = sum([len(vhost.queues) for vhost in broker.vhosts.values()])
+        object_count = queue_count + 2 * len(self._clients)
         self._samples_max: i64 = samples_per_object(object_count)
 
     def step(self) -> bool:
@@ -96,21 +98,21 @@ class SamplingPass:
         return len(entries)
 
     def _sample_queue(self, queue: Queue) -> None:
-        if queue.deleted or queue.vhost is None:
+        if queue.deleted:
             return
-        ready = queue.ready_count()
-        unacked = queue.unacked_messages()
+        census = queue.turn.census
+        if queue.role == REMOTE_LEADER:
+            census.sampled(queue, False, False)
+            return
         values = queue.traffic.counters()
-        values.append(int(ready))
-        values.append(int(unacked))
-        queue.traffic.history.add(self._sample_number, values, self._samples_max)
-        queue.consumers.sample(self._broker.now)
+        values.append(int(queue.ready_count()))
+        values.append(int(queue.unacked_messages()))
+        is_active = queue.traffic.history.add(self._sample_number, values, self._samples_max)
+        needs_another = queue.consumers.sample(self._broker.now)
         for line in queue.lines():
-            sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL))
-        totals = self._totals.get(queue.vhost.name)
-        if totals is not None and not queue.is_delay_queue:
-            totals.ready += ready
-            totals.unacked += unacked
+            if sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL)):
+                needs_another = True
+        census.sampled(queue, is_active, needs_another)
 
     def _sample_client(self, client: Client) -> None:
         for channel in client.channels.values():
@@ -134,10 +136,15 @@ class SamplingPass:
     def _finish(self) -> None:
         """Record the totals for each virtual host and for the node."""
         node_totals = _Totals()
+        census = self._broker.turn.census
+        census.forget_vhosts_except(list(self._broker.vhosts.values()))
         for name, totals in self._totals.items():
             vhost = self._broker.vhosts.get(name)
             if vhost is None:
                 continue
+            queues = census.totals([vhost])
+            totals.ready = queues["messages_ready"]
+            totals.unacked = queues["messages_unacknowledged"]
             totals.traffic.add(vhost.traffic)
             totals.traffic.routed += self._sample_exchanges(vhost)
             vhost.traffic.history.add(self._sample_number, totals.values(), SAMPLES_PER_HOUR)

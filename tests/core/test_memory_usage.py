@@ -9,12 +9,11 @@ from amqbroker.core.memory_usage import (
     CHANNEL_BYTES,
     CONNECTION_BYTES,
     CONSUMER_BYTES,
-    DURABLE_BYTES,
-    QUEUE_BYTES,
     ROUTE_BYTES,
     UNACKED_BYTES,
     measure_usage,
 )
+from amqbroker.queues.figures import DURABLE_BYTES, QUEUE_BYTES
 from tests.support.node import MemoryNode
 
 

@@ -9,6 +9,7 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
 from amqbroker.queues.delays import round_delay
+from tests.support.census import recount
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 from tests.support.queues.paging import PagingNode
@@ -108,7 +109,7 @@ def test_delay_queues_are_hidden_from_clients_and_policies() -> None:
     assert ch.expect_return().method.reply_code == 312
     ch.fails(Basic.Get(queue=queue.name), 404)
     ch.fails(Queue.Purge(queue=queue.name), 404)
-    assert node.node.counts().queues == 1
+    assert recount(node.broker).totals([node.vhost()])["queues"] == 1
 
 
 def test_deleting_a_delayed_exchange_deletes_its_delayed_messages() -> None:

@@ -17,13 +17,14 @@ import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.address import CONTROL_VERSION
+from amqbroker.admin.recount import current_census
 from amqbroker.admin.registry import CANCELLED, FAILED, Commands, On, Result
 from amqbroker.config.display import redacted_settings
 from amqbroker.core.cluster_name import cluster_name
 from amqbroker.errors import DiskError
 from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
-from amqbroker.management.statistics import totals_of
+from amqbroker.management.state_columns import TOTALS
 from amqbroker.node import Node
 from amqbroker.server.key_rotation import keys_in_memory
 from amqbroker.server.monitor import resident_bytes
@@ -108,14 +109,10 @@ class NodeCommands:
 
     async def usage(self) -> Result:
         """Return the part of the status that needs no disk access."""
-        counts = self._node.counts()
-        # Yield to the event loop between the counts: each takes 1-2 ms with 10,000 queues.
-        await anyio.lowlevel.checkpoint()
-        vhosts = self._node.broker.vhosts.values()
-        totals = totals_of(queue for vhost in vhosts for queue in vhost.queues.values())
-        await anyio.lowlevel.checkpoint()
+        broker = self._node.broker
+        totals = (await current_census(broker)).totals(list(broker.vhosts.values()), None)
         account = self._node.memory_usage()
-        alarms, claimed = self._node.broker.alarms, self._node.broker.config.server_properties
+        alarms, claimed = broker.alarms, broker.config.server_properties
         return {
             "version": __version__,
             "rabbitmq_version": claimed.version,
@@ -124,19 +121,19 @@ class NodeCommands:
             "uptime_s": round(time.monotonic() - self._started_at, 3),
             "data_dir": str(self._data_dir),
             "listeners": self._describe_listeners(),
-            "connections": counts.connections,
-            "vhosts": counts.vhosts,
-            "queues": counts.queues,
-            "messages_ready": counts.ready,
-            "messages_unacked": counts.unacked,
-            **totals,
+            "connections": broker.open_connections,
+            "vhosts": len(broker.vhosts),
+            "queues": totals["queues"],
+            "messages_ready": totals["messages_ready"],
+            "messages_unacked": totals["messages_unacknowledged"],
+            **{name: totals[name] for name in TOTALS},
             "memory_accounted_bytes": account.total(),
             "memory_resident_bytes": resident_bytes(),
             "memory": account.by_category(),
             "memory_limit_bytes": alarms.memory_watermark,
             "disk_free_bytes": alarms.disk_free_bytes,
             "disk_free_limit_bytes": alarms.disk_free_limit,
-            "alarm": counts.alarm,
+            "alarm": broker.alarm_reason,
             "alarm_advice": alarms.advice().removeprefix(". "),
             "fault": self.failure(),
             "disk_health": DiskHealth(self._node.broker).figures(self._node.verifier),

@@ -24,10 +24,8 @@ from amqbroker.management.statistics import (
     MESSAGE_COUNT_INDEXES,
     UNACKED_COUNT_INDEX,
     samples,
-    totals_of,
 )
 from amqbroker.queues.discard import REASONS
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, SamplingPass
 from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
@@ -47,8 +45,6 @@ NODE_SERIES: Final = {
 }
 # Added to each sleep, because a timer that fired early would sample the same interval twice.
 TIMER_MARGIN_S: Final = 0.01
-# The number of queues to count before yielding to the event loop.
-QUEUES_PER_SLICE: Final = 1000
 
 
 @final
@@ -77,9 +73,10 @@ class Statistics:
     ) -> Rows:
         """Return one row with this node's state, counters and recent samples."""
         broker = self._runner.node.broker
+        # This also brings the census up to date.
         status = await self._admin.usage()
         await anyio.lowlevel.checkpoint()
-        objects = await _count_objects(broker)
+        objects = _count_objects(broker)
         await anyio.lowlevel.checkpoint()
         files = _count_open_files()
         sampled = set(vhosts)
@@ -109,9 +106,7 @@ class Statistics:
             **objects,
             **{name: status[name] for name in TOTALS},
             **await self._reachability(),
-            "vhost_totals": {
-                name: totals_of(vhost.queues.values()) for name, vhost in broker.vhosts.items()
-            },
+            "vhost_totals": _vhost_totals(broker),
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
             "churn": dict(zip(CHURN_COUNTERS, broker.churn.counters(), strict=True)),
             "series": _recent_series(broker.history, broker, samples, NODE_SERIES),
@@ -169,33 +164,30 @@ def _per_minute_series(broker: Broker, count: int) -> Result:
     return found
 
 
-async def _count_objects(broker: Broker) -> Result:
+def _vhost_totals(broker: Broker) -> Result:
+    """Return the numbers of blocked, delayed and dead-lettering messages of each virtual host."""
+    found: Result = {}
+    for vhost in broker.vhosts.values():
+        totals = broker.turn.census.totals([vhost])
+        found[vhost.name] = {name: totals[name] for name in TOTALS}
+    return found
+
+
+def _count_objects(broker: Broker) -> Result:
     """Count the node's objects and messages. Exchange and queue counts are cluster-wide."""
-    led = consumers = ready = unacked = behind = 0
-    queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
-    for index, queue in enumerate(queues, 1):
-        if queue.role != REMOTE_LEADER:
-            led += 1
-            consumers += len(queue.consumers.all)
-            ready += queue.ready_count()
-            unacked += queue.unacked_messages()
-            placement = queue.placement
-            if placement is not None:
-                behind += len(placement.replicas) - len(placement.in_sync)
-        if index % QUEUES_PER_SLICE == 0:
-            await anyio.lowlevel.checkpoint()
+    totals = broker.turn.census.totals(list(broker.vhosts.values()))
     channels = [each for client in broker.local_clients() for each in client.channels.values()]
     return {
         "connections": broker.open_connections,
         "channels": len(channels),
         "publishers": sum(1 for channel in channels if channel.traffic.published > 0),
-        "consumers": consumers,
+        "consumers": totals["consumers"],
         "exchanges": sum(len(vhost.exchanges) for vhost in broker.vhosts.values()),
-        "queues": len(queues),
-        "queues_led": led,
-        "copies_behind": behind,
-        "messages_ready": int(ready),
-        "messages_unacknowledged": int(unacked),
+        "queues": sum(len(vhost.queues) for vhost in broker.vhosts.values()),
+        "queues_led": totals["queues"],
+        "copies_behind": totals["copies_behind"],
+        "messages_ready": totals["messages_ready"],
+        "messages_unacknowledged": totals["messages_unacknowledged"],
     }
 
 

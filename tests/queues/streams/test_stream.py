@@ -17,6 +17,7 @@ from amqbroker.store.features import STREAMS
 from amqbroker.store.records import BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
 from amqbroker.transfer.leases import Leases
 from amqbroker.values import LateTimestamp
+from tests.support.census import recount
 from tests.support.disk_nodes import PowerCutNode
 from tests.support.messages import PERSISTENT
 from tests.support.node import items
@@ -74,8 +75,8 @@ def test_a_consumer_timeout_activates_the_standby_consumer(node):
 def test_delivered_stream_messages_still_count_as_ready(node):
     publish(declare(node.channel()), range(5))
     Reader(node.channel(), prefetch=2)
-    counts = node.node.counts()
-    assert (counts.ready, counts.unacked) == (5, 0)
+    totals = recount(node.broker).totals([node.vhost()])
+    assert (totals["messages_ready"], totals["messages_unacknowledged"]) == (5, 0)
 
 
 def test_a_stream_refuses_purges_and_leases(node):

@@ -1,0 +1,252 @@
+"""Totals over all queues of a node, kept up to date by visiting only the queues that change.
+
+A queue is either *counted* or *changed*. A counted queue has the figures (figures.py) with which it
+is included in the totals. Code that may alter a figure calls `touch`, which moves the queue to the
+changed ones. A reader of the totals first calls `recount` for each changed queue, in as many turns
+as it likes: until then, the totals include the queue's previous figures.
+
+`Queue.wake` and the ledger call `touch`, which covers most changes. Acknowledgements do not, to
+keep them cheap. Instead, a queue remains changed for as long as it holds a message that is not
+ready. Streams always do, because their storage changes without them.
+
+tests/support/census.py compares the totals with a full count.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.figures import (
+    FIGURES,
+    MESSAGES_INDEX,
+    figures_of,
+    line_bytes,
+    remote_figures_of,
+)
+from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.state_names import STATES
+from amqbroker.queues.states import has_only_ready_messages, oldest_arrival
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue, QueueHost
+
+# In place of a leader's id, stands for the queues that this node serves.
+THIS_NODE: Final = ""
+
+
+@final
+class Share:
+    """The figures with which a queue is included in `totals`. Queues may share one instance."""
+
+    __slots__ = ("figures", "totals")
+
+    def __init__(self, totals: list[int], figures: list[int]) -> None:
+        self.totals = totals
+        self.figures = figures
+
+    def add_to_totals(self, sign: int) -> None:
+        """Add the figures to the totals, or subtract them if `sign` is -1."""
+        totals = self.totals
+        for index, figure in enumerate(self.figures):
+            if figure != 0:
+                totals[index] += sign * figure
+
+
+# The share of a new queue, and of the internal delay queues, which are in no total.
+NO_SHARE: Final = Share([], [])
+
+
+@final
+class Census:
+    """The totals of a node's queues, and the sets of queues that monitoring needs.
+
+    The sets are dicts, for a deterministic order. They contain no deleted queues. `non_empty`,
+    `consumed` and `active` contain only queues that this node serves, and no internal delay queues.
+    """
+
+    def __init__(self) -> None:
+        # The changed queues, with the share that they still have in the totals.
+        self._changed: dict[Queue, Share] = {}
+        # The counted queues that need another statistics sample.
+        self._unsampled: dict[Queue, None] = {}
+        # The totals by virtual host and leader.
+        self._totals: dict[QueueHost, dict[str, list[int]]] = {}
+        self._latest_share = NO_SHARE
+        # For each state, the arrival time of each queue's oldest message in that state.
+        self._arrivals: dict[str, dict[Queue, float]] = {state: {} for state in STATES}
+        # The queues that had messages in any state, and consumers, when they were last counted.
+        self.non_empty: dict[Queue, None] = {}
+        self.consumed: dict[Queue, None] = {}
+        # The queues whose latest statistics sample differs from the one before.
+        self.active: dict[Queue, None] = {}
+        # The remaining attributes are always up to date.
+        self.streams: dict[Queue, None] = {}
+        self.deduplicating: dict[Queue, None] = {}
+        # The memory of all queues, excluding their messages.
+        self.queue_bytes: i64 = 0
+
+    # Changes.
+
+    def _includes(self, queue: Queue) -> bool:
+        return queue.share is not None or queue in self._changed
+
+    def add(self, queue: Queue) -> None:
+        """Include a queue that has been added to its virtual host."""
+        assert not self._includes(queue), queue.name
+        self._changed[queue] = NO_SHARE
+        self.queue_bytes += line_bytes(queue) * len(queue.lines())
+        if queue.stream is not None:
+            self.streams[queue] = None
+        self.rules_changed(queue)
+
+    def remove(self, queue: Queue) -> None:
+        """Forget a deleted queue."""
+        if not self._includes(queue):
+            return
+        self.touch(queue)
+        self._changed.pop(queue).add_to_totals(-1)
+        self.queue_bytes -= line_bytes(queue) * len(queue.lines())
+        self._forget_messages(queue)
+        for each in (self._unsampled, self.consumed, self.active, self.streams, self.deduplicating):
+            each.pop(queue, None)
+
+    def forget_vhosts_except(self, vhosts: list[QueueHost]) -> None:
+        """Drop the totals of deleted virtual hosts."""
+        self._totals = {each: self._totals[each] for each in vhosts if each in self._totals}
+
+    def line_added(self, queue: Queue) -> None:
+        """Account for the memory of a new line."""
+        if self._includes(queue):
+            self.queue_bytes += line_bytes(queue)
+            self.touch(queue)
+
+    def rules_changed(self, queue: Queue) -> None:
+        """Note whether the queue deduplicates."""
+        _set_membership(
+            self.deduplicating, queue, queue.deduplication is not None and self._includes(queue)
+        )
+
+    def touch(self, queue: Queue) -> None:
+        """Note that the queue's figures may change in this turn."""
+        share = queue.share
+        if share is not None:
+            queue.share = None
+            self._changed[queue] = share
+
+    # Counting.
+
+    def changed_queues(self) -> list[Queue]:
+        """Return the queues to `recount` before the totals, `non_empty` or `consumed` are read."""
+        return list(self._changed)
+
+    def recount(self, queue: Queue) -> None:
+        """Replace a changed queue's figures in the totals. Do nothing for any other queue."""
+        before = self._changed.get(queue)
+        if before is None:
+            return
+        share = NO_SHARE if queue.is_delay_queue else self._count(queue)
+        if share is not before:
+            before.add_to_totals(-1)
+            share.add_to_totals(1)
+        if queue.is_scheduled or queue.stream is not None or not has_only_ready_messages(queue):
+            self._changed[queue] = share
+        else:
+            del self._changed[queue]
+            queue.share = share
+            self._unsampled[queue] = None
+
+    def _count(self, queue: Queue) -> Share:
+        """Return the queue's current share, and update the sets that it belongs to."""
+        is_remote = queue.role == REMOTE_LEADER
+        figures = remote_figures_of(queue) if is_remote else figures_of(queue)
+        if figures[MESSAGES_INDEX] > 0:
+            self._note_messages(queue)
+        else:
+            self._forget_messages(queue)
+        _set_membership(self.consumed, queue, not is_remote and len(queue.consumers.all) > 0)
+        if is_remote:
+            self.active.pop(queue, None)
+        assert queue.vhost is not None, queue.name
+        totals = self._totals_of(queue.vhost, queue.leader if is_remote else THIS_NODE)
+        if totals is not self._latest_share.totals or figures != self._latest_share.figures:
+            # Unused queues have equal figures, and so need no memory for them.
+            self._latest_share = Share(totals, figures)
+        return self._latest_share
+
+    def _totals_of(self, vhost: QueueHost, leader: str) -> list[int]:
+        if vhost not in self._totals:
+            self._totals[vhost] = {}
+        by_leader = self._totals[vhost]
+        if leader not in by_leader:
+            by_leader[leader] = [0] * len(FIGURES)
+        return by_leader[leader]
+
+    def _note_messages(self, queue: Queue) -> None:
+        self.non_empty[queue] = None
+        for state, arrivals in self._arrivals.items():
+            arrived_at = oldest_arrival(queue, state)
+            if arrived_at == inf:
+                arrivals.pop(queue, None)
+            else:
+                arrivals[queue] = arrived_at
+
+    def _forget_messages(self, queue: Queue) -> None:
+        if queue in self.non_empty:
+            del self.non_empty[queue]
+            for arrivals in self._arrivals.values():
+                arrivals.pop(queue, None)
+
+    # Statistics samples.
+
+    def queues_to_sample(self) -> list[Queue]:
+        """Return the queues whose next statistics sample may differ from their latest."""
+        unsampled = self._unsampled
+        return [*unsampled, *[queue for queue in self._changed if queue not in unsampled]]
+
+    def sampled(self, queue: Queue, is_active: bool, needs_another: bool) -> None:
+        """Recount a queue after its statistics sample, which may have altered its ages.
+
+        `is_active` means that the sample differs from the one before.
+        """
+        self.touch(queue)
+        self.recount(queue)
+        _set_membership(self.active, queue, is_active and not queue.is_delay_queue)
+        # The next sample takes an active queue out of `active`.
+        _set_membership(self._unsampled, queue, is_active or needs_another)
+
+    # Totals.
+
+    def totals(self, vhosts: list[QueueHost], leader: str | None = THIS_NODE) -> dict[str, int]:
+        """Return the totals of the queues with this leader, or with any if `leader` is None."""
+        sums = [0] * len(FIGURES)
+        for vhost in vhosts:
+            for each, totals in self._totals.get(vhost, {}).items():
+                if leader is None or each == leader:
+                    Share(sums, totals).add_to_totals(1)
+        return {name: sums[index] for index, name in enumerate(FIGURES)}
+
+    def remote_leaders(self) -> list[str]:
+        """Return the ids of the other nodes that lead queues."""
+        found: dict[str, None] = {}
+        for by_leader in self._totals.values():
+            for leader, totals in by_leader.items():
+                if leader != THIS_NODE and any(totals):
+                    found[leader] = None
+        return list(found)
+
+    def oldest_age_s(self, state: str, now: float) -> float:
+        """Return the age of the oldest message in this state on the node; 0 if there is none."""
+        oldest = now
+        for arrived_at in self._arrivals[state].values():
+            oldest = min(oldest, arrived_at)
+        return now - oldest
+
+
+def _set_membership(queues: dict[Queue, None], queue: Queue, is_member: bool) -> None:
+    if is_member:
+        queues[queue] = None
+    else:
+        queues.pop(queue, None)

@@ -1,0 +1,56 @@
+"""Compares the totals that a node keeps of its queues with a count of all queues."""
+
+import pytest
+
+from amqbroker.api.metric_table import AGE_METRIC_PREFIX, QUEUE_METRIC_SPECS, columns_for
+from amqbroker.core.memory_usage import measure_usage
+from amqbroker.management.listing import QUEUES
+from amqbroker.management.statistics import queue_totals
+from amqbroker.queues.figures import FIGURES, figures_of, line_bytes
+from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.states import held_count
+
+COLUMNS = columns_for(QUEUE_METRIC_SPECS, {"state": "state"})
+
+
+def recount(broker):
+    """Recount the changed queues, and return the census."""
+    census = broker.turn.census
+    for queue in census.changed_queues():
+        census.recount(queue)
+    return census
+
+
+def check_census(broker):
+    """Assert that the kept totals and sets equal those computed from every queue."""
+    census = recount(broker)
+    queues = [queue for queue in broker.all_queues() if not queue.is_delay_queue]
+    served = [queue for queue in queues if queue.role != REMOTE_LEADER]
+    for queue in served:
+        if queue.share is not None:
+            kept = dict(zip(FIGURES, queue.share.figures, strict=True))
+            current = dict(zip(FIGURES, figures_of(queue), strict=True))
+            assert kept == current, f"{queue.name} on {broker.name} changed without a touch"
+    _check_metrics(broker)
+    everywhere = census.totals(list(broker.vhosts.values()), None)
+    assert everywhere["queues"] == len(queues)
+    assert everywhere["messages_ready"] == sum(queue.ready_count() for queue in queues)
+    assert set(census.remote_leaders()) == {q.leader for q in queues if q.role == REMOTE_LEADER}
+    assert set(census.non_empty) == {queue for queue in served if held_count(queue)}
+    assert set(census.consumed) == {queue for queue in served if queue.consumers.all}
+    assert set(census.active) <= set(served)
+    assert set(census.streams) == {queue for queue in queues if queue.stream is not None}
+    assert set(census.deduplicating) == {q for q in queues if q.deduplication is not None}
+    size = sum(line_bytes(queue) * len(queue.lines()) for queue in broker.all_queues())
+    assert measure_usage(broker, 0).queues == size
+
+
+def _check_metrics(broker):
+    rows = [dict(zip(COLUMNS, row, strict=True)) for row in QUEUES.rows(broker, COLUMNS)]
+    rows = [row for row in rows if row["state"] != "down"]
+    totals = queue_totals(broker)
+    for spec in QUEUE_METRIC_SPECS:
+        values = [0, *(spec.value(row) or 0 for row in rows)]
+        expected = max(values) if spec.name.startswith(AGE_METRIC_PREFIX) else sum(values)
+        kept = spec.total(totals)
+        assert kept == expected or kept == pytest.approx(expected, abs=1e-6), spec.name
